@@ -13,7 +13,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::{Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::buckets::mock::{KEYS, MockS3, REPEATS};
 
@@ -45,7 +45,7 @@ pub(crate) async fn wait_for_disk(edge: &EdgeProcess) {
     let url = format!("{}/v1/status", edge.admin());
     let is_on =
         async || (Client::get(&url).await.json().pointer("/disk/state")? == "on").then_some(());
-    eventually("the edge has read its disk", PATIENCE, is_on).await;
+    eventually("the edge has read its disk", WAIT_TIMEOUT, is_on).await;
 }
 
 pub(crate) async fn send(edge: &EdgeProcess, line: &str, headers: &[(&str, &str)]) -> Reply {
@@ -63,7 +63,7 @@ async fn call_admin(edge: &EdgeProcess, path: &str, body: &'static str) {
 
 async fn wait_for_log(edge: &mut EdgeProcess, text: &str) {
     // Edges check key files every ten seconds.
-    eventually(text, PATIENCE * 3, async || edge.process().stderr().contains(text).then_some(()))
+    eventually(text, WAIT_TIMEOUT * 3, async || edge.process().stderr().contains(text).then_some(()))
         .await;
 }
 
@@ -91,7 +91,7 @@ async fn all_spellings_of_a_name_share_one_response() {
             assert_eq!(reply.text(), format!("media/public/{name}"), "{path}: {reply:?}");
         }
     }
-    assert_eq!(s3.server.all().len(), rows.len());
+    assert_eq!(s3.server.all_requests().len(), rows.len());
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn a_purge_covers_all_spellings() {
         for (path, want) in [("/a%2Bb", None), ("/a+b", Some("1"))].repeat(2) {
             assert_eq!(edge.get(path).await.header("x-rule"), want);
         }
-        assert_eq!(s3.server.all().len(), 2 * (done + 1), "before {purge}");
+        assert_eq!(s3.server.all_requests().len(), 2 * (done + 1), "before {purge}");
         call_admin(&edge, "/v1/purges", purge).await;
     }
 }
@@ -140,7 +140,7 @@ async fn errors_reveal_nothing_about_the_store() {
             assert!(!shown.contains("x-amz") && !shown.contains(error.split_at(4).1), "{shown}");
         }
     }
-    assert!(s3.server.all().iter().any(|seen| seen.header("range") == Some("bytes=0-0")));
+    assert!(s3.server.all_requests().iter().any(|seen| seen.header("range") == Some("bytes=0-0")));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn a_wrong_key_serves_stale_until_its_file_is_replaced() {
     for _ in 0..2 {
         assert_eq!(edge.get("/a.stale").await.text(), "media/public/a.stale");
     }
-    assert_eq!((edge.get("/b").await.status.as_u16(), s3.server.all().len()), (502, 4));
+    assert_eq!((edge.get("/b").await.status.as_u16(), s3.server.all_requests().len()), (502, 4));
     fs::write(&file, format!("\u{feff}{}\r\n", KEYS[1].replace(':', "\r\n"))).unwrap();
     wait_for_log(&mut edge, "s3.key_file reloaded").await;
     assert_eq!(edge.get("/c").await.status, 200);
@@ -179,7 +179,7 @@ async fn slices_stay_on_disk_until_the_prefix_changes() {
     for (prefix, next) in [("public", "public"), ("public", "other"), ("other", "other")] {
         wait_for_disk(&edge).await;
         assert!(edge.get("/a.big").await.text() == format!("media/{prefix}/a.big").repeat(REPEATS));
-        counts.push(s3.server.all().len());
+        counts.push(s3.server.all_requests().len());
         edit_config(&edge, &format!("prefix = {prefix:?}"), &format!("prefix = {next:?}"));
         edge.restart(Signal::TERM).await;
     }
@@ -210,7 +210,7 @@ async fn a_reload_purges_for_another_bucket_but_not_for_another_key() {
             edit_config(&edge, old, new);
             call_admin(&edge, "/v1/reload", "{}").await;
             assert_eq!(
-                (edge.get("/a").await.text(), s3.server.all().len()),
+                (edge.get("/a").await.text(), s3.server.all_requests().len()),
                 want,
                 "{is_of_site} {has_disk}"
             );
@@ -236,7 +236,7 @@ async fn signs_the_bucket_in_the_host_and_the_headers_of_rules() {
         format!("bucket = 'media'\nstyle = 'host'\nindex = 'index.html'\nkey = '{}'", KEYS[0]);
     let edge = start_edge(&s3, site, |edge| edge.origin[0].s3 = toml::from_str(&table).ok()).await;
     assert_eq!(edge.get("/").await.text(), "media/index.html");
-    assert_eq!(s3.server.all()[0].header("x-amz-request-payer"), Some("requester"));
+    assert_eq!(s3.server.all_requests()[0].header("x-amz-request-payer"), Some("requester"));
     // The mock does not know this host, and takes the path for a bucket.
     edit_config(&edge, "\"media\"", "\"films\"");
     call_admin(&edge, "/v1/reload", "{}").await;
@@ -249,7 +249,7 @@ async fn health_checks_are_signed() {
     let health = toml::from_str("path = '/ok'\ninterval = '100ms'\ntimeout = '1m'").unwrap();
     let mut edge = start_edge(&s3, "", |edge| edge.origin[0].health = health).await;
     let is_checked = async || (s3.server.count("/media/public/ok") > 1).then_some(());
-    eventually("two checks", PATIENCE, is_checked).await;
+    eventually("two checks", WAIT_TIMEOUT, is_checked).await;
     assert!(!edge.process().stderr().contains("health checks started to fail"));
     s3.rotate_key();
     wait_for_log(&mut edge, "the key of the bucket").await;
@@ -293,5 +293,5 @@ async fn up_serves_and_seeds_a_bucket_and_site_put_encrypts_a_key() {
         + &run(&["config", "get", "site/default"]).await;
     assert!(shown.contains("sealed:1:") && !shown.contains(secret), "{shown}");
     let has_moved = async || (Client::get(&page).await.text() == "films/a+b").then_some(());
-    eventually("the edge serves the other bucket", PATIENCE, has_moved).await;
+    eventually("the edge serves the other bucket", WAIT_TIMEOUT, has_moved).await;
 }

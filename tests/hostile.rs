@@ -15,7 +15,7 @@
     reason = "whatever fails in here fails the test, with its backtrace"
 )]
 
-/// Makes two tests of each function, which gets the [`Way`](meridian_tests::edge::Way) that clients come.
+/// Makes two tests of each function, which gets the [`ClientProtocol`](meridian_tests::edge::Way) that clients come.
 macro_rules! both_ways {
     ($($test:ident,)+) => {
         both_ways! { in_clear_text ClearText: $($test)+ }
@@ -26,7 +26,7 @@ macro_rules! both_ways {
             $(
                 #[tokio::test]
                 async fn $test() {
-                    super::$test(meridian_tests::edge::Way::$way).await;
+                    super::$test(meridian_tests::edge::ClientProtocol::$way).await;
                 }
             )+
         }

@@ -29,7 +29,7 @@ mod rows;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_tests::wait::{PATIENCE, pause, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, pause, scaled};
 use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -144,7 +144,7 @@ async fn run_cell(
             scripts.set_script(&id, &exchange);
             let mut received = Received::default();
             let result =
-                timeout(scaled(PATIENCE), run_until_settled(&mut client, &exchange, &mut received))
+                timeout(scaled(WAIT_TIMEOUT), run_until_settled(&mut client, &exchange, &mut received))
                     .await;
             received.failure = match result {
                 Ok(result) => result.err().map(|error| error.to_string()),

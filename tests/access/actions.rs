@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::PATIENCE;
+use meridian_tests::wait::WAIT_TIMEOUT;
 use tokio::time::timeout;
 
 use crate::access::fixtures::{ANNA, OFFICE, PASSWORDS, cacheable, echo_header, get, rule, site};
@@ -27,7 +27,7 @@ async fn respond_comes_after_access_rules_and_needs_no_origin() {
     assert_eq!((reply.text(), headers), ("{}", [Some("application/json"), Some("1")]));
     assert_eq!(get(&edge, "/staff/ping", &[]).await.status, 401);
     assert_eq!(get(&edge, "/staff/ping", &[ANNA]).await.text(), "{}");
-    assert!(origin.all().is_empty());
+    assert!(origin.all_requests().is_empty());
 }
 
 #[tokio::test]
@@ -63,14 +63,14 @@ async fn variables_are_those_of_each_request() {
     let shown =
         [&first, &second].map(|reply| ["x-you", "x-cache"].map(|name| reply.header(name).unwrap()));
     assert_eq!(shown, [["10.0.0.1 at a.example", "MISS"], ["10.0.0.2 at b.example", "HIT"]]);
-    assert_eq!(first.header("x-id"), Some(origin.all()[0].header("x-id").unwrap()));
+    assert_eq!(first.header("x-id"), Some(origin.all_requests()[0].header("x-id").unwrap()));
     assert_ne!(first.header("x-id"), second.header("x-id"));
 }
 
 #[tokio::test]
 async fn a_table_redirects_exact_urls() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("page"));
+    origin.script_default(cacheable("page"));
     let text = "[[rule]]\nredirects = \"\"\"\nfrom,to,status\n/old,/new,301\n/über,https://b.example/\n\
                 /p?id=1,/one,308\nhttp://b.example/old,/other\n\"\"\"";
     let edge = EdgeProcess::start(&origin, site(text)).await;
@@ -95,7 +95,7 @@ async fn a_table_redirects_exact_urls() {
 #[tokio::test]
 async fn a_rule_raises_the_upload_limit_of_its_site() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("saved"));
+    origin.script_default(ok("saved"));
     let text = format!("body_size = '1KiB'\n{}", rule("/upload", "body_size = '4KiB'"));
     let edge = EdgeProcess::start(&origin, site(&text)).await;
     for (path, size, want) in
@@ -106,7 +106,7 @@ async fn a_rule_raises_the_upload_limit_of_its_site() {
         assert_eq!(reply.status, want, "{path} {size}");
         assert!(want == 200 || reply.text().contains("body_size"), "{}", reply.text());
     }
-    assert_eq!(origin.all().len(), 2);
+    assert_eq!(origin.all_requests().len(), 2);
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn uncacheable_responses_are_compressed_as_they_arrive() {
         (ScriptedOrigin::start().await, Gate::closed(), "text ".repeat(1000));
     let private =
         || ok(text.clone()).header("content-type", "text/html").header("cache-control", "private");
-    origin.script("/", private().header("etag", "\"a\"").then_behind(&gate, "end"));
+    origin.script("/", private().header("etag", "\"a\"").then_wait_for(&gate, "end"));
     origin.script("/plain", private().header("cache-control", "no-transform"));
     let edge = EdgeProcess::start(&origin, site("compression.uncacheable = true")).await;
     let plain = get(&edge, "/plain", &[("accept-encoding", "gzip")]).await;
@@ -123,13 +123,13 @@ async fn uncacheable_responses_are_compressed_as_they_arrive() {
 
     let mut client = Client::http1(edge.url()).await.unwrap();
     let request = Request::get("/").header("accept-encoding", "gzip").body(Bytes::new()).unwrap();
-    let (head, mut body) = client.open(request).await.unwrap().into_parts();
+    let (head, mut body) = client.send_streaming(request).await.unwrap().into_parts();
     assert_eq!(head.headers["content-encoding"], "gzip");
     assert_eq!(head.headers["etag"], "W/\"a\"");
     let (mut packed, mut unpacked) = (Vec::new(), Vec::new());
     // The first part is readable while the origin holds back the second.
     while unpacked.len() < text.len() {
-        let frame = timeout(PATIENCE, body.frame()).await.unwrap().unwrap().unwrap();
+        let frame = timeout(WAIT_TIMEOUT, body.frame()).await.unwrap().unwrap().unwrap();
         packed.extend(frame.into_data().unwrap());
         unpacked.clear();
         GzDecoder::new(&packed[..]).read_to_end(&mut unpacked).unwrap_err();
@@ -145,7 +145,7 @@ async fn uncacheable_responses_are_compressed_as_they_arrive() {
 #[tokio::test]
 async fn reads_an_htpasswd_file_with_the_default_hash_of_apache() {
     let (origin, file) = (ScriptedOrigin::start().await, tempfile::NamedTempFile::new().unwrap());
-    origin.otherwise(cacheable("page"));
+    origin.script_default(cacheable("page"));
     std::fs::write(file.path(), "anna:$apr1$vZ.5dLcY$bQE3FOJLG84lFJjTgDnyv1\r\n").unwrap();
     let text = rule("/*", &format!("basic_auth.htpasswd_file = {:?}", file.path()));
     let mut edge = EdgeProcess::start(&origin, site(&text)).await;

@@ -9,7 +9,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::raw::{exchange, is_whole, status};
+use meridian_tests::raw::{exchange, is_complete_response, status};
 
 use crate::conformance::site_rules::rules;
 
@@ -125,7 +125,7 @@ const WAYS: [(&str, &str); 44] = [
 async fn origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     let page = ok(CONTENT).header("cache-control", "max-age=3600").header("etag", "\"a\"");
-    origin.otherwise(page);
+    origin.script_default(page);
     origin
 }
 
@@ -151,7 +151,7 @@ async fn answer(url: &str, start: &str, fields: &str) -> String {
     let has_body = !start.starts_with("HEAD");
     let enough = |text: &str| {
         let is_bare = text.contains("\r\n\r\n") && matches!(status(text), 101 | 304);
-        is_whole(text) || is_bare || !has_body && text.contains("\r\n\r\n")
+        is_complete_response(text) || is_bare || !has_body && text.contains("\r\n\r\n")
     };
     exchange(url, head.as_bytes(), enough).await
 }
@@ -179,7 +179,7 @@ struct Multiplexed {
 impl Multiplexed {
     async fn to(edge: &EdgeProcess) -> Self {
         let http2 = Client::http2(edge.https()).await.unwrap();
-        Self { http2, http3: Http3::to(edge.https(), "127.0.0.1").await.unwrap() }
+        Self { http2, http3: Http3::connect(edge.https(), "127.0.0.1").await.unwrap() }
     }
 
     async fn send(&mut self, request: &Request<Bytes>) -> [Reply; 2] {
@@ -208,7 +208,7 @@ async fn use_up(edge: &EdgeProcess, layer: &Layer) {
 }
 
 async fn over_all(origin: &ScriptedOrigin, layer: &'static Layer) -> EdgeProcess {
-    EdgeProcess::over_http3(&origin.address(), &[&["127.0.0.1"]], protected(layer)).await
+    EdgeProcess::with_http3(&origin.address(), &[&["127.0.0.1"]], protected(layer)).await
 }
 
 #[tokio::test]
@@ -295,7 +295,7 @@ async fn stale_pages_stay_protected_when_the_origin_is_gone() {
     for layer in &LAYERS {
         let origin = ScriptedOrigin::start().await;
         let page = ok(CONTENT).header("cache-control", "max-age=0, stale-if-error=3600");
-        origin.otherwise(page.header("etag", "\"a\""));
+        origin.script_default(page.header("etag", "\"a\""));
         let edge = EdgeProcess::start(&origin, protected(layer)).await;
         enters(&edge, layer).await;
         use_up(&edge, layer).await;
@@ -329,7 +329,7 @@ async fn a_shield_refuses_clients_but_answers_edges() {
         })
         .await;
         enters(&child, layer).await;
-        let from_child = origin.all();
+        let from_child = origin.all_requests();
         assert!(from_child.iter().all(|seen| seen.headers.get_all("via").iter().count() == 2));
         for edge in [&shield, &child] {
             use_up(edge, layer).await;

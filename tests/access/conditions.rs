@@ -53,7 +53,7 @@ async fn clients_that_match_and_clients_that_do_not_share_no_response() {
 #[tokio::test]
 async fn the_office_needs_no_password() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("staff"));
+    origin.script_default(cacheable("staff"));
     let text = rule("/staff/*", &format!("unless = {{ network = ['10.0.0.0/8'] }}\n{PASSWORDS}"));
     let edge = EdgeProcess::start(&origin, site(&text)).await;
     let rows: [(Headers<'_>, u16); 5] =
@@ -66,7 +66,7 @@ async fn the_office_needs_no_password() {
 #[tokio::test]
 async fn unless_exempts_no_other_spelling_of_a_protected_path() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("page"));
+    origin.script_default(cacheable("page"));
     let text = rule("/staff/*", &format!("unless = {{ path = ['/staff/open/*'] }}\n{PASSWORDS}"))
         + "[[rule]]\nwhen.path_regex = ['\\.(env|sql)$']\nrespond.status = 404";
     let edge = EdgeProcess::start(&origin, site(&text)).await;
@@ -84,7 +84,7 @@ async fn unless_exempts_no_other_spelling_of_a_protected_path() {
     for (path, want) in rows {
         assert_eq!(get(&edge, path, &[]).await.status, want, "{path}");
     }
-    assert_eq!(origin.all().len(), 2);
+    assert_eq!(origin.all_requests().len(), 2);
 }
 
 #[tokio::test]

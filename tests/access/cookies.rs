@@ -5,13 +5,13 @@ use std::path::Path;
 use meridian_config::load::parse_site;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 use crate::access::fixtures::{cacheable, get, rule, site};
 
 /// Answers with the cookies of the request, without any caching header.
 fn echo_cookies(origin: &ScriptedOrigin, path: &str) {
-    origin.script_fn(path, |seen: &Seen| ok(seen.header("cookie").unwrap_or("none").to_owned()));
+    origin.script_fn(path, |seen: &ReceivedRequest| ok(seen.header("cookie").unwrap_or("none").to_owned()));
 }
 
 #[tokio::test]
@@ -41,7 +41,7 @@ async fn nor_does_an_error_page() {
     .await;
     for code in [404, 500] {
         let path = format!("/{code}");
-        origin.script_fn(&path, move |seen: &Seen| {
+        origin.script_fn(&path, move |seen: &ReceivedRequest| {
             status(code).body(seen.header("cookie").unwrap_or("none").to_owned())
         });
         assert_eq!(get(&edge, &path, &[("cookie", "s=anna")]).await.text(), "s=anna");
@@ -52,7 +52,7 @@ async fn nor_does_an_error_page() {
 #[tokio::test]
 async fn nor_does_a_page_with_only_an_etag_replace_an_error() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| match seen.header("cookie") {
+    origin.script_fn("/a", |seen: &ReceivedRequest| match seen.header("cookie") {
         Some(cookie) => ok(cookie.to_owned()).header("etag", "\"1\""),
         None => status(503),
     });

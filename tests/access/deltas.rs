@@ -10,7 +10,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use sha2::{Digest, Sha256};
 
 use crate::access::fixtures::{
@@ -78,7 +78,7 @@ async fn upgrade(edge: &EdgeProcess, old: &str, path: &str, headers: &[(&str, &s
     let usual = usual.filter(|(name, _)| headers.iter().all(|(own, _)| own != name));
     let all: Vec<_> = usual.chain(headers.iter().copied()).collect();
     let is_done = |reply: &Reply| reply.header("delta-status") != Some("pending");
-    let reply = eventually("the job ends", PATIENCE, async || {
+    let reply = eventually("the job ends", WAIT_TIMEOUT, async || {
         Some(get(edge, path, &all).await).filter(is_done)
     })
     .await;
@@ -123,7 +123,7 @@ async fn a_delta_is_a_form_of_its_own() {
     let delta = upgrade(&edge, OLD, NEW, &[]).await;
     assert!(delta.body.len() < 100, "{delta:?}");
     let is_counted = async || (edge.metric("edge_deltas_total").await == 2.0).then_some(());
-    eventually("both are counted", PATIENCE, is_counted).await;
+    eventually("both are counted", WAIT_TIMEOUT, is_counted).await;
     assert!(edge.metric("edge_store_bytes").await > before);
     assert!(edge.metric("edge_delta_saved_bytes_total").await > 6_000.0);
     let coded = get(&edge, NEW, &[BROWSER]).await;
@@ -147,7 +147,7 @@ async fn a_delta_is_a_form_of_its_own() {
     for header in refusals {
         assert_eq!(find_status(&edge, OLD, NEW, &[header]).await, "none", "{header:?}");
     }
-    assert_eq!(origin.all().len(), 3);
+    assert_eq!(origin.all_requests().len(), 3);
 }
 
 #[tokio::test]
@@ -240,7 +240,7 @@ async fn clients_cannot_cause_unbounded_work() {
     for (id, want) in [("/app-other.js", "no_saving"), (OLD, "hit"), ("/app-0.js", "max_deltas")] {
         assert_eq!(find_status(&edge, id, NEW, &[]).await, want);
     }
-    assert_eq!(origin.all().len(), paths.len());
+    assert_eq!(origin.all_requests().len(), paths.len());
 }
 
 #[tokio::test]
@@ -311,7 +311,7 @@ async fn both_versions_may_come_from_disk() {
         let url = format!("{}/v1/status", edge.admin());
         let is_on =
             async || (Client::get(&url).await.json().pointer("/disk/state")? == "on").then_some(());
-        eventually("the edge has read its disk", PATIENCE, is_on).await;
+        eventually("the edge has read its disk", WAIT_TIMEOUT, is_on).await;
         fill_cache(&edge, paths, &[]).await;
         assert_eq!(find_status(&edge, OLD, NEW, &[]).await, "hit");
         if paths.contains(&OLD) {

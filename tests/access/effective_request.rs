@@ -3,8 +3,8 @@
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{
     ANNA, PASSWORDS, cacheable, echo_header, function, get, rule, site, start_shielded,
@@ -86,7 +86,7 @@ async fn an_underscore_does_not_smuggle_a_controlled_header() {
             "none",
             "{text}"
         );
-        assert_eq!(origin.all()[0].header("x_other"), Some("1"));
+        assert_eq!(origin.all_requests()[0].header("x_other"), Some("1"));
     }
 }
 
@@ -122,7 +122,7 @@ async fn rate_limits_and_shields_see_the_headers_that_rules_remove() {
     let from_elsewhere =
         get(&edge, "/c", &[("x-key", "one"), ("x-forwarded-for", "10.0.0.2")]).await;
     assert_eq!(from_elsewhere.status, 429);
-    for seen in origin.all() {
+    for seen in origin.all_requests() {
         assert_eq!((seen.header("x-key"), seen.headers.get_all("via").iter().count()), (None, 2));
     }
 }
@@ -154,7 +154,7 @@ async fn a_shield_that_would_miss_a_rule_is_skipped() {
 #[tokio::test]
 async fn a_head_refreshes_nothing_past_the_rules_for_a_get() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let page = ok(seen.header("cookie").unwrap_or("none").to_owned());
         page.header("cache-control", "max-age=0, stale-while-revalidate=3600")
     });
@@ -164,10 +164,10 @@ async fn a_head_refreshes_nothing_past_the_rules_for_a_get() {
     let url = format!("{}/a", edge.url());
     let head = Client::request(Method::HEAD, &url, &[("cookie", "s=anna")], "".into()).await;
     assert!(head.cache_status().contains("hit"), "{head:?}");
-    eventually("the page is refreshed", PATIENCE, async || {
+    eventually("the page is refreshed", WAIT_TIMEOUT, async || {
         assert_eq!(get(&edge, "/a", &[]).await.text(), "none");
         (origin.count("/a") > 1).then_some(())
     })
     .await;
-    assert!(origin.all().iter().all(|seen| seen.header("cookie").is_none()));
+    assert!(origin.all_requests().iter().all(|seen| seen.header("cookie").is_none()));
 }

@@ -1,10 +1,10 @@
 //! A setting that would protect nothing is refused, or refuses all clients if it is stored already.
 
 use meridian_tests::client::Client;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::access::fixtures::{ANNA, PASSWORDS, cacheable, check_edge, function, get, rule, site};
@@ -41,8 +41,8 @@ async fn only_an_empty_table_cancels_a_rule() {
 #[tokio::test]
 async fn a_stored_rule_that_protects_nothing_refuses_all() {
     let (origin, replica, state) =
-        (ScriptedOrigin::start().await, port(), tempfile::tempdir().unwrap());
-    origin.otherwise(cacheable("page"));
+        (ScriptedOrigin::start().await, reserve_port(), tempfile::tempdir().unwrap());
+    origin.script_default(cacheable("page"));
     let rows = [
         // rule, its setting, status
         ("users", json!({"passwords": {"htpasswd": ""}}), 401),
@@ -63,7 +63,7 @@ async fn a_stored_rule_that_protects_nothing_refuses_all() {
     let token = state.path().join("token");
     std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
     let mut edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers.insert("down".parse().unwrap(), bound(&replica).to_string().parse().unwrap());
+        edge.peers.insert("down".parse().unwrap(), bound_address(&replica).to_string().parse().unwrap());
         let control = format!(
             "replicas = ['down']\nready_after = '100ms'\ntoken_file = {token:?}\nstate = {:?}",
             state.path()
@@ -75,7 +75,7 @@ async fn a_stored_rule_that_protects_nothing_refuses_all() {
         assert_eq!(get(&edge, &format!("/{name}"), &[ANNA]).await.status, want, "{name}");
     }
     edge.process().signal(Signal::TERM);
-    let log = edge.process().end().await.stderr;
+    let log = edge.process().wait().await.stderr;
     assert!(log.contains("the rule rejects every client"), "{log}");
 }
 
@@ -121,7 +121,7 @@ async fn a_protected_error_page_is_shown_only_to_clients_that_may_see_it() {
     ];
     let edge = EdgeProcess::start(&origin, site(&rules.concat())).await;
     // The pages are fetched in the order of their paths.
-    eventually("the edge has the pages", PATIENCE, async || {
+    eventually("the edge has the pages", WAIT_TIMEOUT, async || {
         let explained =
             Client::get(&format!("{}/v1/explain?url=/staff/oops.html", edge.admin())).await;
         explained.json()["stored"].get(0).map(drop)

@@ -5,8 +5,8 @@ use std::path::Path;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok};
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::process::{ProcessOutput, Process};
 use tempfile::NamedTempFile;
 
 pub(crate) const PASSWORDS: &str = "basic_auth = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }";
@@ -63,7 +63,7 @@ pub(crate) fn cacheable(body: impl Into<String>) -> Script {
 
 /// Answers requests for `path` with the value of a header, or `none`.
 pub(crate) fn echo_header(origin: &ScriptedOrigin, path: &str, name: &'static str) {
-    origin.script_fn(path, move |seen: &Seen| cacheable(seen.header(name).unwrap_or("none")));
+    origin.script_fn(path, move |seen: &ReceivedRequest| cacheable(seen.header(name).unwrap_or("none")));
 }
 
 pub(crate) async fn get(edge: &EdgeProcess, path: &str, headers: &[(&str, &str)]) -> Reply {
@@ -71,7 +71,7 @@ pub(crate) async fn get(edge: &EdgeProcess, path: &str, headers: &[(&str, &str)]
 }
 
 /// Runs `meridian check` on an edge in `folder` with the origins `web` and `api`, and then `text`.
-pub(crate) async fn check_edge(folder: &Path, text: &str, flags: &[&str]) -> Ended {
+pub(crate) async fn check_edge(folder: &Path, text: &str, flags: &[&str]) -> ProcessOutput {
     let file = folder.join("edge.toml");
     let head = "name = 'fra-1'\nregion = 'fra'\nlisten = '127.0.0.1:0'\nadmin = '127.0.0.1:0'\n\
                 [peers]\nweb = '127.0.0.1:1'\napi = '127.0.0.1:2'\n\

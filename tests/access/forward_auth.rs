@@ -3,7 +3,7 @@
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
 
 use crate::access::fixtures::{cacheable, check_edge, echo_header, function, get, rule, site};
 
@@ -13,8 +13,8 @@ const BEN: (&str, &str) = ("cookie", "sso=ben");
 /// An application, a service that knows users by a cookie, and an edge with `text`, in which `AUTH` is that service.
 async fn start(text: &str) -> (ScriptedOrigin, ScriptedOrigin, EdgeProcess) {
     let (origin, auth) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
-    origin.otherwise(cacheable("page"));
-    auth.script_fn("", |seen: &Seen| {
+    origin.script_default(cacheable("page"));
+    auth.script_fn("", |seen: &ReceivedRequest| {
         match seen.header("cookie").and_then(|line| line.strip_prefix("sso=")) {
             Some("guest") => ok(""),
             Some(user) => status(202).header("remote-user", user).header("set-cookie", "fresh=1"),
@@ -46,7 +46,7 @@ async fn the_service_decides_each_request() {
     }
     assert_eq!(get(&edge, "/x/..%2fstaff/a", &[ANNA]).await.status, 400);
     assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
-    assert_eq!((origin.all().len(), auth.all().len()), (2, 7));
+    assert_eq!((origin.all_requests().len(), auth.all_requests().len()), (2, 7));
 }
 
 #[tokio::test]
@@ -77,8 +77,8 @@ async fn only_the_service_sets_the_identity() {
             "{path} {cookie:?}"
         );
     }
-    assert_eq!(origin.all().len(), 4);
-    assert!(origin.all().iter().all(|seen| !seen.headers.values().any(|value| value == "root")));
+    assert_eq!(origin.all_requests().len(), 4);
+    assert!(origin.all_requests().iter().all(|seen| !seen.headers.values().any(|value| value == "root")));
     let purged = Client::request(
         Method::POST,
         &format!("{}/v1/purges", edge.admin()),
@@ -88,7 +88,7 @@ async fn only_the_service_sets_the_identity() {
     .await;
     assert!(purged.status.is_success());
     get(&edge, "/me", &[BEN]).await;
-    assert_eq!(origin.all().len(), 5, "a purge of the URL covers each user");
+    assert_eq!(origin.all_requests().len(), 5, "a purge of the URL covers each user");
 }
 
 #[tokio::test]
@@ -114,9 +114,9 @@ async fn on_misses_it_protects_the_origin_and_leaves_hits_alone() {
             Some(&*format!("/challenge?to=http%3A%2F%2Fa%2Fp%3F{number}"))
         );
     }
-    assert!(origin.all().is_empty());
+    assert!(origin.all_requests().is_empty());
     assert_eq!(get(&edge, "/p", &[ANNA]).await.text(), "page");
-    assert_eq!((get(&edge, "/p", &[]).await.text(), auth.all().len()), ("page", 51));
+    assert_eq!((get(&edge, "/p", &[]).await.text(), auth.all_requests().len()), ("page", 51));
     assert_eq!(get(&edge, "/staff/a", &[ANNA]).await.text(), "page");
     assert_eq!(get(&edge, "/staff/a", &[]).await.status, 401, "the later rule replaces no login");
 }
@@ -126,17 +126,17 @@ async fn a_failing_service_lets_nobody_in() {
     let text = rule("/staff/*", "forward_auth = { AUTH }")
         + &rule("/open", "forward_auth = { AUTH, on = 'misses', on_error = 'pass' }");
     let (_origin, auth, edge) = start(&text).await;
-    for failure in [status(500), ok(vec![0; 70_000]), ok("a").then_cut()] {
-        auth.otherwise(failure);
-        assert_eq!(get(&edge, "/staff/a", &[ANNA]).await.code(), "auth_failed");
+    for failure in [status(500), ok(vec![0; 70_000]), ok("a").then_abort()] {
+        auth.script_default(failure);
+        assert_eq!(get(&edge, "/staff/a", &[ANNA]).await.problem_code(), "auth_failed");
     }
     assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
 
     let (origin, hung) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
-    hung.otherwise(ok("").behind(&Gate::closed()));
+    hung.script_default(ok("").wait_for(&Gate::closed()));
     let text = format!("[[rule]]\nforward_auth = {{ url = '{}', timeout = '10ms' }}", hung.url());
     let edge = EdgeProcess::start(&origin, site(&text)).await;
-    assert_eq!(get(&edge, "/", &[ANNA]).await.code(), "auth_failed");
+    assert_eq!(get(&edge, "/", &[ANNA]).await.problem_code(), "auth_failed");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use meridian_tests::client::{self, Client};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 use crate::access::fixtures::{
     ANNA, NETWORKS, OFFICE, PASSWORDS, cacheable, function, get, rule, site,
@@ -38,7 +38,7 @@ async fn start_auth_service() -> (ScriptedOrigin, String) {
 }
 
 /// What a lax framework does with a request, as `METHOD /path`.
-fn describe_action(seen: &Seen) -> String {
+fn describe_action(seen: &ReceivedRequest) -> String {
     let find = |names: [&str; 4]| names.into_iter().find_map(|name| seen.header(name));
     let path = find(PATH_OVERRIDES).unwrap_or(&seen.path).replace("..;", "..");
     let method = find(METHOD_OVERRIDES).unwrap_or(seen.method.as_str());
@@ -87,7 +87,7 @@ async fn an_auth_service_gets_the_normalised_target() {
     let (origin, (auth, setting)) = (start_origin().await, start_auth_service().await);
     let edge = EdgeProcess::start(&origin, site(&format!("[[rule]]\n{setting}"))).await;
     get(&edge, "/a/../%73taff/./pay?to=../b", &[("host", "a.example")]).await;
-    let seen = auth.all().pop().unwrap();
+    let seen = auth.all_requests().pop().unwrap();
     assert_eq!(
         ["x-forwarded-uri", "x-original-uri", "x-original-url"].map(|name| seen.header(name)),
         ["/staff/pay?to=../b", "/staff/pay?to=../b", "http://a.example/staff/pay?to=../b"]
@@ -119,7 +119,7 @@ async fn an_auth_service_gets_the_overriding_method() {
     let mut wrong = Mismatches::default();
     for name in METHOD_OVERRIDES {
         let refused = send(&edge, "POST /public/a", &[(name, "DELETE")]).await;
-        let seen = auth.all().pop().unwrap();
+        let seen = auth.all_requests().pop().unwrap();
         let got = (refused.status.as_u16(), seen.header("x-forwarded-method"));
         wrong.compare(name, got, (401, Some("DELETE")));
         let allowed = send(&edge, "POST /public/a", &[(name, "DELETE"), STAFF]).await;

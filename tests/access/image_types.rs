@@ -2,7 +2,7 @@
 
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest};
 
 use crate::access::fixtures::{cacheable, get, rule, site, start_shielded};
 
@@ -44,7 +44,7 @@ const CLIENTS: [(&[&str], &str); 16] = [
 async fn start_resizer() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     for path in ["/img/a", "/img/raw", "/img/fixed", "/page"] {
-        origin.script_fn(path, |seen: &Seen| {
+        origin.script_fn(path, |seen: &ReceivedRequest| {
             cacheable(seen.header("accept").unwrap_or("none")).header("vary", "Accept")
         });
     }

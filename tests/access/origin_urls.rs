@@ -36,8 +36,8 @@ async fn a_route_and_the_site_use_one_path_at_two_servers() {
 #[tokio::test]
 async fn a_route_is_no_way_around_an_access_rule() {
     let (web, api) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
-    web.otherwise(cacheable("web"));
-    api.otherwise(cacheable("api"));
+    web.script_default(cacheable("web"));
+    api.script_default(cacheable("api"));
     // The rule is about a path of `web`, however the route names that server.
     for (server, want) in [(&web, 401), (&api, 200)] {
         let text = route(server, "/$1") + &rule("/staff/*", PASSWORDS);
@@ -50,7 +50,7 @@ async fn a_route_is_no_way_around_an_access_rule() {
 #[tokio::test]
 async fn no_request_leaves_the_base_path() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("page"));
+    origin.script_default(cacheable("page"));
     origin.script(
         "/blog/old",
         status(301).header("location", &format!("{}/blog/new?a", origin.url())),
@@ -66,7 +66,7 @@ async fn no_request_leaves_the_base_path() {
     for path in ["/..%2Fadmin", "/..;/admin", "/..%5Cadmin"] {
         assert_eq!(get(&edge, path, &[]).await.status, 400, "{path}");
     }
-    assert_eq!((origin.count("/blog/admin"), origin.all().len()), (1, 2));
+    assert_eq!((origin.count("/blog/admin"), origin.all_requests().len()), (1, 2));
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn start_pool(weights: [u16; 2], more: &str) -> (EdgeProcess, [ScriptedOri
     let origins = [ScriptedOrigin::start().await, ScriptedOrigin::start().await];
     let mut text = format!("origins = ['a', 'b']\nspread = true\n{more}\n");
     for ((name, origin), weight) in ["a", "b"].into_iter().zip(&origins).zip(weights) {
-        origin.otherwise(ok(name).header("cache-control", "no-store"));
+        origin.script_default(ok(name).header("cache-control", "no-store"));
         origin.script("/logo", cacheable(name));
         text += &format!(
             "[[upstream]]\nname = '{name}'\nurl = '{}'\nweight = {weight}\n",
@@ -106,7 +106,7 @@ async fn weights_divide_the_requests() {
     let (edge, [light, _heavy]) = start_pool([1, 4], "").await;
     let mut client = Client::http1(edge.url()).await.unwrap();
     for _ in 0..500 {
-        client.path("/").await;
+        client.get_path("/").await;
     }
     // 100 are expected, with a standard deviation of 9.
     assert!((40..=170).contains(&light.count("/")), "{}", light.count("/"));
@@ -123,7 +123,7 @@ async fn a_cookie_keeps_a_client_at_its_origin_until_that_fails() {
         assert_eq!((next.text(), next.header("set-cookie")), (first.text(), None));
     }
     let (chosen, other) = if first.text() == "a" { (a, "b") } else { (b, "a") };
-    chosen.otherwise(status(503));
+    chosen.script_default(status(503));
     let moved = get(&edge, "/", &cookie).await;
     assert_eq!(moved.text(), other);
     assert!(!moved.header("set-cookie").unwrap().starts_with(cookie[0].1));

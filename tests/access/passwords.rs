@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::process::Stdio;
 
-use meridian_tests::binary::meridian;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -35,7 +35,7 @@ async fn users_share_what_is_stored() {
     origin.script("/a", ok("a").header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, rules(RULE)).await;
     let asked = edge.get("/a").await;
-    assert_eq!((asked.status.as_u16(), asked.code().as_str()), (401, "unauthorized"));
+    assert_eq!((asked.status.as_u16(), asked.problem_code().as_str()), (401, "unauthorized"));
     let challenge = asked.header("www-authenticate");
     assert_eq!(challenge, Some("Basic realm=\"staff\", charset=\"UTF-8\""));
     assert_eq!(asked.header("cache-control"), Some("no-store"));
@@ -67,7 +67,7 @@ async fn guessing_ends_soon_and_users_go_on() {
     for _ in 0..6 {
         last = if last.status == 429 { last } else { get(&edge, "/a", WRONG[0]).await };
     }
-    assert_eq!((last.status.as_u16(), last.code().as_str()), (429, "too_many_attempts"));
+    assert_eq!((last.status.as_u16(), last.problem_code().as_str()), (429, "too_many_attempts"));
     let wait: u64 = last.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=60).contains(&wait), "{last:?}");
     assert_eq!(get(&edge, "/a", ANNA).await.status, 200, "her password is remembered");
@@ -91,7 +91,7 @@ async fn many_requests_of_a_page_wait_for_one_hash() {
 
 #[tokio::test]
 async fn the_command_makes_hashes_that_edges_take() {
-    let mut command = Command::new(meridian());
+    let mut command = Command::new(meridian_binary());
     command.args(["password", "dora"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut process = command.spawn().unwrap();
     process.stdin.take().unwrap().write_all("\u{feff}gehéim \r\n".as_bytes()).await.unwrap();

@@ -6,9 +6,9 @@ use std::path::Path;
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{cacheable, function, get, rule, site};
 use crate::access::mismatches::Mismatches;
@@ -21,11 +21,11 @@ const TOKEN: (&str, &str) = ("x-auth-token", "anna-secret");
 
 const PRESETS: [&str; 5] = ["wordpress", "django", "spa", "nextjs", "drupal"];
 
-fn is_anna(seen: &Seen) -> bool {
+fn is_anna(seen: &ReceivedRequest) -> bool {
     [COOKIE, BEARER, API_KEY, TOKEN].iter().any(|(name, value)| seen.header(name) == Some(value))
 }
 
-fn name_user(seen: &Seen) -> &'static str {
+fn name_user(seen: &ReceivedRequest) -> &'static str {
     if is_anna(seen) { "anna-secret" } else { "anonymous" }
 }
 
@@ -80,7 +80,7 @@ async fn a_default_ttl_does_not_apply_to_requests_with_identity_headers() {
             assert_eq!(get(&edge, &path, &[credentials]).await.text(), "anna-secret");
             wrong.compare(format!("{text} {path}"), edge.get(&path).await.text(), "anonymous");
         }
-        eventually("anonymous clients get a hit", PATIENCE, async || {
+        eventually("anonymous clients get a hit", WAIT_TIMEOUT, async || {
             edge.get("/").await.cache_status().contains("; hit").then_some(())
         })
         .await;
@@ -152,7 +152,7 @@ async fn responses_keyed_by_credentials_stay_off_the_disk() {
         wrong.compare(format!("{row}, origin requests"), origin.count("/me"), 1);
         // A clean shutdown finishes all writes.
         edge.process().signal(Signal::TERM);
-        edge.process().end().await;
+        edge.process().wait().await;
         let disk = edge.home().join("disk");
         assert!(search_files(&disk, "a page for all"), "{row}");
         wrong.compare(format!("{row}, on disk"), search_files(&disk, "anna-secret"), false);
@@ -173,7 +173,7 @@ const CACHING_FUNCTION: &str = "
 #[tokio::test]
 async fn a_function_caches_nothing_in_a_rehearsal() {
     let (origin, (_file, table)) = (ScriptedOrigin::start().await, function(CACHING_FUNCTION));
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     let edge = EdgeProcess::start(&origin, site(&table)).await;
     let (url, json) =
         (format!("{}/v1/rehearsals", edge.admin()), [("content-type", "application/json")]);
@@ -201,7 +201,7 @@ async fn a_function_does_not_cache_headers_with_variables() {
         await caches.default.put(request.url, response.clone());
         return response;";
     let (origin, (_file, table)) = (ScriptedOrigin::start().await, function(code));
-    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
     let rule = "[[rule]]\nwhen.path = ['/source']\nresponse_set = ['x-client: $client_ip']";
     let edge = EdgeProcess::start(&origin, site(&format!("{table}\n{rule}"))).await;
     assert_eq!(edge.get("/").await.header("x-client"), Some("127.0.0.1"));

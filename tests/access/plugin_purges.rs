@@ -100,7 +100,7 @@ async fn strangers_and_other_sites_are_refused() {
         400
     );
     assert_eq!(list_misses(&edge, "a.example").await, [""; 0]);
-    assert_eq!(origin.all().len(), PAGES.len());
+    assert_eq!(origin.all_requests().len(), PAGES.len());
 }
 
 #[tokio::test]

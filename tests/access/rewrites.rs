@@ -55,7 +55,7 @@ async fn a_signature_for_either_url_passes_and_is_in_no_key() {
         let reply = get(&edge, &format!("/en/staff/pay?signature={}", sign(signed)), &[]).await;
         assert_eq!(reply.status, want, "{signed}: {reply:?}");
     }
-    assert_eq!(origin.all().len(), 1, "both signatures share one cached response");
+    assert_eq!(origin.all_requests().len(), 1, "both signatures share one cached response");
 }
 
 #[tokio::test]

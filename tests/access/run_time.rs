@@ -4,7 +4,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 const PAGE: &str = "/staff/page";
@@ -21,7 +21,7 @@ async fn put(cluster: &Cluster, rule: &Value) {
     let url = format!("{}/v1/config/site/default", cluster.file().controls[0].url);
     let site = json!({"default": true, "origins": ["origin-1"], "rule": [rule]});
     let (body, token) = (json!({ "value": site }).to_string(), cluster.token());
-    eventually("the rule is written", PATIENCE, async || {
+    eventually("the rule is written", WAIT_TIMEOUT, async || {
         let reply = Client::put_json(&url, &body, Some(&token)).await;
         assert!(!reply.status.is_client_error(), "{reply:?}");
         reply.status.is_success().then_some(())
@@ -56,7 +56,7 @@ async fn a_new_rule_protects_what_is_stored_at_every_listener() {
     }
     put_users(&cluster, &json!({ "anna": HASHES[0] })).await;
     for page in &pages {
-        eventually("the page is protected", PATIENCE, async || {
+        eventually("the page is protected", WAIT_TIMEOUT, async || {
             (Client::get(page).await.status == 401).then_some(())
         })
         .await;
@@ -72,7 +72,7 @@ async fn a_new_rule_protects_what_is_stored_at_every_listener() {
     // The user is gone at once, though the edge remembers the password.
     put_users(&cluster, &json!({ "ben": HASHES[1] })).await;
     for page in &pages {
-        eventually("the user has left", PATIENCE, async || {
+        eventually("the user has left", WAIT_TIMEOUT, async || {
             (Client::get_with(page, &ANNA).await.status == 401).then_some(())
         })
         .await;
@@ -84,7 +84,7 @@ async fn a_new_rule_protects_what_is_stored_at_every_listener() {
 /// Waits until the URL gets this status.
 async fn becomes(url: &str, status: u16) {
     let what = format!("{url} is answered with {status}");
-    eventually(what, PATIENCE, async || (Client::get(url).await.status == status).then_some(()))
+    eventually(what, WAIT_TIMEOUT, async || (Client::get(url).await.status == status).then_some(()))
         .await;
 }
 

@@ -4,7 +4,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 
 use crate::conformance::site_rules::rules;
@@ -41,7 +41,7 @@ async fn site() -> (ScriptedOrigin, EdgeProcess) {
 
 pub(super) fn refused(reply: &Reply) -> String {
     assert_eq!(reply.status, 403, "{reply:?}");
-    reply.code()
+    reply.problem_code()
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn signatures_are_not_part_of_what_is_stored() {
     let explained = Client::get(&question).await;
     assert!(!explained.text().contains("mac="), "{}", explained.text());
     assert_eq!(explained.json()["next"]["decision"], "hit", "{}", explained.text());
-    let logged = eventually("the requests are logged", PATIENCE, async || {
+    let logged = eventually("the requests are logged", WAIT_TIMEOUT, async || {
         let text = edge.process().stderr();
         (text.matches("/film/1.mp4").count() >= 4).then_some(text)
     });
@@ -79,7 +79,7 @@ async fn no_header_leads_from_a_signed_path_to_another() {
         // The second request is not shared, so it keeps the headers that a shared fetch loses.
         for _ in 0..2 {
             assert_eq!(Client::get_with(&url, &headers).await.text(), "live");
-            let seen = origin.all().pop().unwrap();
+            let seen = origin.all_requests().pop().unwrap();
             assert_eq!(headers.map(|(name, _)| seen.header(name)), [None; 2], "{words:?}");
         }
     }

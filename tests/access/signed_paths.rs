@@ -6,7 +6,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::access::fixtures::{
@@ -30,7 +30,7 @@ async fn sign_directory(directory: &str, flags: &[&str]) -> String {
 
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("video"));
+    origin.script_default(cacheable("video"));
     origin
 }
 
@@ -42,7 +42,7 @@ async fn start_site(text: &str) -> (ScriptedOrigin, EdgeProcess) {
 }
 
 fn list_paths(origin: &ScriptedOrigin) -> Vec<String> {
-    origin.all().into_iter().map(|seen| seen.path).collect()
+    origin.all_requests().into_iter().map(|seen| seen.path).collect()
 }
 
 #[tokio::test]
@@ -60,7 +60,7 @@ async fn viewers_share_the_cache_and_no_report_has_their_signatures() {
     let (log, tail) =
         (edge.home().join("access.log"), format!("{}/v1/traffic/tail?from=0", edge.admin()));
     // Requests are sampled for the top lists, so they go on until every report has one.
-    let reports = eventually("every report has the segment", PATIENCE, async || {
+    let reports = eventually("every report has the segment", WAIT_TIMEOUT, async || {
         let mut reports = Vec::new();
         for start in starts.iter().cycle().take(16) {
             let reply =
@@ -77,7 +77,7 @@ async fn viewers_share_the_cache_and_no_report_has_their_signatures() {
     .await;
     assert!(reports.contains(&page("")) && !reports.contains(TOKEN), "{reports}");
     assert_eq!(list_paths(&origin), ["/film/1/a.ts?q=1"]);
-    assert_eq!(origin.all()[0].header("referer"), Some(&*page("")));
+    assert_eq!(origin.all_requests()[0].header("referer"), Some(&*page("")));
     assert_eq!(refused(&edge.get("/film/1/a.ts?q=1").await), "not_signed");
 }
 
@@ -105,11 +105,11 @@ async fn no_spelling_leaves_the_signed_directory() {
     for client in [Client::http1(edge.url()).await, Client::http2(edge.url()).await] {
         let mut client = client.unwrap();
         for path in outside {
-            let reply = client.path(&format!("{start}{path}")).await;
+            let reply = client.get_path(&format!("{start}{path}")).await;
             assert_eq!(refused(&reply), "signed_for_other_path", "{path}");
         }
         for path in ["/film/1/a", "/film/1/hd/../a", "/%66ilm/1/a"] {
-            assert_eq!(client.path(&format!("{start}{path}")).await.text(), "video", "{path}");
+            assert_eq!(client.get_path(&format!("{start}{path}")).await.text(), "video", "{path}");
         }
     }
     assert_eq!(list_paths(&origin), ["/film/1/a"]);
@@ -156,7 +156,7 @@ async fn other_access_rules_apply_at_the_edge_its_function_and_its_shield() {
         let [edge, _shield] = start_shielded(&origin, &text).await;
         let link = format!("{start}/staff/pay");
         assert_eq!(get(&edge, &link, &[credentials]).await.text(), "pay");
-        assert_eq!(origin.all()[0].headers.get_all("via").iter().count(), 2);
+        assert_eq!(origin.all_requests()[0].headers.get_all("via").iter().count(), 2);
         assert_eq!(edge.get(&link).await.status, refusal);
         assert_eq!(refused(&edge.get(&format!("{start}/music/a")).await), "signature_invalid");
         for disguised in
@@ -242,7 +242,7 @@ async fn commands_and_the_front_door_accept_signed_links() {
         assert_eq!(Client::get(link).await.text(), "video");
         assert_eq!(origin.count(path), fetches, "{flag} {target}");
     }
-    assert!(!format!("{:?}", origin.all()).contains(TOKEN));
+    assert!(!format!("{:?}", origin.all_requests()).contains(TOKEN));
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ const OPEN: [&str; 7] =
 
 async fn start(text: &str) -> (ScriptedOrigin, EdgeProcess) {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(cacheable("page"));
+    origin.script_default(cacheable("page"));
     let edge = EdgeProcess::start(&origin, site(text)).await;
     (origin, edge)
 }

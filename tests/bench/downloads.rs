@@ -19,7 +19,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
 use meridian_tests::process::{measure_memory, raise_open_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
@@ -44,7 +44,7 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     raise_open_files();
     let origin = ScriptedOrigin::with_send_buffer(Some(64 << 10)).await;
     let file = Bytes::from(vec![b'x'; FILE]);
-    origin.script_fn("", move |seen: &Seen| {
+    origin.script_fn("", move |seen: &ReceivedRequest| {
         let length = if seen.path.starts_with("/file") { FILE } else { PAGE };
         ok(file.slice(..length)).header("cache-control", "max-age=600")
     });

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
 use meridian_tests::process::freeze;
 use tokio::time::interval;
 
@@ -27,10 +27,10 @@ const PHASE: Duration = Duration::from_secs(6);
 
 pub(crate) async fn run() -> io::Result<()> {
     let (origin, file) = (ScriptedOrigin::start().await, Bytes::from(vec![b'x'; FILE]));
-    origin.script_fn("", move |seen: &Seen| {
+    origin.script_fn("", move |seen: &ReceivedRequest| {
         let length = if seen.path.starts_with("/file") { FILE } else { PAGE };
         let delay = Duration::from_millis(if seen.path.starts_with("/slow") { 200 } else { 0 });
-        let script = ok(file.slice(..length)).after(delay).header("etag", "\"1\"");
+        let script = ok(file.slice(..length)).with_delay(delay).header("etag", "\"1\"");
         script.header("cache-control", "max-age=600")
     });
     let layout = ["--regions", "fra,iad", "--edges", "2", "--shield", "iad"];

@@ -21,7 +21,7 @@ const RUNS: usize = 5;
 pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     let origin = ScriptedOrigin::start().await;
     let page = format!("<link rel=stylesheet href=/site.css>{}", "<p>text</p>".repeat(200));
-    origin.otherwise(
+    origin.script_default(
         ok(page).header("content-type", "text/html").header("cache-control", "max-age=3600"),
     );
     let url = origin.url();
@@ -32,7 +32,7 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     for edge in cluster.file().edges {
         let mut client = Client::http1(&edge.url).await.map_err(io::Error::other)?;
         for path in &paths {
-            client.path(path).await;
+            client.get_path(path).await;
         }
     }
     let file = cluster.home().join("urls.txt");

@@ -138,7 +138,7 @@ async fn deaths(mut cluster: Cluster, out: &mut impl Write) -> std::io::Result<(
     for death in 0..5 {
         let controls = Control::all(&cluster);
         let (leader, other) = roles(&controls).await;
-        let node = cluster.file().controls.into_iter().find(|node| leader.is(&node.url)).unwrap();
+        let node = cluster.file().controls.into_iter().find(|node| leader.has_url(&node.url)).unwrap();
         let begun = Instant::now();
         let killed = cluster.kill(&node.name);
         let key = format!("death-{death}");
@@ -150,7 +150,7 @@ async fn deaths(mut cluster: Cluster, out: &mut impl Write) -> std::io::Result<(
             }
         }
         times.push(begun.elapsed());
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
     }
     say("leader killed, until a purge is accepted", times, None)?;
     out.flush()

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::many_sites::{format_host, put_sites, start_new_edge};
-use meridian_tests::process::{Signal, freeze, memory};
+use meridian_tests::process::{Signal, freeze, read_proc_memory};
 use serde_json::json;
 
 pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
@@ -23,7 +23,7 @@ pub(crate) async fn run(arguments: &[String]) -> io::Result<()> {
     let sites = sites.map_err(io::Error::other)?;
     let options = arguments.iter().skip(1).map(String::as_str);
     let cluster = Cluster::start(&options.chain(["--direct"]).collect::<Vec<_>>()).await;
-    let (control, mut out, tenth) = (Control::of(&cluster), io::stdout(), sites / 10);
+    let (control, mut out, tenth) = (Control::for_cluster(&cluster), io::stdout(), sites / 10);
 
     let first_rate = time_writes(&control, 0..tenth).await;
     let small = measure_new_edge(&cluster, tenth).await?;
@@ -62,13 +62,13 @@ async fn measure_new_edge(cluster: &Cluster, sites: usize) -> io::Result<Duratio
     let begun = Instant::now();
     let mut edge = start_new_edge(cluster, &format!("new-{sites}")).await;
     let (time, pid) = (begun.elapsed(), edge.process().pid());
-    let (cpu, peak) = (read_cpu_time(pid)?, memory(pid, "VmHWM") >> 20);
+    let (cpu, peak) = (read_cpu_time(pid)?, read_proc_memory(pid, "VmHWM") >> 20);
     writeln!(
         io::stdout(),
         "{sites} sites at a new edge: {cpu:.2?} of CPU, ready after {time:.2?}, {peak} MiB"
     )?;
     edge.process().signal(Signal::TERM); // it unregisters, so that purges do not wait for it
-    edge.process().end().await;
+    edge.process().wait().await;
     Ok(cpu)
 }
 

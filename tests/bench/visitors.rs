@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::Request;
-use meridian_tests::client::{Client, Failure};
+use meridian_tests::client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,7 @@ async fn visit(url: String, number: usize, choose: Choose, stop: CancellationTok
             };
             let reply = client.send(request).await?;
             kept = Some(client).filter(|_| reply.header("connection") != Some("close"));
-            Ok::<_, Failure>((reply.status.as_u16(), reply.body.len()))
+            Ok::<_, ClientError>((reply.status.as_u16(), reply.body.len()))
         };
         match exchange.await {
             Ok(got) if got == (200, length) => {}

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
 use sha2::{Digest, Sha256};
 
 /// The first is valid until [`MockS3::rotate_key`], and the second after that.
@@ -44,17 +44,17 @@ impl MockS3 {
     }
 
     /// The requests that did more than read an object in `media/public/`.
-    pub(crate) fn list_violations(&self) -> Vec<Seen> {
+    pub(crate) fn list_violations(&self) -> Vec<ReceivedRequest> {
         let allowed =
             ["host", "authorization", "range", "cdn-loop", "x-amz-date", "x-amz-content-sha256"];
-        let is_read = |seen: &Seen| {
+        let is_read = |seen: &ReceivedRequest| {
             let mut names = seen.headers.keys().map(http::HeaderName::as_str);
             matches!(seen.method.as_str(), "GET" | "HEAD")
                 && seen.body.is_empty()
                 && find_object(seen).is_some_and(|name| name.starts_with("media/public/"))
                 && names.all(|name| name.starts_with("if-") || allowed.contains(&name))
         };
-        self.server.all().into_iter().filter(|seen| !is_read(seen)).collect()
+        self.server.all_requests().into_iter().filter(|seen| !is_read(seen)).collect()
     }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn resolve_path(path: &str) -> String {
 }
 
 /// `BUCKET/NAME`; `None`: it is another operation.
-fn find_object(seen: &Seen) -> Option<String> {
+fn find_object(seen: &ReceivedRequest) -> Option<String> {
     let bucket = if seen.header("host")?.starts_with("media.") { "/media" } else { "" };
     let name = resolve_path(&format!("{bucket}{}", seen.path));
     (name.contains('/') && !name.ends_with('/') && !seen.path.contains('?')).then_some(name)
@@ -102,7 +102,7 @@ fn format_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
 }
 
-fn verify_signature(seen: &Seen, key: &str) -> Option<bool> {
+fn verify_signature(seen: &ReceivedRequest, key: &str) -> Option<bool> {
     let key: Vec<&str> = key.split(':').collect();
     let mut path = String::new();
     for byte in decode_path(&seen.path) {
@@ -145,7 +145,7 @@ fn format_error(code: u16, name: &str) -> Script {
 }
 
 /// `NAME.403.AccessDenied` is that error, and `NAME.stale` needs revalidation.
-fn read_object(seen: &Seen) -> Script {
+fn read_object(seen: &ReceivedRequest) -> Script {
     let Some(name) = find_object(seen) else {
         return ok("<ListBucketResult/>").header("content-type", "application/xml");
     };

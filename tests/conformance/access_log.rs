@@ -9,7 +9,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -53,28 +53,28 @@ async fn each_request_has_a_line() {
     origin.script("/large", lasting().body("x".repeat(300_000)));
     origin.script("/missing", status(404).body("none"));
     let gate = Gate::closed();
-    origin.script("/slow", ok("late").behind(&gate));
-    let mut edge = EdgeProcess::secured(&origin, &[&["127.0.0.1"]], in_json).await;
+    origin.script("/slow", ok("late").wait_for(&gate));
+    let mut edge = EdgeProcess::with_tls(&origin, &[&["127.0.0.1"]], in_json).await;
 
     let mut client = Client::http1(edge.url()).await.unwrap();
     for path in ["/a?secret=x", "/a?secret=x", "/large", "/large", "/missing"] {
-        client.path(path).await;
+        client.get_path(path).await;
     }
     let unchanged = Request::get("/a?secret=x").header("if-none-match", "\"a\"");
     client.send(unchanged.body("".into()).unwrap()).await.unwrap();
     let head = Request::builder().method(Method::HEAD).uri("/a?secret=x");
     client.send(head.body("".into()).unwrap()).await.unwrap();
-    Client::http2(edge.url()).await.unwrap().path("/a?secret=x").await;
+    Client::http2(edge.url()).await.unwrap().get_path("/a?secret=x").await;
     let mut secured = Client::http2(edge.https()).await.unwrap();
     for _ in 0..2 {
         secured.send(get("/a?secret=x")).await.unwrap();
     }
     let mut leaving = TcpStream::connect(edge.address()).await.unwrap();
     leaving.write_all(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
-    eventually("the origin is asked", PATIENCE, async || (origin.count("/slow") > 0).then_some(()))
+    eventually("the origin is asked", WAIT_TIMEOUT, async || (origin.count("/slow") > 0).then_some(()))
         .await;
     drop(leaving);
-    eventually("the edge notices that its client has left", PATIENCE, async || {
+    eventually("the edge notices that its client has left", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
     })
     .await;
@@ -100,10 +100,10 @@ async fn each_request_has_a_line() {
         ("edge_sent_bytes_total", 600_024.0),
         ("edge_access_log_lost_total", 0.0),
     ] {
-        eventually(name, PATIENCE, async || (edge.metric(name).await == count).then_some(())).await;
+        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == count).then_some(())).await;
     }
     edge.process().signal(Signal::TERM);
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
     let lines = lines(&edge);
     let mut found: Vec<String> = lines.iter().map(brief).collect();
     let mut want = want.map(str::to_owned).to_vec();
@@ -131,12 +131,12 @@ async fn a_full_disk_harms_no_request() {
     for _ in 0..20 {
         assert_eq!(edge.get("/a").await.text(), "page");
     }
-    eventually("all lines are lost", PATIENCE, async || {
+    eventually("all lines are lost", WAIT_TIMEOUT, async || {
         (edge.metric("edge_access_log_lost_total").await == 20.0).then_some(())
     })
     .await;
     edge.process().signal(Signal::TERM);
-    let ended = edge.process().end().await;
+    let ended = edge.process().wait().await;
     assert_eq!(ended.status.code(), Some(0), "{}", ended.stderr);
     assert_eq!(ended.stderr.matches("log lines are being dropped").count(), 1, "{}", ended.stderr);
     assert!(ended.stderr.contains("No space left on device"), "{}", ended.stderr);

@@ -12,7 +12,7 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::task::JoinSet;
 
 /// Concurrent clients, and the configured limit.
@@ -64,7 +64,7 @@ async fn start(is_adaptive: bool) -> (ScriptedOrigin, EdgeProcess, Arc<Busy>) {
     let origin = ScriptedOrigin::start().await;
     let busy = Arc::new(Busy::default());
     let same = Arc::clone(&busy);
-    origin.script_fn("/work", move |_| ok("done").after(same.delay()));
+    origin.script_fn("/work", move |_| ok("done").with_delay(same.delay()));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].resilience = Some(false);
         let origin = &mut edge.origin[0];
@@ -83,17 +83,17 @@ async fn limits_requests_to_a_slow_origin_until_it_recovers() {
     for _ in 0..4 {
         wave(&edge, &busy).await; // measures the normal latency
     }
-    eventually("nearly all are let through while it does well", PATIENCE, async || {
+    eventually("nearly all are let through while it does well", WAIT_TIMEOUT, async || {
         (wave(&edge, &busy).await > 24).then_some(())
     })
     .await;
     busy.is_ill.store(true, Ordering::SeqCst);
-    eventually("few are let through at once", PATIENCE, async || {
+    eventually("few are let through at once", WAIT_TIMEOUT, async || {
         (wave(&edge, &busy).await <= 12).then_some(())
     })
     .await;
     busy.is_ill.store(false, Ordering::SeqCst);
-    eventually("nearly all are let through again", PATIENCE, async || {
+    eventually("nearly all are let through again", WAIT_TIMEOUT, async || {
         (wave(&edge, &busy).await > 24).then_some(())
     })
     .await;
@@ -108,9 +108,9 @@ async fn without_the_limit_nothing_changes() {
         wave(&edge, &busy).await;
     }
     let (gate, before) = (Gate::closed(), origin.count("/work"));
-    origin.script("/work", ok("done").behind(&gate));
+    origin.script("/work", ok("done").wait_for(&gate));
     tokio::join!(wave(&edge, &busy), async {
-        eventually("nearly all are let through at once", PATIENCE, async || {
+        eventually("nearly all are let through at once", WAIT_TIMEOUT, async || {
             (origin.count("/work") - before > 24).then_some(())
         })
         .await;

@@ -10,9 +10,9 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::raw_client::{Next, RawAnswer, RawClient};
-use meridian_tests::raw_origin::{RawOrigin, close};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 
 const LARGE: usize = 12 << 20;
 
@@ -33,20 +33,20 @@ async fn origin() -> ScriptedOrigin {
     origin
 }
 
-async fn get(client: &mut RawClient, path: &str, fields: &str) -> RawAnswer {
+async fn get(client: &mut RawClient, path: &str, fields: &str) -> RawResponse {
     client.send(format!("GET {path} HTTP/1.1\r\nHost: h\r\n{fields}\r\n").as_bytes()).await;
     answer(client).await
 }
 
-async fn answer(client: &mut RawClient) -> RawAnswer {
-    match client.next().await {
-        Next::Answer(answer) => answer,
-        Next::End(rest) => panic!("the connection ended: {}", String::from_utf8_lossy(&rest)),
+async fn answer(client: &mut RawClient) -> RawResponse {
+    match client.next_event().await {
+        RawEvent::Response(answer) => answer,
+        RawEvent::End(rest) => panic!("the connection ended: {}", String::from_utf8_lossy(&rest)),
     }
 }
 
 /// Sorted header lines, and the body.
-fn said(answer: &RawAnswer) -> (Vec<&str>, &[u8]) {
+fn said(answer: &RawResponse) -> (Vec<&str>, &[u8]) {
     let mut lines: Vec<&str> = answer.head.lines().collect();
     lines.sort_unstable();
     (lines, &answer.body)
@@ -75,13 +75,13 @@ async fn fast_answers_equal_those_of_the_library() {
             let mut same = false;
             for _ in 0..20 {
                 let plain = get(&mut client, path, fields).await;
-                if plain.value("connection") == Some("close") {
+                if plain.header("connection") == Some("close") {
                     client = RawClient::connect(edge.url()).await;
                     get(&mut client, "/b", "").await;
                 }
                 let more = format!("Connection: x-nothing\r\n{fields}");
                 let other = get(&mut client, path, &more).await;
-                if other.value("connection") == Some("close") {
+                if other.header("connection") == Some("close") {
                     client = RawClient::connect(edge.url()).await;
                     get(&mut client, "/b", "").await;
                 }
@@ -119,10 +119,10 @@ async fn forwarded_answers_are_equal_with_and_without_the_library() {
             head if head.starts_with("204") || head.contains("Length: 0") => "",
             _ => "body",
         };
-        close(format!("HTTP/1.1 {head}Cache-Control: {lifetime}\r\n\r\n{body}"))
+        send_and_close(format!("HTTP/1.1 {head}Cache-Control: {lifetime}\r\n\r\n{body}"))
     })
     .await;
-    let edge = EdgeProcess::before(&origin.address(), |edge| {
+    let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
         edge.origin[0].breaker.enabled = Some(false);
     })
     .await;
@@ -134,9 +134,9 @@ async fn forwarded_answers_are_equal_with_and_without_the_library() {
                 let request =
                     format!("GET /{number}/{lifetime}/{way} HTTP/1.1\r\nHost: h\r\n{field}\r\n");
                 client.send(request.as_bytes()).await;
-                let text = match client.next().await {
-                    Next::Answer(answer) => format!("{}{}", answer.head, answer.text()),
-                    Next::End(bytes) => String::from_utf8(bytes).unwrap() + "(end)",
+                let text = match client.next_event().await {
+                    RawEvent::Response(answer) => format!("{}{}", answer.head, answer.text()),
+                    RawEvent::End(bytes) => String::from_utf8(bytes).unwrap() + "(end)",
                 };
                 let lines = text.lines().filter(|line| !line.starts_with("date: "));
                 let mut lines: Vec<_> = lines.map(str::to_owned).collect();
@@ -151,7 +151,7 @@ async fn forwarded_answers_are_equal_with_and_without_the_library() {
 #[tokio::test]
 async fn notices_clients_that_leave_before_their_answer() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/slow", ok("slow").behind(&gate));
+    origin.script("/slow", ok("slow").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         // Longer than the test, so that this timeout does not end the connection.
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::secs(300)));
@@ -162,16 +162,16 @@ async fn notices_clients_that_leave_before_their_answer() {
         let mut client = RawClient::connect(edge.url()).await;
         let head = format!("GET /slow HTTP/1.1\r\nHost: h\r\n{field}\r\n");
         client.send(head.as_bytes()).await;
-        eventually("it is served", PATIENCE, async || is(&edge, 1.0).await).await;
+        eventually("it is served", WAIT_TIMEOUT, async || is(&edge, 1.0).await).await;
         drop(client);
-        eventually("it is gone", PATIENCE, async || is(&edge, 0.0).await).await;
+        eventually("it is gone", WAIT_TIMEOUT, async || is(&edge, 0.0).await).await;
     }
 }
 
 #[tokio::test]
 async fn answers_clients_that_close_their_side() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     // hyper is needed for the second and the last.
     let requests = [
@@ -187,17 +187,17 @@ async fn answers_clients_that_close_their_side() {
         client.finish().await;
         clients.push(client);
     }
-    eventually("they are served", PATIENCE, async || {
+    eventually("they are served", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 4.0).then_some(())
     })
     .await;
     pause(Duration::from_secs(1)).await; // several checks of the edge
     gate.open();
     for (mut client, request) in clients.into_iter().zip(requests) {
-        let Next::Answer(answer) = client.next().await else { panic!("{request}: no answer") };
+        let RawEvent::Response(answer) = client.next_event().await else { panic!("{request}: no answer") };
         assert_eq!((answer.status, answer.text().as_str()), (200, "late"), "{request}");
         assert!(answer.head.starts_with("HTTP/1.1 200 OK\r\n"), "{request}: {}", answer.head);
-        assert_eq!(client.next().await, Next::End(Vec::new()), "{request}");
+        assert_eq!(client.next_event().await, RawEvent::End(Vec::new()), "{request}");
     }
 }
 
@@ -214,10 +214,10 @@ async fn the_last_answer_announces_the_close() {
     for (path, lifetime) in [("/stored", "max-age=60"), ("/not", "no-store")] {
         for field in ["", "Connection: x-nothing\r\n"] {
             let path = format!("{path}/{}", clients.len());
-            origin.script(&path, ok("body").header("cache-control", lifetime).behind(&gate));
+            origin.script(&path, ok("body").header("cache-control", lifetime).wait_for(&gate));
             let mut client = RawClient::connect(edge.url()).await;
             client.send(format!("GET {path} HTTP/1.1\r\nHost: h\r\n{field}\r\n").as_bytes()).await;
-            eventually("it is asked for", PATIENCE, async || {
+            eventually("it is asked for", WAIT_TIMEOUT, async || {
                 (origin.count(&path) == 1).then_some(())
             })
             .await;
@@ -227,12 +227,12 @@ async fn the_last_answer_announces_the_close() {
     let mut idle = RawClient::connect(edge.url()).await;
     assert_eq!(get(&mut idle, "/none", "").await.status, 404);
     edge.process().signal(Signal::TERM);
-    assert_eq!(idle.next().await, Next::End(Vec::new()));
+    assert_eq!(idle.next_event().await, RawEvent::End(Vec::new()));
     gate.open();
     for mut client in clients {
         let answer = answer(&mut client).await;
-        assert_eq!((answer.text().as_str(), answer.value("connection")), ("body", Some("close")));
-        assert_eq!(client.next().await, Next::End(Vec::new()));
+        assert_eq!((answer.text().as_str(), answer.header("connection")), ("body", Some("close")));
+        assert_eq!(client.next_event().await, RawEvent::End(Vec::new()));
     }
 }
 
@@ -249,34 +249,34 @@ async fn heads_in_two_parts_are_one_request() {
         assert_eq!(get(&mut client, path, "").await.text(), path.trim_start_matches('/'));
     }
     client.send(b"GET /a HTTP/1.1\r\nX: ").await;
-    assert_eq!(client.until_quiet().await, []);
+    assert_eq!(client.read_until_idle().await, []);
     client.send(b"GET /b HTTP/1.1\r\nHost: h\r\n\r\n").await;
     assert_eq!(answer(&mut client).await.text(), "a", "the second part is a value of the first");
     client.send(b"GET /b HTTP/1.1\r\nHost: h\nX: y\r\n\r\n").await;
     assert_eq!(answer(&mut client).await.status, 400, "a bare LF");
-    assert_eq!(client.next().await, Next::End(Vec::new()));
+    assert_eq!(client.next_event().await, RawEvent::End(Vec::new()));
 }
 
 #[tokio::test]
 async fn answers_keep_the_order_of_requests() {
     let (origin, gate) = (origin().await, Gate::closed());
-    origin.script("/slow", ok("slow").behind(&gate));
+    origin.script("/slow", ok("slow").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut client = RawClient::connect(edge.url()).await;
     for path in ["/a", "/large", "/a"] {
         get(&mut client, path, "").await;
     }
     client.send(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await;
-    assert_eq!(client.until_quiet().await, []);
+    assert_eq!(client.read_until_idle().await, []);
     client.send(b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n").await;
-    assert_eq!(client.until_quiet().await, [], "it has to wait for the one before");
+    assert_eq!(client.read_until_idle().await, [], "it has to wait for the one before");
     gate.open();
     assert_eq!(answer(&mut client).await.text(), "slow");
     assert_eq!(answer(&mut client).await.text(), "a");
     // Larger than the socket's buffer, and unread when the next request arrives.
     for path in ["/large", "/a", "/large", "/b"] {
         client.send(format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes()).await;
-        client.begun().await;
+        client.wait_for_head().await;
     }
     let mut lengths = Vec::new();
     for _ in 0..4 {

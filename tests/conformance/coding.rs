@@ -14,8 +14,8 @@ use meridian_config::edge::compression::Coding;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// A text that is worth compressing.
 pub(crate) fn text() -> String {
@@ -39,7 +39,7 @@ async fn accepting(edge: &EdgeProcess, path: &str, accept: &str) -> Reply {
 
 /// The answer to a client with this `accept`, as soon as it has `coding`.
 pub(crate) async fn coded(edge: &EdgeProcess, path: &str, accept: &str, coding: &str) -> Reply {
-    eventually(format!("{path} is there in {coding}"), PATIENCE, async || {
+    eventually(format!("{path} is there in {coding}"), WAIT_TIMEOUT, async || {
         let reply = accepting(edge, path, accept).await;
         (reply.header("content-encoding") == Some(coding)).then_some(reply)
     })
@@ -48,7 +48,7 @@ pub(crate) async fn coded(edge: &EdgeProcess, path: &str, accept: &str, coding: 
 
 /// A coded form is served before it is counted.
 async fn assert_compressions(edge: &EdgeProcess, want: f64) {
-    let count = eventually("the compressions are counted", PATIENCE, async || {
+    let count = eventually("the compressions are counted", WAIT_TIMEOUT, async || {
         Some(edge.metric("edge_compressions_total").await).filter(|count| *count >= want)
     })
     .await;
@@ -218,7 +218,7 @@ async fn incompressible_bodies_are_tried_once() {
     origin.script("/noise", script.header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for (tries, accept) in [(1.0, "gzip"), (2.0, "br")] {
-        eventually(format!("{accept} was tried"), PATIENCE, async || {
+        eventually(format!("{accept} was tried"), WAIT_TIMEOUT, async || {
             let reply = accepting(&edge, "/noise", accept).await;
             assert_eq!((reply.header("content-encoding"), &reply.body[..]), (None, &noise[..]));
             (edge.metric("edge_compression_useless_total").await >= tries).then_some(())
@@ -313,7 +313,7 @@ async fn clients_without_identity_wait_for_a_coded_form() {
     let reply = accepting(&edge, "/a", accept).await;
     if reply.status == 406 {
         assert_eq!(
-            (reply.code().as_str(), vary(&reply)),
+            (reply.problem_code().as_str(), vary(&reply)),
             ("not_acceptable", vec!["Accept-Encoding"])
         );
     } else {
@@ -329,7 +329,7 @@ async fn clients_without_identity_wait_for_a_coded_form() {
 fn versioned(origin: &ScriptedOrigin, lifetime: &'static str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(1));
     let now = Arc::clone(&version);
-    origin.script_fn("/a", move |seen: &Seen| {
+    origin.script_fn("/a", move |seen: &ReceivedRequest| {
         let number = now.load(Ordering::SeqCst);
         let etag = format!("\"{number}\"");
         let script = if seen.header("if-none-match") == Some(&etag) {
@@ -375,7 +375,7 @@ async fn coded_forms_survive_a_304_but_not_a_new_response() {
 #[tokio::test]
 async fn passes_on_codings_of_the_origin() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let accept = seen.header("accept-encoding").unwrap_or_default();
         let script = if accept.contains("br") {
             ok("the origin's own").header("content-encoding", "br")

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::raw_h2::RawH2;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 /// Sends `count` concurrent requests.
@@ -20,7 +20,7 @@ fn crowd(edge: &EdgeProcess, path: &str, count: usize) -> JoinSet<Reply> {
 }
 
 async fn waits_for_origin(edge: &EdgeProcess, count: f64) {
-    eventually("all have arrived", PATIENCE, async || {
+    eventually("all have arrived", WAIT_TIMEOUT, async || {
         let load = Client::get(&format!("{}/metrics", edge.admin())).await;
         assert!(load.text().ends_with("# EOF\n"), "OpenMetrics");
         (edge.metric("edge_requests_in_flight").await >= count).then_some(())
@@ -32,7 +32,7 @@ async fn waits_for_origin(edge: &EdgeProcess, count: f64) {
 async fn concurrent_misses_reach_the_origin_once() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("body").header("cache-control", "max-age=60").behind(&gate));
+    origin.script("/a", ok("body").header("cache-control", "max-age=60").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let crowd = crowd(&edge, "/a", 100);
     waits_for_origin(&edge, 100.0).await;
@@ -42,7 +42,7 @@ async fn concurrent_misses_reach_the_origin_once() {
     let collapsed = replies.iter().filter(|reply| reply.cache_status().contains("; collapsed"));
     assert_eq!(collapsed.count(), 99);
     assert_eq!(origin.count("/a"), 1);
-    eventually("all have ended", PATIENCE, async || {
+    eventually("all have ended", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
     })
     .await;
@@ -53,25 +53,25 @@ async fn concurrent_misses_reach_the_origin_once() {
 async fn an_http2_leader_that_stops_reading_does_not_hold_up_followers() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("body").header("cache-control", "max-age=600").behind(&gate));
+    origin.script("/a", ok("body").header("cache-control", "max-age=600").wait_for(&gate));
     origin.script("/b", ok("x".repeat(16 << 20)).header("cache-control", "max-age=600"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     edge.get("/b").await;
     // With windows of 1 GiB (a setting, then WINDOW_UPDATE) only the socket limits the edge.
     let mut leader = RawH2::connect(edge.url(), &[0, 4, 0x40, 0, 0, 0]).await;
-    leader.frame(8, 0, 0, &[0x40, 0, 0, 0]).await;
+    leader.send_frame(8, 0, 0, &[0x40, 0, 0, 0]).await;
     for (id, path) in [(1, "/a"), (3, "/b")] {
         let headers =
             [(":method", "GET"), (":scheme", "http"), (":authority", "h"), (":path", path)];
         leader
-            .open(id, &headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())), true)
+            .open_stream(id, &headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())), true)
             .await;
     }
-    eventually("the fetch", PATIENCE, async || (origin.count("/a") > 0).then_some(())).await;
+    eventually("the fetch", WAIT_TIMEOUT, async || (origin.count("/a") > 0).then_some(())).await;
     let followers = crowd(&edge, "/a", 3);
     // Each frame wakes the connection, which fills whatever room its buffers still have.
     for _ in 0..10 {
-        leader.frame(8, 0, 0, &[0, 0, 0, 1]).await;
+        leader.send_frame(8, 0, 0, &[0, 0, 0, 1]).await;
         waits_for_origin(&edge, 5.0).await;
     }
     gate.open();
@@ -85,13 +85,13 @@ async fn an_http2_leader_that_stops_reading_does_not_hold_up_followers() {
 async fn followers_read_while_the_body_arrives() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    let slow = ok("first").header("cache-control", "max-age=60").then_behind(&gate, "second");
+    let slow = ok("first").header("cache-control", "max-age=60").then_wait_for(&gate, "second");
     origin.script("/a", slow);
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut bodies = Vec::new();
     for _ in 0..3 {
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let mut body = client.open(get("/a")).await.unwrap().into_body();
+        let mut body = client.send_streaming(get("/a")).await.unwrap().into_body();
         let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
         assert_eq!(first, Bytes::from("first"), "the origin has not sent more yet");
         bodies.push((client, body));
@@ -108,21 +108,21 @@ async fn followers_read_while_the_body_arrives() {
 async fn private_answers_are_not_shared_and_do_not_queue() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    let answer = ok("mine").header("cache-control", "private").behind(&gate);
+    let answer = ok("mine").header("cache-control", "private").wait_for(&gate);
     origin.script("/a", answer);
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let first = crowd(&edge, "/a", 10);
     waits_for_origin(&edge, 10.0).await;
-    eventually("the one fetch", PATIENCE, async || (origin.count("/a") > 0).then_some(())).await;
+    eventually("the one fetch", WAIT_TIMEOUT, async || (origin.count("/a") > 0).then_some(())).await;
     assert_eq!(origin.count("/a"), 1, "nobody can know yet that it may not be shared");
     gate.open();
     first.join_all().await;
     assert_eq!(origin.count("/a"), 10, "each got an answer of its own");
 
     let gate = Gate::closed();
-    origin.script("/a", ok("mine").header("cache-control", "private").behind(&gate));
+    origin.script("/a", ok("mine").header("cache-control", "private").wait_for(&gate));
     let second = crowd(&edge, "/a", 10);
-    eventually("all ask at once", PATIENCE, async || (origin.count("/a") == 20).then_some(()))
+    eventually("all ask at once", WAIT_TIMEOUT, async || (origin.count("/a") == 20).then_some(()))
         .await;
     gate.open();
     second.join_all().await;
@@ -133,11 +133,11 @@ async fn followers_of_another_variant_fetch_their_own() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     let held = gate.clone();
-    origin.script_fn("/a", move |seen: &Seen| {
+    origin.script_fn("/a", move |seen: &ReceivedRequest| {
         ok(seen.header("x-plan").unwrap_or_default().to_owned())
             .header("cache-control", "max-age=60")
             .header("vary", "X-Plan")
-            .behind(&held)
+            .wait_for(&held)
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut crowd = JoinSet::new();
@@ -158,10 +158,10 @@ async fn followers_with_their_own_variant_ignore_answers_without_vary() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     let answer = |age: &'static str, gate: Gate| {
-        move |seen: &Seen| {
+        move |seen: &ReceivedRequest| {
             let lasting = "max-age=60, must-revalidate";
             let answer = ok("image").header("cache-control", lasting).header("age", age);
-            let answer = answer.header("etag", &format!("\"{age}\"")).behind(&gate);
+            let answer = answer.header("etag", &format!("\"{age}\"")).wait_for(&gate);
             match seen.header("origin") {
                 Some(from) => answer.header("vary", "Origin").header("x-allowed", from),
                 None => answer,
@@ -179,7 +179,7 @@ async fn followers_with_their_own_variant_ignore_answers_without_vary() {
 
     origin.script_fn("/a", answer("0", gate.clone()));
     let leader = crowd(&edge, "/a", 1);
-    eventually("it leads", PATIENCE, async || (origin.count("/a") == 3).then_some(())).await;
+    eventually("it leads", WAIT_TIMEOUT, async || (origin.count("/a") == 3).then_some(())).await;
     let mut followers = JoinSet::new();
     for _ in 0..5 {
         let url = url.clone();
@@ -198,7 +198,7 @@ async fn followers_with_their_own_variant_ignore_answers_without_vary() {
 async fn followers_share_the_leaders_failure() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", status(500).body("broken").behind(&gate));
+    origin.script("/a", status(500).body("broken").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].negative = Some([].into()); // otherwise they would share the stored answer
     })
@@ -216,13 +216,13 @@ async fn followers_share_the_leaders_failure() {
 async fn fetches_continue_without_their_first_client() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("body").header("cache-control", "max-age=60").behind(&gate));
+    origin.script("/a", ok("body").header("cache-control", "max-age=60").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let leader = crowd(&edge, "/a", 1);
-    eventually("the fetch began", PATIENCE, async || (origin.count("/a") == 1).then_some(())).await;
+    eventually("the fetch began", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(())).await;
     drop(leader);
     gate.open();
-    eventually("it is stored all the same", PATIENCE, async || {
+    eventually("it is stored all the same", WAIT_TIMEOUT, async || {
         edge.get("/a").await.cache_status().starts_with("fra-1; hit").then_some(())
     })
     .await;
@@ -236,7 +236,7 @@ async fn large_bodies_reach_all_readers_unstored() {
     let gate = Gate::closed();
     // Its length is not announced, so the edge must count its bytes.
     let answer = ok(large.clone()).header("cache-control", "max-age=60");
-    origin.script("/a", answer.then_behind(&gate, "end"));
+    origin.script("/a", answer.then_wait_for(&gate, "end"));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.cache.max_body = meridian_config::units::ByteSize::mib(1);
     })
@@ -247,7 +247,7 @@ async fn large_bodies_reach_all_readers_unstored() {
     for reply in crowd.join_all().await {
         assert_eq!(reply.body.len(), large.len() + 3);
     }
-    let store = eventually("the body is released", PATIENCE, async || {
+    let store = eventually("the body is released", WAIT_TIMEOUT, async || {
         let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
         (store["in_flight_bytes"] == 0).then_some(store)
     })
@@ -262,15 +262,15 @@ async fn bodies_beyond_the_in_flight_limit_pass_through() {
     let (held, open) = (Gate::closed(), Gate::closed());
     open.open();
     let answer = |body: Vec<u8>| ok(body).header("cache-control", "max-age=60");
-    origin.script("/held", answer(vec![b'x'; ROOM]).then_behind(&held, ""));
+    origin.script("/held", answer(vec![b'x'; ROOM]).then_wait_for(&held, ""));
     // Its length is not announced, so the edge must count its bytes.
-    origin.script("/a", answer(vec![b'x'; 5 * ROOM]).then_behind(&open, "end"));
+    origin.script("/a", answer(vec![b'x'; 5 * ROOM]).then_wait_for(&open, "end"));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.cache.in_flight = meridian_config::units::ByteSize::kib(64);
     })
     .await;
     let holding = crowd(&edge, "/held", 1);
-    eventually("there is no room", PATIENCE, async || {
+    eventually("there is no room", WAIT_TIMEOUT, async || {
         (edge.metric("edge_in_flight_bytes").await == ROOM as f64).then_some(())
     })
     .await;
@@ -290,7 +290,7 @@ async fn bodies_beyond_the_in_flight_limit_pass_through() {
 #[tokio::test]
 async fn one_private_answer_does_not_prevent_storing() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let scope = if seen.header("cookie").is_some() { "private" } else { "max-age=60" };
         ok("page").header("cache-control", scope)
     });

@@ -7,8 +7,8 @@ use meridian_config::edge::Edge;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -33,7 +33,7 @@ async fn explained(edge: &EdgeProcess, path: &str) -> Value {
 
 /// Waits until the route of `path` lags or not, as `wanted`.
 async fn lags(edge: &EdgeProcess, path: &str, wanted: bool) {
-    eventually(format!("lagging={wanted}"), PATIENCE, async || {
+    eventually(format!("lagging={wanted}"), WAIT_TIMEOUT, async || {
         let reported = explained(edge, path).await;
         (reported["purges"]["control"]["lagging"] == wanted).then_some(())
     })
@@ -42,7 +42,7 @@ async fn lags(edge: &EdgeProcess, path: &str, wanted: bool) {
 
 /// Fresh for a minute, with validation at the origin.
 fn script(origin: &ScriptedOrigin, path: &str, cache_control: &'static str) {
-    origin.script_fn(path, move |seen: &Seen| {
+    origin.script_fn(path, move |seen: &ReceivedRequest| {
         let is_same = seen.header("if-none-match") == Some("\"1\"");
         let script = if is_same { status(304) } else { ok("the page") };
         script.header("cache-control", cache_control).header("etag", "\"1\"")
@@ -132,7 +132,7 @@ async fn validations_are_shared_only_if_recent_enough() {
     replica.down(true);
     lags(&edge, "/a", true).await;
     let gate = Gate::closed();
-    origin.script("/a", ok("new").header("cache-control", "max-age=60").behind(&gate));
+    origin.script("/a", ok("new").header("cache-control", "max-age=60").wait_for(&gate));
     let ask = || {
         let url = format!("{}/a", edge.url());
         async move { Client::get(&url).await }
@@ -142,7 +142,7 @@ async fn validations_are_shared_only_if_recent_enough() {
         waiting.spawn(ask());
     }
     // Until the running fetch is too old for new requests, and one of them starts another.
-    eventually("another fetch begins", PATIENCE, async || {
+    eventually("another fetch begins", WAIT_TIMEOUT, async || {
         waiting.spawn(ask());
         (origin.count("/a") >= 3).then_some(())
     })
@@ -191,11 +191,11 @@ async fn fail_closed_uses_nothing_stored_and_says_why() {
     replica.down(true);
     lags(&edge, "/c", true).await;
     drop(origin);
-    let reply = eventually("the origin is gone", PATIENCE, async || {
+    let reply = eventually("the origin is gone", WAIT_TIMEOUT, async || {
         Some(edge.get("/c").await).filter(|reply| reply.status == 503)
     })
     .await;
-    assert_eq!((reply.code(), reply.header("retry-after")), ("control_lost".to_owned(), Some("1")));
+    assert_eq!((reply.problem_code(), reply.header("retry-after")), ("control_lost".to_owned(), Some("1")));
     assert!(says_lag(&reply) && reply.header("proxy-status").is_some(), "{reply:?}");
     assert!(edge.get("/a").await.cache_status().starts_with("fra-1; hit"));
 }
@@ -209,7 +209,7 @@ async fn leases_count_only_with_applied_purges() {
     lags(&edge, "/a", false).await;
     edge.get("/a").await;
     assert!(edge.get("/a").await.cache_status().starts_with("fra-1; hit"));
-    let ping = eventually("its pings name the grant", PATIENCE, async || {
+    let ping = eventually("its pings name the grant", WAIT_TIMEOUT, async || {
         Some(replica.pinged().await).filter(|ping| ping["lease_by"] == 7)
     })
     .await;
@@ -248,7 +248,7 @@ async fn routes_stay_closed_until_the_control_plane_knows_them() {
     assert!(edge.get("/a").await.cache_status().starts_with("fra-1; fwd=bypass"));
     replica.refuse("/ping", None);
     assert_eq!(replica.pinged().await["fail_closed"], "none");
-    eventually("it is open", PATIENCE, async || {
+    eventually("it is open", WAIT_TIMEOUT, async || {
         let reported = explained(&edge, "/a").await;
         let control = &reported["purges"]["control"];
         (control["loss"] == "serve_stale" && control["held"] == false).then_some(())
@@ -282,7 +282,7 @@ async fn restarted_edges_use_the_last_known_sites() {
         reported.starts_with("fra-1; hit") && reported.ends_with("detail=\"control-lag=unknown\""),
         "{reported}"
     );
-    eventually("the log says it", PATIENCE, async || {
+    eventually("the log says it", WAIT_TIMEOUT, async || {
         let said = edge.process().stderr();
         said.contains("no control replica answers; serving continues").then_some(())
     })
@@ -298,7 +298,7 @@ async fn restarted_edges_use_the_last_known_sites() {
     let ask = || async {
         Client::get_with(&format!("{}/a", edge.url()), &[("host", "shop.example")]).await
     };
-    eventually("it knows all again", PATIENCE, async || {
+    eventually("it knows all again", WAIT_TIMEOUT, async || {
         let reply = ask().await;
         (!says_lag(&reply)).then_some(())
     })

@@ -13,7 +13,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::task::JoinSet;
 
 use crate::conformance::file::{File, bytes};
@@ -33,7 +33,7 @@ async fn hanging(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> (Ed
         let path = format!("/{n}");
         origin.script(&path, ok("old").header("cache-control", "max-age=0"));
         assert_eq!(edge.get(&path).await.text(), "old");
-        origin.script(&path, ok("new").header("cache-control", "max-age=600").behind(&gate));
+        origin.script(&path, ok("new").header("cache-control", "max-age=600").wait_for(&gate));
     }
     (edge, gate)
 }
@@ -63,7 +63,7 @@ async fn many_timeouts_shorten_the_wait_for_others() {
     let get_other = async || Client::get_with(&format!("{}/b", edge.url()), &[("host", "b")]).await;
     origin.script("/b", ok("old").header("cache-control", "max-age=0"));
     assert_eq!(get_other().await.text(), "old");
-    origin.script("/b", ok("new").behind(&gate));
+    origin.script("/b", ok("new").wait_for(&gate));
     let mut replies: Vec<_> = ask(&edge, CROWD).await.into_iter().map(|(reply, _)| reply).collect();
     // The origin is now known to be silent, which shortens even the ten minutes of the other site.
     replies.push(get_other().await);
@@ -72,7 +72,7 @@ async fn many_timeouts_shorten_the_wait_for_others() {
         assert!(reply.cache_status().contains("detail=slow-upstream"), "{}", reply.cache_status());
     }
     gate.open();
-    eventually("the fetch that went on has brought the new one", PATIENCE, async || {
+    eventually("the fetch that went on has brought the new one", WAIT_TIMEOUT, async || {
         (edge.get("/0").await.text() == "new").then_some(())
     })
     .await;
@@ -132,7 +132,7 @@ async fn stale_slices_replace_a_hanging_origin() {
     .await;
     assert_eq!(edge.get("/a").await.body, content);
     let gate = Gate::closed();
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let reply = edge.get("/a").await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &content));
     assert!(reply.cache_status().contains("fwd=stale"), "{}", reply.cache_status());
@@ -148,7 +148,7 @@ async fn waiting_for_slices_has_a_total_limit() {
     let asked = Arc::new(AtomicUsize::new(0));
     origin.script_fn("/a", move |seen| {
         let slice = file.answer(seen).header("vary", "x-a");
-        slice.behind(if asked.fetch_add(1, Ordering::SeqCst) == 0 { &opened } else { &hangs })
+        slice.wait_for(if asked.fetch_add(1, Ordering::SeqCst) == 0 { &opened } else { &hangs })
     });
     let edge = EdgeProcess::start(&origin, |edge| {
         slices(edge);
@@ -167,7 +167,7 @@ async fn waiting_for_slices_has_a_total_limit() {
             (Client::get_with(&url, &fields).await, began.elapsed())
         });
     }
-    eventually("both wait for one slice", PATIENCE, async || {
+    eventually("both wait for one slice", WAIT_TIMEOUT, async || {
         let are_there = edge.metric("edge_requests_in_flight").await == 2.0;
         (are_there && origin.count("/a") > 0).then_some(())
     })
@@ -175,11 +175,11 @@ async fn waiting_for_slices_has_a_total_limit() {
     assert_eq!(origin.count("/a"), 1);
     pause(scaled(Duration::from_secs(2))).await;
     // This request begins before the second fetch, so it would end first if that had a new timeout.
-    origin.script("/later", ok("never").behind(&never));
+    origin.script("/later", ok("never").wait_for(&never));
     let mut ended = tokio::select! {
         biased;
         ended = async {
-            eventually("the later request waits", PATIENCE, async || (origin.count("/later") > 0).then_some(())).await;
+            eventually("the later request waits", WAIT_TIMEOUT, async || (origin.count("/later") > 0).then_some(())).await;
             first.open();
             clients.join_all().await
         } => ended,

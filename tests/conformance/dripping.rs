@@ -10,9 +10,9 @@ use std::time::Duration;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::raw_origin::{RawOrigin, close, plain};
-use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close, ok_response};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::time::timeout;
 
 const EVERY: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ async fn ends_slow_bodies_and_serves_the_stale_response() {
             }
             assert_eq!(origin.count(path), 2, "the next was not asked for");
         } else {
-            let Next::End(bytes) = asks(&edge, path).await.next().await else {
+            let RawEvent::End(bytes) = asks(&edge, path).await.next_event().await else {
                 panic!("{path}: taken for a whole answer");
             };
             let text = String::from_utf8_lossy(&bytes);
@@ -85,7 +85,7 @@ async fn ends_slow_bodies_and_serves_the_stale_response() {
         }
         // The only connection is free again.
         assert_eq!(edge.get("/other").await.text(), "other", "{path}");
-        eventually("the place is free", PATIENCE, async || {
+        eventually("the place is free", WAIT_TIMEOUT, async || {
             (edge.metric("edge_upstream_in_flight").await == 0.0).then_some(())
         })
         .await;
@@ -94,7 +94,7 @@ async fn ends_slow_bodies_and_serves_the_stale_response() {
     // Later the origin is asked again, and nothing of the slow body is stored.
     origin.script("/a", ok("whole"));
     origin.script("/b", ok("whole"));
-    eventually("the origin is asked again", PATIENCE, async || {
+    eventually("the origin is asked again", WAIT_TIMEOUT, async || {
         (edge.get("/a").await.text() == "whole").then_some(())
     })
     .await;
@@ -109,7 +109,7 @@ async fn clients_get_the_stale_response_during_a_slow_body() {
     assert_eq!(edge.get("/a").await.text(), "kept");
     origin.script("/a", drip());
     for _ in 0..3 {
-        let reply = timeout(scaled(PATIENCE), edge.get("/a")).await.expect("it never ends");
+        let reply = timeout(scaled(WAIT_TIMEOUT), edge.get("/a")).await.expect("it never ends");
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "kept"));
         assert!(reply.cache_status().contains("detail=slow-upstream"), "{}", reply.cache_status());
     }
@@ -128,7 +128,7 @@ async fn slow_bodies_are_streamed_without_a_stale_response() {
     assert_eq!(edge.get("/a").await.text(), "kept");
     origin.script("/a", drip());
     let mut client = asks(&edge, "/a").await;
-    timeout(scaled(PATIENCE), client.begun()).await.expect("its head comes at once");
+    timeout(scaled(WAIT_TIMEOUT), client.wait_for_head()).await.expect("its head comes at once");
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn slow_bodies_continue_without_a_minimum_rate() {
     for (has_rate, path) in [(false, "/a"), (true, "/events")] {
         let edge = edge(&origin, has_rate).await;
         let mut client = asks(&edge, path).await;
-        let early = timeout(scaled(Duration::from_secs(3)), client.next()).await;
+        let early = timeout(scaled(Duration::from_secs(3)), client.next_event()).await;
         assert!(early.is_err(), "{path}: {early:?}");
         assert_eq!(edge.metric(ENDED).await, 0.0, "{path}");
         let places = edge.metric("edge_upstream_in_flight").await;
@@ -151,11 +151,11 @@ async fn slow_bodies_continue_without_a_minimum_rate() {
 #[tokio::test]
 async fn incomplete_bodies_open_the_breaker() {
     let origin = RawOrigin::start(|request| match request.target() {
-        "/whole" => plain("Cache-Control: no-store\r\n", "whole"),
-        _ => close("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf"),
+        "/whole" => ok_response("Cache-Control: no-store\r\n", "whole"),
+        _ => send_and_close("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf"),
     })
     .await;
-    let edge = EdgeProcess::before(&origin.address(), |edge| {
+    let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
         edge.origin[0].breaker.consecutive_failures = 5;
         edge.origin[0].breaker.cool_down = HumanDuration::secs(600);
         edge.origin[0].breaker.cool_down_max = HumanDuration::secs(600);
@@ -165,13 +165,13 @@ async fn incomplete_bodies_open_the_breaker() {
         if number == 3 {
             assert_eq!(edge.get("/whole").await.text(), "whole", "and the count begins anew");
         }
-        let Next::End(bytes) = asks(&edge, &format!("/{number}")).await.next().await else {
+        let RawEvent::End(bytes) = asks(&edge, &format!("/{number}")).await.next_event().await else {
             panic!("{number}: taken for a whole answer");
         };
         assert!(bytes.starts_with(b"HTTP/1.1 200"), "{number}");
     }
     let refused = edge.get("/whole").await;
-    assert_eq!(refused.code(), "upstream_destination_unavailable");
+    assert_eq!(refused.problem_code(), "upstream_destination_unavailable");
     assert_eq!(origin.requests_for("/whole").len(), 1);
 }
 
@@ -183,14 +183,14 @@ async fn slow_clients_do_not_count_against_the_origin() {
     origin.script("/other", ok("other"));
     let edge = edge(&origin, true).await;
     let mut slow = asks(&edge, "/large").await;
-    slow.begun().await;
+    slow.wait_for_head().await;
     assert_eq!(edge.metric("edge_upstream_in_flight").await, 1.0, "not all of it fits in between");
-    eventually("the only place is free for others", PATIENCE, async || {
+    eventually("the only place is free for others", WAIT_TIMEOUT, async || {
         (edge.get("/other").await.text() == "other").then_some(())
     })
     .await;
     pause(scaled(Duration::from_secs(3))).await; // six times the grace period without reading
-    let Next::Answer(answer) = slow.next().await else { panic!("it was ended") };
+    let RawEvent::Response(answer) = slow.next_event().await else { panic!("it was ended") };
     assert_eq!(answer.body.len(), LARGE);
     assert_eq!(edge.metric(ENDED).await, 0.0);
 }

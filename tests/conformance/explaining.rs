@@ -3,9 +3,9 @@
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -58,7 +58,7 @@ fn configure(edge: &mut Edge) {
     edge.origin[0].breaker.enabled = Some(false);
 }
 
-fn answer(seen: &Seen, fields: Fields, code: u16) -> Script {
+fn answer(seen: &ReceivedRequest, fields: Fields, code: u16) -> Script {
     let etag = fields.iter().find(|(name, _)| *name == "etag").map(|(_, value)| *value);
     let unchanged = etag.is_some() && seen.header("if-none-match") == etag;
     let script = if unchanged { status(304) } else { status(code).body("x") };
@@ -109,7 +109,7 @@ async fn explain_matches_the_next_request() {
         assert_eq!(got(&reply), want, "seed {seed}, round {round}: {path} {fields:?} {reported:#}");
         outcomes.insert(want);
         // Background refreshes must be finished before the next question.
-        eventually("no fetch is under way", PATIENCE, async || {
+        eventually("no fetch is under way", WAIT_TIMEOUT, async || {
             let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
             (store["fetches"] == 0).then_some(())
         })

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
 
 /// The file.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl File {
     }
 
     /// The answer to a request.
-    pub(crate) fn answer(&self, seen: &Seen) -> Script {
+    pub(crate) fn answer(&self, seen: &ReceivedRequest) -> Script {
         let state = self.0.lock().unwrap();
         let dressed = |script: Script| {
             let script = script.header("etag", &state.etag);

@@ -6,7 +6,7 @@ mod proxies;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use meridian_tests::client::Client;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
@@ -144,7 +144,7 @@ async fn quotes_and_angle_brackets_in_a_query_reach_the_origin_escaped() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for (method, fields) in [("GET", ""), ("GET", "If-None-Match: \"x\"\r\n"), ("DELETE", "")] {
         let request = format!("{method} /a?q=\"<b>\" HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
-        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
         assert_eq!(raw::status(&text), 200, "{request}: {text}");
     }
     assert_eq!(origin.count(escaped), 3);
@@ -162,7 +162,7 @@ async fn only_trusted_proxies_may_name_their_client_before_the_request() {
                 if trusted { vec!["127.0.0.0/8".parse().unwrap()] } else { Vec::new() }.into();
         })
         .await;
-        let text = raw::exchange(edge.url(), request, raw::is_whole).await;
+        let text = raw::exchange(edge.url(), request, raw::is_complete_response).await;
         assert_eq!(raw::status(&text), status, "{text}");
         assert!(text.ends_with(client), "{text}");
         assert_eq!(edge.get("/a").await.text(), "127.0.0.1", "a connection without such a header");
@@ -183,9 +183,9 @@ async fn unknown_hosts_are_misdirected() {
         assert_eq!(Client::get_with(&url, &[("host", host)]).await.status, 200, "{host}");
     }
     let reply = Client::get_with(&url, &[("host", "other.example")]).await;
-    assert_eq!((reply.status.as_u16(), reply.code().as_str()), (421, "misdirected"));
+    assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (421, "misdirected"));
     let absolute = "GET http://shop.example/a HTTP/1.1\r\nHost: other.example\r\n\r\n";
-    let text = raw::exchange(edge.url(), absolute.as_bytes(), raw::is_whole).await;
+    let text = raw::exchange(edge.url(), absolute.as_bytes(), raw::is_complete_response).await;
     assert_eq!(raw::status(&text), 200, "the target's authority wins (RFC 9112 §3.2.2): {text}");
 }
 
@@ -198,8 +198,8 @@ async fn detects_forwarding_loops() {
     })
     .await;
     let reply = edge.get("/a").await;
-    assert_eq!((reply.status.as_u16(), reply.code().as_str()), (508, "loop_detected"));
-    assert!(edge.process().runs());
+    assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (508, "loop_detected"));
+    assert!(edge.process().is_running());
 }
 
 #[tokio::test]
@@ -215,7 +215,7 @@ async fn forwards_complete_bodies_up_to_the_limit() {
     assert_eq!((reply.status.as_u16(), reply.text()), (201, "made"));
     assert_eq!(origin.requests("/a")[0].body.len(), 64 << 10);
     let reply = Client::request(Method::PUT, &url, &[], vec![b'x'; (64 << 10) + 1].into()).await;
-    assert_eq!((reply.status.as_u16(), reply.code().as_str()), (413, "too_large"));
+    assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (413, "too_large"));
     assert_eq!(origin.count("/a"), 1);
 }
 
@@ -265,15 +265,15 @@ async fn http2_shares_the_port() {
     origin.script("/a", ok("a").header("cache-control", "max-age=60"));
     let mut edge = EdgeProcess::start(&origin, |_| {}).await;
     let mut client = Client::http2(edge.url()).await.unwrap();
-    assert!(client.path("/a").await.cache_status().starts_with("fra-1; fwd=uri-miss"));
+    assert!(client.get_path("/a").await.cache_status().starts_with("fra-1; fwd=uri-miss"));
     for _ in 0..10 {
-        let reply = client.path("/a").await;
+        let reply = client.get_path("/a").await;
         assert!(reply.cache_status().starts_with("fra-1; hit"), "{}", reply.cache_status());
         assert_eq!(reply.text(), "a");
     }
     assert_eq!(origin.count("/a"), 1);
     edge.process().signal(Signal::TERM);
-    let ended = edge.process().end().await;
+    let ended = edge.process().wait().await;
     assert_eq!(ended.status.code(), Some(0), "the open connection ends in good order");
     drop(client);
 }
@@ -306,7 +306,7 @@ async fn joins_http2_cookies() {
     let cookies: Vec<_> = seen.headers.get_all("cookie").iter().collect();
     assert_eq!(cookies, ["a=1; b=2"], "RFC 9113 §8.2.3");
     edge.process().signal(Signal::TERM);
-    edge.process().end().await; // the client receives GOAWAY and leaves
+    edge.process().wait().await; // the client receives GOAWAY and leaves
 }
 
 #[tokio::test]
@@ -320,7 +320,7 @@ async fn refuses_targets_without_a_path() {
     ];
     for (line, status, code) in rows {
         let request = format!("{line}\r\nHost: shop.example\r\n\r\n");
-        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
         assert_eq!(raw::status(&text), status, "{line}: {text}");
         assert!(text.contains(&format!("\"code\":\"{code}\"")), "{line}: {text}");
     }
@@ -337,11 +337,11 @@ async fn cuts_uploads_at_the_limit_without_blaming_the_origin() {
     let part = format!("8000\r\n{}\r\n", "x".repeat(0x8000));
     let head = "POST /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n";
     let request = format!("{head}{}", part.repeat(3));
-    let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+    let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
     assert_eq!(raw::status(&text), 413, "{text}");
     assert!(text.contains("\"code\":\"too_large\""), "{text}");
     edge.process().signal(Signal::TERM);
-    let ended = edge.process().end().await;
+    let ended = edge.process().wait().await;
     assert!(!ended.stderr.contains("started to fail"), "{}", ended.stderr);
 }
 
@@ -410,7 +410,7 @@ async fn refuses_unsupported_methods() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let url = format!("{}/a", edge.url());
     let reply = Client::request(Method::TRACE, &url, &[], "".into()).await;
-    assert_eq!((reply.status.as_u16(), reply.code().as_str()), (405, "method_not_allowed"));
+    assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (405, "method_not_allowed"));
     assert!(reply.header("allow").is_some());
     assert_eq!(origin.count("/a"), 0);
 }
@@ -472,9 +472,9 @@ async fn a_path_of_the_origin_cannot_become_another_host() {
 async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let closed = port();
+    let closed = reserve_port();
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers.insert("origin-1".parse().unwrap(), bound(&closed).to_string().parse().unwrap());
+        edge.peers.insert("origin-1".parse().unwrap(), bound_address(&closed).to_string().parse().unwrap());
     })
     .await;
     let rows = [

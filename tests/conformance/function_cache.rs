@@ -8,7 +8,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -120,9 +120,9 @@ async fn a_purge_during_the_request_applies_to_its_put() {
     let setup = Setup::start().await;
     for (tag, applies) in [("own", true), ("source", true), ("another", false)] {
         let (gate, path, plan) = (Gate::closed(), format!("/{tag}"), json!({"api": "use"}));
-        setup.origin.script(&path, ok("old").header("surrogate-key", "source").behind(&gate));
+        setup.origin.script(&path, ok("old").header("surrogate-key", "source").wait_for(&gate));
         let (before, ()) = tokio::join!(setup.read(&path, &plan), async {
-            eventually("the function fetches", PATIENCE, async || {
+            eventually("the function fetches", WAIT_TIMEOUT, async || {
                 setup.origin.requests(&path).pop()
             })
             .await;
@@ -235,7 +235,7 @@ async fn only_listed_hosts_are_reached_and_get_no_credentials() {
         let reply = setup.send("/", &json!({"url": url}), &[]).await;
         assert!(reply.text().contains("fetch_origins"), "{reply:?}");
     }
-    assert!(unlisted.all().is_empty());
+    assert!(unlisted.all_requests().is_empty());
     let named = setup.send("/a", &json!({"url": url}), &[("host", &setup.other.address())]).await;
     assert_eq!(named.status, 418, "a client cannot choose the server: {named:?}");
 

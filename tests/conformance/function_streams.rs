@@ -8,7 +8,7 @@ use flate2::read::{GzDecoder, GzEncoder};
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_tests::client::{Client, get};
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok};
 
 use crate::conformance::functions::{ask, edge};
 
@@ -35,8 +35,8 @@ async fn rewritten_html_arrives_before_its_end_and_an_error_cuts_it() {
         for client in [Client::http1(edge.url()).await, Client::http2(edge.url()).await] {
             let (mut client, gate) = (client.unwrap(), Gate::closed());
             let page = ok("<b>1</b>").header("cache-control", "no-store");
-            origin.script("/a", page.then_behind(&gate, rest));
-            let mut body = client.open(get("/a")).await.unwrap().into_body();
+            origin.script("/a", page.then_wait_for(&gate, rest));
+            let mut body = client.send_streaming(get("/a")).await.unwrap().into_body();
             assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "<i>1</i>");
             gate.open();
             assert_eq!(body.collect().await.ok().map(|all| all.to_bytes()), want.map(Bytes::from));
@@ -95,21 +95,21 @@ async fn a_clone_is_read_while_the_response_goes_to_the_client() {
         return response;
     } };";
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/a", ok("first").then_behind(&gate, "second"));
+    origin.script("/a", ok("first").then_wait_for(&gate, "second"));
     let (edge, _file) = edge(&origin, code, "").await;
     let mut client = Client::http1(edge.url()).await.unwrap();
-    let mut body = client.open(get("/a")).await.unwrap().into_body();
+    let mut body = client.send_streaming(get("/a")).await.unwrap().into_body();
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "first");
     gate.open();
     assert_eq!(body.collect().await.unwrap().to_bytes(), "second");
-    assert_eq!(client.path("/copy").await.text(), "firstsecond");
+    assert_eq!(client.get_path("/copy").await.text(), "firstsecond");
 }
 
 #[tokio::test]
 async fn a_transformed_upload_has_a_length_if_it_is_small() {
     let code = "export default { fetch: (request) => fetch(request, { body: request.body.pipeThrough(new TransformStream()) }) };";
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         ok(format!("{} {}", seen.body.len(), seen.header("content-length").unwrap_or("chunked")))
     });
     let (edge, _file) = edge(&origin, code, "").await;

@@ -5,9 +5,9 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok};
 use meridian_tests::variant::keep_clients_on_http;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::NamedTempFile;
 
 use crate::conformance::site_rules::rules;
@@ -99,7 +99,7 @@ async fn limits_count_what_it_fetches_from_upstream() {
 #[tokio::test]
 async fn fields_that_it_sets_select_the_stored_response() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let device = seen.header("x-device").unwrap_or("none").to_owned();
         ok(device).header("cache-control", "max-age=60")
     });
@@ -163,7 +163,7 @@ async fn a_failing_function_has_a_clear_answer() {
         let (fails, _file) = edge(&origin, code, "").await;
         let reply = fails.get("/a").await;
         assert_eq!(
-            (reply.status.as_u16(), reply.code().as_str()),
+            (reply.status.as_u16(), reply.problem_code().as_str()),
             (500, "function_failed"),
             "{code}: {reply:?}"
         );
@@ -198,17 +198,17 @@ async fn a_request_that_was_sent_is_not_sent_again() {
 #[tokio::test]
 async fn bodies_stream_through_it() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/slow", ok("first").then_behind(&gate, "second"));
+    origin.script("/slow", ok("first").then_wait_for(&gate, "second"));
     let large = Bytes::from(vec![7; 3 << 20]); // more than a function may read
     origin.script("/large", ok(large.clone()));
-    origin.script_fn("/echo", |seen: &Seen| ok(seen.body.len().to_string()));
+    origin.script_fn("/echo", |seen: &ReceivedRequest| ok(seen.body.len().to_string()));
     let code = "export default { async fetch(request) {
         const response = await fetch(request);
         return new Response(response.body, { headers: { 'x-seen': 'yes' } });
     } };";
     let (edge, _file) = edge(&origin, code, "").await;
     let mut client = Client::http1(edge.url()).await.unwrap();
-    let mut slow = client.open(get("/slow")).await.unwrap().into_body();
+    let mut slow = client.send_streaming(get("/slow")).await.unwrap().into_body();
     let first = http_body_util::BodyExt::frame(&mut slow).await.unwrap().unwrap();
     assert_eq!(first.into_data().unwrap(), "first");
     gate.open();
@@ -230,7 +230,7 @@ async fn the_answer_to_head_is_a_head() {
         let request = http::Request::head("/a").body(Bytes::new()).unwrap();
         let reply = client.send(request).await.unwrap();
         assert_eq!((reply.text(), reply.header("content-length")), ("", Some("8")), "{reply:?}");
-        assert_eq!(client.path("/a").await.text(), "function", "the connection goes on");
+        assert_eq!(client.get_path("/a").await.text(), "function", "the connection goes on");
     }
 }
 
@@ -250,7 +250,7 @@ async fn only_matching_requests_are_for_it() {
         ("/API/a", "function"),
     ] {
         let mut client = Client::http1(edge.url()).await.unwrap();
-        assert_eq!(client.path(path).await.text(), want, "{path}");
+        assert_eq!(client.get_path(path).await.text(), want, "{path}");
     }
 }
 
@@ -264,7 +264,7 @@ async fn what_is_saved_counts_if_it_can_be_loaded() {
     let save = |code: &str| std::fs::write(file.path(), code).unwrap();
     let is = async |want: &str| {
         let what = format!("the function answers {want}");
-        eventually(&what, PATIENCE, async || (edge.get("/").await.text() == want).then_some(()))
+        eventually(&what, WAIT_TIMEOUT, async || (edge.get("/").await.text() == want).then_some(()))
             .await;
     };
     save(&answer("two"));
@@ -272,7 +272,7 @@ async fn what_is_saved_counts_if_it_can_be_loaded() {
 
     save("export default { fetch() {\n  return new Response('three'\n} }");
     let view = async || Client::get(&format!("{}/v1/functions/default", edge.admin())).await.json();
-    let refused = eventually("the edge names the error", PATIENCE, async || {
+    let refused = eventually("the edge names the error", WAIT_TIMEOUT, async || {
         Some(view().await["refused"].clone()).filter(|refused| !refused.is_null())
     })
     .await;

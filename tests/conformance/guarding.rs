@@ -10,7 +10,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 
 use crate::conformance::site_rules::rules;
@@ -61,7 +61,7 @@ async fn only_some_networks_and_countries_may_enter() {
             let reply = ask(&edge, Method::GET, path, &fields.collect::<Vec<_>>()).await;
             let about = format!("{round}: {path} for {address} in {country:?}: {reply:?}");
             assert_eq!(reply.status, if enters { 200 } else { 403 }, "{about}");
-            assert!(enters || reply.code() == "wrong_network", "{about}");
+            assert!(enters || reply.problem_code() == "wrong_network", "{about}");
         }
     }
 }
@@ -85,7 +85,7 @@ async fn the_table_of_countries_is_read_again_when_it_changes() {
     };
     assert_eq!((of("192.0.2.1").await, of("198.51.100.1").await), (403, 200));
     std::fs::write(&file, "192.0.2.0/24,DE\n198.51.100.0/24,FR\n").unwrap();
-    eventually("the edge has the new table", PATIENCE, async || {
+    eventually("the edge has the new table", WAIT_TIMEOUT, async || {
         (of("192.0.2.1").await == 200).then_some(())
     })
     .await;
@@ -147,7 +147,7 @@ async fn pages_of_other_origins_read_what_they_may() {
     let want = ["https://app.example", "true", "GET, HEAD, POST, PUT", "X-Token", "3600"];
     assert_eq!((reply.status.as_u16(), fields), (204, want));
     let reply = preflight("https://old.example").await;
-    assert_eq!((reply.status.as_u16(), reply.code().as_str()), (403, "wrong_origin"));
+    assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (403, "wrong_origin"));
     assert_eq!(origin.count("/api/a"), asked, "the edge answers them itself");
 }
 
@@ -196,7 +196,7 @@ fn offer_pages(origin: &ScriptedOrigin) {
 async fn with_pages(origin: &ScriptedOrigin) -> EdgeProcess {
     offer_pages(origin);
     let edge = EdgeProcess::start(origin, rules(PAGES)).await;
-    eventually("the edge has the pages", PATIENCE, async || {
+    eventually("the edge has the pages", WAIT_TIMEOUT, async || {
         for path in ["/404.html", "/sorry.html"] {
             let explained = format!("{}/v1/explain?url={path}", edge.admin());
             let stored =
@@ -263,7 +263,7 @@ async fn error_pages_are_there_after_a_restart_while_the_origin_is_down() {
         edge.disk = Some(Disk { capacity: ByteSize::gib(1), keep_free: ByteSize::mib(1), ..disk });
     })
     .await;
-    eventually("the disk has the pages", PATIENCE, async || {
+    eventually("the disk has the pages", WAIT_TIMEOUT, async || {
         (edge.metric("edge_disk_urls").await >= 2.0).then_some(())
     })
     .await;
@@ -271,7 +271,7 @@ async fn error_pages_are_there_after_a_restart_while_the_origin_is_down() {
     for signal in [Signal::KILL, Signal::TERM] {
         edge.restart(signal).await;
         // Sooner than the edge asks for its pages again.
-        eventually("the edge knows its disk again", PATIENCE, async || {
+        eventually("the edge knows its disk again", WAIT_TIMEOUT, async || {
             let reply = edge.get("/a").await;
             assert!(reply.status.is_server_error(), "{reply:?}");
             (reply.text() == "/sorry.html").then_some(())

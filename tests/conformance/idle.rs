@@ -6,7 +6,7 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ async fn sending(edge: &EdgeProcess, bytes: &[u8]) -> TcpStream {
 async fn is_answered(stream: &mut TcpStream) -> bool {
     let mut said = Vec::new();
     while !said.ends_with(BODY.as_bytes()) {
-        if !matches!(timeout(scaled(PATIENCE), stream.read_buf(&mut said)).await.unwrap(), Ok(1..))
+        if !matches!(timeout(scaled(WAIT_TIMEOUT), stream.read_buf(&mut said)).await.unwrap(), Ok(1..))
         {
             return false;
         }
@@ -60,8 +60,8 @@ async fn an_idle_connection_ends_at_its_limit_and_is_counted_once() {
     let edge = EdgeProcess::start(&origin, |edge| edge.accept.idle_timeout = idle_timeout).await;
     let mut stream = sending(&edge, REQUEST).await;
     assert!(is_answered(&mut stream).await);
-    assert_eq!(timeout(scaled(PATIENCE), stream.read(&mut [0])).await.unwrap().unwrap(), 0);
-    eventually("it is counted", PATIENCE, async || {
+    assert_eq!(timeout(scaled(WAIT_TIMEOUT), stream.read(&mut [0])).await.unwrap().unwrap(), 0);
+    eventually("it is counted", WAIT_TIMEOUT, async || {
         let overdue = edge.metric("edge_connections_overdue_total").await;
         (overdue == 1.0 && edge.metric("edge_connections").await == 0.0).then_some(())
     })
@@ -75,9 +75,9 @@ async fn requests_that_came_before_a_shutdown_are_answered() {
     origin.script("/a", ok(BODY));
     // Each request goes to the origin, which takes a busy machine seconds.
     let mut edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.drain_timeout = PATIENCE.into();
-        edge.origin[0].queue_timeout = PATIENCE.into();
-        edge.origin[0].connect_timeout = PATIENCE.into();
+        edge.accept.drain_timeout = WAIT_TIMEOUT.into();
+        edge.origin[0].queue_timeout = WAIT_TIMEOUT.into();
+        edge.origin[0].connect_timeout = WAIT_TIMEOUT.into();
     })
     .await;
     let mut crowd = Vec::new();
@@ -113,7 +113,7 @@ async fn gets_a_goaway(idle_timeout: HumanDuration, frames: &[u8]) {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| edge.accept.idle_timeout = idle_timeout).await;
     let (mut stream, mut said) = (sending(&edge, &[PREFACE, frames].concat()).await, Vec::new());
-    timeout(scaled(PATIENCE), stream.read_to_end(&mut said)).await.unwrap().unwrap();
+    timeout(scaled(WAIT_TIMEOUT), stream.read_to_end(&mut said)).await.unwrap().unwrap();
     assert!(kinds(&said).contains(&GOAWAY), "RFC 9113 §6.8: {:?}", kinds(&said));
     let overdue = edge.metric("edge_connections_overdue_total").await;
     assert_eq!(overdue, 1.0, "it did not leave by itself");

@@ -10,7 +10,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::variant::keep_origins_on_http1;
-use meridian_tests::wait::{PATIENCE, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -99,7 +99,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
             assert!(n > 0, "it ended before {end:?}: {}", String::from_utf8_lossy(shown));
         }
     };
-    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
+    timeout(scaled(WAIT_TIMEOUT), reading).await.expect("it comes in time");
     String::from_utf8(read).unwrap()
 }
 
@@ -195,7 +195,7 @@ async fn drops_interim_responses_otherwise() {
     let edge = edge(origin, Some(true)).await;
     go_on.notify_one();
     let mut client = Client::http2(edge.url()).await.unwrap();
-    assert_eq!(client.path("/a").await.text(), "final");
+    assert_eq!(client.get_path("/a").await.text(), "final");
     // The first few are forwarded, and the final answer arrives.
     go_on.notify_one();
     let mut stream = ask(&edge, "GET /b HTTP/1.1\r\nHost: h\r\n\r\n").await;

@@ -10,8 +10,8 @@ use http::Method;
 use meridian_config::edge::{Edge, Profile};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 fn is_hit(reply: &Reply) -> bool {
     reply.cache_status().starts_with("fra-1; hit")
@@ -74,7 +74,7 @@ async fn invalidation_includes_responses_in_flight() {
     let gate = Gate::closed();
     let version = Arc::new(AtomicUsize::new(0));
     let (held, now) = (gate.clone(), Arc::clone(&version));
-    origin.script_fn("/a", move |seen: &Seen| {
+    origin.script_fn("/a", move |seen: &ReceivedRequest| {
         if seen.method == Method::POST {
             now.fetch_add(1, Ordering::SeqCst);
             return status(204);
@@ -82,11 +82,11 @@ async fn invalidation_includes_responses_in_flight() {
         let body = format!("v{}", now.load(Ordering::SeqCst));
         let answer = ok("").header("cache-control", "max-age=60");
         // The first answer begins before the POST, and ends after it.
-        if body == "v0" { answer.then_behind(&held, body) } else { answer.body(body) }
+        if body == "v0" { answer.then_wait_for(&held, body) } else { answer.body(body) }
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let (early, after) = tokio::join!(edge.get("/a"), async {
-        eventually("the fetch is under way", PATIENCE, async || {
+        eventually("the fetch is under way", WAIT_TIMEOUT, async || {
             (origin.count("/a") == 1).then_some(())
         })
         .await;
@@ -152,11 +152,11 @@ async fn group_invalidation_includes_responses_in_flight() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     let answer = ok("").header("cache-control", "max-age=60").header("cache-groups", "\"g\"");
-    origin.script("/a", answer.clone().then_behind(&gate, "old"));
+    origin.script("/a", answer.clone().then_wait_for(&gate, "old"));
     origin.script("/buy", ok("").header("cache-group-invalidation", "\"g\""));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let (early, ()) = tokio::join!(edge.get("/a"), async {
-        eventually("the fetch is under way", PATIENCE, async || {
+        eventually("the fetch is under way", WAIT_TIMEOUT, async || {
             (origin.count("/a") == 1).then_some(())
         })
         .await;
@@ -189,7 +189,7 @@ async fn stores_post_answers_for_get_where_allowed() {
         let edge = EdgeProcess::start(&origin, |edge| edge.site[0].profile = profile).await;
         for (path, code, fields, stored) in rows {
             let kept = stored && profile == Profile::Rfc;
-            origin.script_fn(path, move |seen: &Seen| {
+            origin.script_fn(path, move |seen: &ReceivedRequest| {
                 let answer = status(code).body(format!("{} of {path}", seen.method));
                 fields.iter().fold(answer, |answer, (name, value)| answer.header(name, value))
             });
@@ -211,17 +211,17 @@ async fn purged_post_answers_are_not_stored() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     let held = gate.clone();
-    origin.script_fn("/a", move |seen: &Seen| match seen.method.as_str() {
+    origin.script_fn("/a", move |seen: &ReceivedRequest| match seen.method.as_str() {
         "POST" => ok("first")
             .header("content-location", "/a")
             .header("cache-control", "max-age=60")
-            .behind(&held),
+            .wait_for(&held),
         "PUT" => status(204),
         _ => ok("second"),
     });
     let edge = EdgeProcess::start(&origin, rfc).await;
     let (posted, ()) = tokio::join!(send(&edge, "POST", "/a"), async {
-        eventually("the POST is under way", PATIENCE, async || {
+        eventually("the POST is under way", WAIT_TIMEOUT, async || {
             (origin.count("/a") == 1).then_some(())
         })
         .await;
@@ -236,7 +236,7 @@ async fn purged_post_answers_are_not_stored() {
 #[tokio::test]
 async fn post_answers_for_unkeyed_hosts_are_not_stored() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let reported = seen.header("x-forwarded-host").unwrap_or("nobody").to_owned();
         ok(reported).header("content-location", "/a").header("cache-control", "max-age=60")
     });

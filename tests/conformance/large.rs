@@ -13,8 +13,8 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use rustix::process::Signal;
 
 /// Larger than the socket buffers between edge and client.
@@ -39,9 +39,9 @@ async fn ask(client: &mut RawClient, path: &str, fields: &str) {
 }
 
 async fn read(client: &mut RawClient) -> Vec<u8> {
-    match client.next().await {
-        Next::Answer(answer) => answer.body,
-        Next::End(rest) => panic!("the connection ended after {} bytes", rest.len()),
+    match client.next_event().await {
+        RawEvent::Response(answer) => answer.body,
+        RawEvent::End(rest) => panic!("the connection ended after {} bytes", rest.len()),
     }
 }
 
@@ -96,7 +96,7 @@ async fn bodies_being_sent_survive_eviction() {
     assert_eq!(edge.get("/a").await.body.len(), LARGE);
     let mut slow = RawClient::connect(edge.url()).await;
     ask(&mut slow, "/a", "").await;
-    slow.begun().await;
+    slow.wait_for_head().await;
     let url = format!("{}/a", edge.url());
     assert_eq!(Client::request(Method::DELETE, &url, &[], Bytes::new()).await.status, 200);
     for path in &others {
@@ -106,7 +106,7 @@ async fn bodies_being_sent_survive_eviction() {
     ask(&mut slow, "/other/11", "").await;
     assert!(read(&mut slow).await == body(12, LARGE), "the connection goes on");
     drop(slow);
-    eventually("what is stored no more has no file", PATIENCE, async || {
+    eventually("what is stored no more has no file", WAIT_TIMEOUT, async || {
         (edge.metric(FILES).await <= 2.0).then_some(())
     })
     .await;
@@ -140,17 +140,17 @@ async fn cuts_clients_that_read_nothing() {
         .await;
         // A client of the whole body would be cut, too, if it stalled.
         Client::get_with(&format!("{}/a", edge.url()), &[("range", "bytes=0-0")]).await;
-        eventually("it is stored", PATIENCE, async || {
+        eventually("it is stored", WAIT_TIMEOUT, async || {
             (edge.metric("edge_store_urls").await == 1.0).then_some(())
         })
         .await;
         let mut stuck = RawClient::connect(edge.url()).await;
         ask(&mut stuck, "/a", "").await;
-        stuck.begun().await;
+        stuck.wait_for_head().await;
         let cut = format!("edge_connections_overdue_total{{limit=\"{limit}\"}}");
-        eventually("it is cut", PATIENCE, async || (edge.metric(&cut).await == 1.0).then_some(()))
+        eventually("it is cut", WAIT_TIMEOUT, async || (edge.metric(&cut).await == 1.0).then_some(()))
             .await;
-        assert!(matches!(stuck.next().await, Next::End(rest) if rest.len() < LARGE));
+        assert!(matches!(stuck.next_event().await, RawEvent::End(rest) if rest.len() < LARGE));
     }
 }
 
@@ -162,13 +162,13 @@ async fn draining_completes_responses() {
     assert_eq!(edge.get("/a").await.body.len(), LARGE);
     let mut slow = RawClient::connect(edge.url()).await;
     ask(&mut slow, "/a", "").await;
-    slow.begun().await;
+    slow.wait_for_head().await;
     edge.process().signal(Signal::TERM);
-    eventually("it accepts nobody any more", PATIENCE, async || {
+    eventually("it accepts nobody any more", WAIT_TIMEOUT, async || {
         Client::try_get(edge.url()).await.is_err().then_some(())
     })
     .await;
     assert!(read(&mut slow).await == body(0, LARGE));
-    assert_eq!(slow.next().await, Next::End(Vec::new()));
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(slow.next_event().await, RawEvent::End(Vec::new()));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
 }

@@ -10,9 +10,9 @@ use meridian_config::edge::disk::Disk;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::conformance::purging::{Followed, followed};
 use crate::conformance::shield::{statuses, tiers};
@@ -29,7 +29,7 @@ fn is_hit(reply: &Reply) -> bool {
 fn versioned(origin: &ScriptedOrigin, path: &str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(0));
     let now = Arc::clone(&version);
-    origin.script_fn(path, move |seen: &Seen| {
+    origin.script_fn(path, move |seen: &ReceivedRequest| {
         let (now, etag) = (now.load(Ordering::SeqCst), now.load(Ordering::SeqCst) + 100);
         let etag = format!("\"{etag}\"");
         let same = seen.header("if-none-match") == Some(&etag);
@@ -166,7 +166,7 @@ async fn purges_of_both_paths_hold_through_a_shield() {
 
 /// Waits until the disk has the responses for `paths`, as far as the edge knows.
 async fn on_disk(edge: &EdgeProcess, paths: &[&str]) {
-    eventually("they are on disk", PATIENCE, async || {
+    eventually("they are on disk", WAIT_TIMEOUT, async || {
         for path in paths {
             let url = format!("{}/v1/explain?url={path}", edge.admin());
             Client::get(&url).await.json().get("disk")?.as_object()?;

@@ -7,8 +7,8 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::raw_h2::{Outcome, RawH2};
-use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
+use meridian_tests::raw_h2::{H2Outcome, RawH2};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -26,7 +26,7 @@ async fn edge(origin: &ScriptedOrigin, least_rate: ByteSize) -> EdgeProcess {
 }
 
 async fn cut(edge: &EdgeProcess, connections: f64) {
-    eventually("the slow are cut", PATIENCE, async || {
+    eventually("the slow are cut", WAIT_TIMEOUT, async || {
         (edge.metric(CUT).await == connections).then_some(())
     })
     .await;
@@ -47,7 +47,7 @@ fn fields<'a>(method: &'a [u8], path: &'a [u8]) -> [(&'a [u8], &'a [u8]); 4] {
 async fn cuts_clients_that_read_nothing_but_not_waiting_ones() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/slow", ok("first, ").then_behind(&gate, "last"));
+    origin.script("/slow", ok("first, ").then_wait_for(&gate, "last"));
     origin.script("/large", ok(vec![b'x'; LARGE]).header("cache-control", "no-store"));
     let edge = edge(&origin, ByteSize::kib(1)).await;
     let url = format!("{}/slow", edge.url());
@@ -55,7 +55,7 @@ async fn cuts_clients_that_read_nothing_but_not_waiting_ones() {
     for mut client in [Client::http1(&url).await.unwrap(), Client::http2(&url).await.unwrap()] {
         patient.spawn(async move { client.send(get("/slow")).await.unwrap() });
     }
-    eventually("both are under way", PATIENCE, async || {
+    eventually("both are under way", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 2.0).then_some(())
     })
     .await;
@@ -63,11 +63,11 @@ async fn cuts_clients_that_read_nothing_but_not_waiting_ones() {
     let stuck = says(&edge, "GET /large HTTP/1.1\r\nHost: h\r\n\r\n").await;
     cut(&edge, 1.0).await;
     let mut held = RawH2::connect(edge.url(), &NO_WINDOW).await;
-    held.open(1, &fields(b"GET", b"/large"), true).await;
-    assert_eq!(held.outcome(1).await, Outcome::Ended);
+    held.open_stream(1, &fields(b"GET", b"/large"), true).await;
+    assert_eq!(held.outcome(1).await, H2Outcome::Closed);
     cut(&edge, 2.0).await;
     drop(stuck);
-    eventually("their places are free again", PATIENCE, async || {
+    eventually("their places are free again", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 2.0).then_some(())
     })
     .await;
@@ -83,11 +83,11 @@ async fn cuts_clients_that_read_nothing_but_not_waiting_ones() {
 /// Sends pings until the connection ends.
 async fn pinging_until_the_end(client: &mut RawH2, id: u32) {
     let mut beat = tokio::time::interval(Duration::from_millis(5));
-    eventually("it is cut", PATIENCE, async || {
+    eventually("it is cut", WAIT_TIMEOUT, async || {
         beat.tick().await;
         client.ping().await;
         let early = tokio::time::timeout(Duration::from_millis(1), client.outcome(id)).await;
-        early.is_ok_and(|outcome| outcome == Outcome::Ended).then_some(())
+        early.is_ok_and(|outcome| outcome == H2Outcome::Closed).then_some(())
     })
     .await;
 }
@@ -100,7 +100,7 @@ async fn pings_do_not_count_as_reading() {
     let edge = edge(&origin, ByteSize::kib(1)).await;
     // Each ping is answered: about 3 KiB per second, but no content.
     let mut held = RawH2::connect(edge.url(), &NO_WINDOW).await;
-    held.open(1, &fields(b"GET", b"/large"), true).await;
+    held.open_stream(1, &fields(b"GET", b"/large"), true).await;
     pinging_until_the_end(&mut held, 1).await;
     cut(&edge, 1.0).await;
 
@@ -118,12 +118,12 @@ async fn pings_do_not_count_as_reading() {
     assert_eq!(edge.get("/kept").await.text(), "kept");
     for path in [b"/large".as_slice(), b"/kept"] {
         let mut held = RawH2::connect(edge.url(), &NO_WINDOW).await;
-        held.open(1, &fields(b"GET", path), true).await;
+        held.open_stream(1, &fields(b"GET", path), true).await;
         pinging_until_the_end(&mut held, 1).await;
     }
     let silent = "edge_connections_overdue_total{limit=\"silence\"}";
     assert_eq!(edge.metric(silent).await, 2.0);
-    eventually("nothing is held any more", PATIENCE, async || {
+    eventually("nothing is held any more", WAIT_TIMEOUT, async || {
         (edge.metric("edge_upstream_in_flight").await == 0.0).then_some(())
     })
     .await;
@@ -139,14 +139,14 @@ async fn cuts_uploads_below_the_minimum_rate() {
     let mut slow = says(&edge, head).await;
     let none = says(&edge, head).await;
     let mut h2 = RawH2::connect(edge.url(), &[]).await;
-    h2.open(1, &fields(b"POST", b"/a"), false).await;
+    h2.open_stream(1, &fields(b"POST", b"/a"), false).await;
     for _ in 0..100 {
         good.write_all(&[b'x'; 1024]).await.unwrap();
         drop(slow.write_all(b"x").await); // it is cut at some point
-        h2.data(1, b"x", false).await;
+        h2.send_data(1, b"x", false).await;
         pause(Duration::from_millis(25)).await;
     }
-    assert_eq!(h2.outcome(1).await, Outcome::Ended);
+    assert_eq!(h2.outcome(1).await, H2Outcome::Closed);
     cut(&edge, 3.0).await;
     let mut answer = String::new();
     good.read_to_string(&mut answer).await.unwrap();

@@ -8,7 +8,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::raw;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const WEBSOCKET: &str =
     "GET /a HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
@@ -16,14 +16,14 @@ const WEBSOCKET: &str =
 /// Waits until the log names `key` as the cause of a limit.
 pub(crate) async fn wait_for_key(edge: &mut EdgeProcess, key: &str) {
     let field = format!("key=\"{key}\"");
-    eventually(format!("the log has {field}"), PATIENCE, async || {
+    eventually(format!("the log has {field}"), WAIT_TIMEOUT, async || {
         edge.process().stderr().contains(&field).then_some(())
     })
     .await;
 }
 
 async fn assert_names_key(edge: &mut EdgeProcess, request: &str, status: u16, key: &str) {
-    let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+    let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
     assert!(raw::status(&text) == status && text.contains(key), "{key}: {text}");
     wait_for_key(edge, key).await;
 }

@@ -10,7 +10,7 @@ use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
 use meridian_tests::variant::keep_clients_on_http;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -24,7 +24,7 @@ async fn refuses_large_heads_and_continues() {
         [("one large field", format!("X: {}\r\n", "y".repeat(1 << 20))), ("too many fields", many)];
     for (what, fields) in rows {
         let request = format!("GET /a HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
-        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+        let text = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
         assert_eq!(raw::status(&text), 431, "{what}: {text}");
         assert_eq!(edge.get("/a").await.status, 200);
     }
@@ -38,7 +38,7 @@ async fn accepts_many_fields_from_an_origin() {
     origin.script("/a", many);
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let request = b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n"; // typical clients accept no more than 100
-    let text = raw::exchange(edge.url(), request, raw::is_whole).await;
+    let text = raw::exchange(edge.url(), request, raw::is_complete_response).await;
     assert_eq!(raw::status(&text), 200, "{text}");
     assert!(text.contains("x-199: y"), "{text}");
 }
@@ -57,7 +57,7 @@ async fn large_response_heads_cause_a_clear_error() {
             let reply = Client::get_with(&format!("{}{path}", edge.url()), fields).await;
             assert_eq!(reply.status, 502, "{path} {fields:?}");
             assert_eq!(reply.header("proxy-status"), Some(reported), "{path} {fields:?}");
-            assert_eq!(reply.code(), "upstream_http_response_header_section_size");
+            assert_eq!(reply.problem_code(), "upstream_http_response_header_section_size");
         }
     }
 }
@@ -105,7 +105,7 @@ async fn malformed_heads_never_reach_an_origin() {
         b"GET /a HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: gzip\r\n\r\n",
     ];
     for request in rows {
-        let text = raw::exchange(edge.url(), request, raw::is_whole).await;
+        let text = raw::exchange(edge.url(), request, raw::is_complete_response).await;
         let shown = String::from_utf8_lossy(request);
         assert!(text.is_empty() || raw::status(&text) == 400, "{shown:?}: {text}");
         assert_eq!(edge.get("/b").await.status, 404, "the edge goes on after {shown:?}");
@@ -131,7 +131,7 @@ async fn cuts_clients_with_slow_heads() {
     let mut idle = TcpStream::connect(edge.address()).await.unwrap();
     for mut stream in slow {
         let mut rest = Vec::new();
-        let ended = tokio::time::timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
+        let ended = tokio::time::timeout(scaled(WAIT_TIMEOUT), stream.read_to_end(&mut rest)).await;
         assert!(ended.is_ok(), "the edge ends it");
     }
     idle.write_all(b"GET /a HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
@@ -152,8 +152,8 @@ async fn connections_beyond_the_limit_wait() {
     .await;
     let mut first = Client::http1(edge.url()).await.unwrap();
     let mut second = Client::http1(edge.url()).await.unwrap();
-    first.path("/a").await;
-    second.path("/a").await;
+    first.get_path("/a").await;
+    second.get_path("/a").await;
     let mut third = Client::http1(edge.url()).await.unwrap();
     {
         let waiting = third.send(get("/a"));
@@ -163,7 +163,7 @@ async fn connections_beyond_the_limit_wait() {
         drop(first);
         assert_eq!(waiting.await.unwrap().status, 200);
     }
-    assert_eq!(second.path("/a").await.status, 200);
+    assert_eq!(second.get_path("/a").await.status, 200);
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     for path in ["/1", "/2", "/3"] {
-        origin.script(path, ok("a").behind(&gate));
+        origin.script(path, ok("a").wait_for(&gate));
     }
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 1.try_into().unwrap();
@@ -183,7 +183,7 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
     for (path, in_flight, queued) in [("/1", 1.0, 0.0), ("/2", 1.0, 1.0)] {
         let url = format!("{}{path}", edge.url());
         tasks.spawn(async move { Client::get(&url).await });
-        eventually("it is taken in", PATIENCE, async || {
+        eventually("it is taken in", WAIT_TIMEOUT, async || {
             let taken = edge.metric("edge_upstream_in_flight").await == in_flight
                 && edge.metric("edge_upstream_queue").await == queued;
             taken.then_some(())
@@ -192,7 +192,7 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
     }
     let shed = edge.get("/3").await;
     assert_eq!(shed.status, 503);
-    assert_eq!(shed.code(), "upstream_connection_limit_reached");
+    assert_eq!(shed.problem_code(), "upstream_connection_limit_reached");
     assert_eq!(shed.header("retry-after"), Some("1"));
     gate.open();
     assert!(tasks.join_all().await.iter().all(|reply| reply.status == 200));
@@ -202,7 +202,7 @@ async fn requests_beyond_the_origins_queue_are_rejected() {
 async fn shutdown_finishes_running_requests() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("whole").behind(&gate));
+    origin.script("/a", ok("whole").wait_for(&gate));
     let mut edge = EdgeProcess::start(&origin, |edge| {
         edge.accept.drain_timeout = HumanDuration::secs(60);
     })
@@ -210,15 +210,15 @@ async fn shutdown_finishes_running_requests() {
     let url = format!("{}/a", edge.url());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(async move { Client::get(&url).await });
-    eventually("it is under way", PATIENCE, async || (origin.count("/a") == 1).then_some(())).await;
+    eventually("it is under way", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(())).await;
     edge.process().signal(Signal::TERM);
-    eventually("no new connections", PATIENCE, async || {
+    eventually("no new connections", WAIT_TIMEOUT, async || {
         TcpStream::connect(edge.address()).await.is_err().then_some(())
     })
     .await;
     gate.open();
     assert_eq!(tasks.join_all().await[0].text(), "whole");
-    let ended = edge.process().end().await;
+    let ended = edge.process().wait().await;
     assert_eq!(ended.status.code(), Some(0), "{}", ended.stderr);
 }
 
@@ -229,7 +229,7 @@ async fn the_access_log_has_one_line_per_request() {
     let mut edge = EdgeProcess::start(&origin, |edge| edge.log.access = true).await;
     edge.get("/a?secret=x").await;
     edge.get("/a?secret=x").await;
-    let log = eventually("two lines", PATIENCE, async || {
+    let log = eventually("two lines", WAIT_TIMEOUT, async || {
         let log = edge.process().stderr();
         (log.matches(" access: ").count() == 2).then_some(log)
     })
@@ -251,12 +251,12 @@ async fn silent_connections_do_not_delay_shutdown() {
         })
         .await;
         let silent = TcpStream::connect(edge.address()).await.unwrap();
-        eventually("it is accepted", PATIENCE, async || {
+        eventually("it is accepted", WAIT_TIMEOUT, async || {
             (edge.metric("edge_connections").await == 1.0).then_some(())
         })
         .await;
         edge.process().signal(Signal::TERM);
-        assert_eq!(edge.process().end().await.status.code(), Some(0));
+        assert_eq!(edge.process().wait().await.status.code(), Some(0));
         drop(silent);
     }
 }
@@ -268,7 +268,7 @@ async fn fetches_finish_for_readers_on_another_core() {
         let origin = ScriptedOrigin::start().await;
         let gate = Gate::closed();
         let answer = ok("first, ").header("cache-control", "max-age=60");
-        origin.script("/a", answer.then_behind(&gate, "last"));
+        origin.script("/a", answer.then_wait_for(&gate, "last"));
         let mut edge = EdgeProcess::start(&origin, |edge| {
             edge.cores = Some(2.try_into().unwrap());
             edge.accept.drain_timeout = HumanDuration::secs(60);
@@ -276,26 +276,26 @@ async fn fetches_finish_for_readers_on_another_core() {
         .await;
         let url = format!("{}/a", edge.url());
         let in_flight = async |count: f64| {
-            eventually("so many are in flight", PATIENCE, async || {
+            eventually("so many are in flight", WAIT_TIMEOUT, async || {
                 (edge.metric("edge_requests_in_flight").await == count).then_some(())
             })
             .await;
         };
         let mut leader = Client::http1(&url).await.unwrap();
-        let body = leader.open(get("/a")).await.unwrap();
+        let body = leader.send_streaming(get("/a")).await.unwrap();
         let mut follower = tokio::task::JoinSet::new();
         follower.spawn(async move { Client::get(&url).await });
         in_flight(2.0).await;
         drop((body, leader));
         in_flight(1.0).await;
         edge.process().signal(Signal::TERM);
-        eventually("no new connections", PATIENCE, async || {
+        eventually("no new connections", WAIT_TIMEOUT, async || {
             TcpStream::connect(edge.address()).await.is_err().then_some(())
         })
         .await;
         gate.open();
         assert_eq!(follower.join_all().await[0].text(), "first, last", "round {round}");
-        assert_eq!(edge.process().end().await.status.code(), Some(0));
+        assert_eq!(edge.process().wait().await.status.code(), Some(0));
         assert_eq!(origin.count("/a"), 1);
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 use crate::conformance::coding::{coded, page};
 use crate::conformance::site_rules::rules;
@@ -23,7 +23,7 @@ async fn ask(edge: &EdgeProcess, method: &Method, fields: &[(&str, &str)]) -> Re
 /// An origin whose page has the tag "v1", with conditions.
 async fn origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let names = |name| seen.header(name).map(|list| list.contains("\"v1\"") || list == "*");
         match (names("if-match"), names("if-none-match")) {
             (Some(false), _) => status(412),

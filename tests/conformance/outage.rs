@@ -20,9 +20,9 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::disk::Disk;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::edge::{EdgeProcess, Way};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::conformance::site_rules::rules;
@@ -48,7 +48,7 @@ fn add_disk(edge: &mut Edge) {
 }
 
 async fn wait_for_disk(edge: &EdgeProcess, urls: u32) {
-    eventually("the disk has the responses", PATIENCE, async || {
+    eventually("the disk has the responses", WAIT_TIMEOUT, async || {
         let status = Client::get(&format!("{}/v1/status", edge.admin())).await.json();
         (status["disk"]["state"] == "on" && edge.metric("edge_disk_urls").await == f64::from(urls))
             .then_some(())
@@ -61,13 +61,13 @@ async fn start_tiers(origin: &ScriptedOrigin, text: &'static str) -> [EdgeProces
     let secret = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
     let table = format!("secret_file = {:?}", secret.path());
-    let shield = EdgeProcess::reached(Way::ClearText, &origin.address(), |edge| {
+    let shield = EdgeProcess::with_protocol(ClientProtocol::ClearText, &origin.address(), |edge| {
         configure(text)(edge);
         edge.name = "iad-1".parse().unwrap();
         edge.shield = Some(toml::from_str(&table).unwrap());
     })
     .await;
-    let edge = EdgeProcess::reached(Way::ClearText, &origin.address(), |edge| {
+    let edge = EdgeProcess::with_protocol(ClientProtocol::ClearText, &origin.address(), |edge| {
         configure(text)(edge);
         edge.peers.insert("iad-1".parse().unwrap(), shield.address().parse().unwrap());
         edge.origin.push(toml::from_str("name = 'iad-1'\nconnect_timeout = '1m'").unwrap());

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 
 use crate::conformance::replica::Replica;
@@ -66,7 +66,7 @@ fn is_hit(reply: &Reply) -> bool {
 fn counted(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(0));
     let now = Arc::clone(&version);
-    origin.script_fn(path, move |seen: &Seen| {
+    origin.script_fn(path, move |seen: &ReceivedRequest| {
         let etag = format!("\"{}\"", now.load(Ordering::SeqCst));
         let script = if seen.header("if-none-match") == Some(&etag) {
             status(304)
@@ -155,16 +155,16 @@ async fn requests_after_a_purge_ignore_older_fetches() {
         let answer = |body: &'static str| {
             ok(body).header("cache-control", "max-age=60").header("surrogate-key", "red")
         };
-        origin.script("/a", answer("old").behind(&gate));
+        origin.script("/a", answer("old").wait_for(&gate));
         let url = format!("{}/a", edge.url());
         let before = tokio::task::JoinSet::from_iter([async move { Client::get(&url).await }]);
-        eventually("it is under way", PATIENCE, async || (origin.count("/a") == 1).then_some(()))
+        eventually("it is under way", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(()))
             .await;
         origin.script("/a", answer("new"));
         replica.purged("first", selector, false).await;
         let url = format!("{}/a", edge.url());
         let after = tokio::task::JoinSet::from_iter([async move { Client::get(&url).await }]);
-        eventually("who came after is there", PATIENCE, async || {
+        eventually("who came after is there", WAIT_TIMEOUT, async || {
             let arrived = edge.metric("edge_requests_in_flight").await >= 2.0;
             (arrived || origin.count("/a") == 2).then_some(())
         })
@@ -188,10 +188,10 @@ async fn a_304_does_not_restore_purged_responses() {
     origin.script("/a", fields(ok("old")));
     edge.get("/a").await;
     replica.purged("soft", r#"{"url":"/a"}"#, true).await;
-    origin.script("/a", fields(status(304)).behind(&gate));
+    origin.script("/a", fields(status(304)).wait_for(&gate));
     let url = format!("{}/a", edge.url());
     let before = tokio::task::JoinSet::from_iter([async move { Client::get(&url).await }]);
-    eventually("it is being validated", PATIENCE, async || (origin.count("/a") == 2).then_some(()))
+    eventually("it is being validated", WAIT_TIMEOUT, async || (origin.count("/a") == 2).then_some(()))
         .await;
     assert_eq!(origin.requests("/a")[1].header("if-none-match"), Some("\"0\""));
     replica.purged("hard", r#"{"url":"/a"}"#, false).await;
@@ -223,7 +223,7 @@ async fn broken_streams_resume_without_repetitions() {
         .collect();
     assert_eq!(hits, [true, false, true]);
     assert_eq!(edge.metric("edge_purge_repeated_total").await, 1.0);
-    eventually("the knowledge is fresh", PATIENCE, async || {
+    eventually("the knowledge is fresh", WAIT_TIMEOUT, async || {
         (edge.metric("edge_control_staleness_seconds").await < 1.0).then_some(())
     })
     .await;
@@ -244,7 +244,7 @@ async fn catches_up_with_100000_missed_purges() {
     replica.purge("a", r#"{"url":"/a"}"#, false);
     let last = replica.purge("b", r#"{"tag":"blue"}"#, false);
     replica.hold(false);
-    replica.acked_within(3 * PATIENCE, &last).await;
+    replica.acked_within(3 * WAIT_TIMEOUT, &last).await;
     assert_eq!(edge.metric("edge_purge_operations_total").await, 100_000.0);
     assert_eq!(edge.metric("edge_purge_folded_selectors_total").await, 0.0);
     let (a, b, c) = (edge.get("/a").await, edge.get("/b").await, edge.get("/c").await);

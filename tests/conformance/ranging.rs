@@ -12,7 +12,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::conformance::file::{File, bytes};
 use crate::conformance::purging::{Followed, followed};
@@ -31,7 +31,7 @@ fn is_hit(reply: &Reply) -> bool {
 
 /// Waits until the complete response is stored.
 async fn stored(edge: &EdgeProcess, path: &str) -> Reply {
-    eventually("the whole is stored", PATIENCE, async || Some(edge.get(path).await).filter(is_hit))
+    eventually("the whole is stored", WAIT_TIMEOUT, async || Some(edge.get(path).await).filter(is_hit))
         .await
 }
 
@@ -41,7 +41,7 @@ fn passes(edge: &mut Edge) {
 
 /// The ranges requested from the origin; `-` for the complete response.
 fn asked(origin: &ScriptedOrigin, path: &str) -> Vec<String> {
-    let of = |seen: &meridian_tests::origin::Seen| seen.header("range").unwrap_or("-").to_owned();
+    let of = |seen: &meridian_tests::origin::ReceivedRequest| seen.header("range").unwrap_or("-").to_owned();
     origin.requests(path).iter().map(of).collect()
 }
 
@@ -242,7 +242,7 @@ async fn distant_ranges_do_not_wait_for_a_running_fetch() {
     origin.script_fn("/a", move |seen| {
         let part = match seen.header("range") {
             None => ok(all.slice(..1_000))
-                .then_behind(&behind, all.slice(1_000..))
+                .then_wait_for(&behind, all.slice(1_000..))
                 .header("content-length", "300000"),
             Some("bytes=200000-200009") => status(206)
                 .body(all.slice(200_000..200_010))
@@ -257,7 +257,7 @@ async fn distant_ranges_do_not_wait_for_a_running_fetch() {
     .await;
     let whole = edge.get("/a");
     let deep = async {
-        eventually("the whole is on its way", PATIENCE, async || {
+        eventually("the whole is on its way", WAIT_TIMEOUT, async || {
             (origin.count("/a") > 0).then_some(())
         })
         .await;
@@ -288,7 +288,7 @@ async fn origins_without_ranges_give_the_complete_response() {
         assert_eq!((reply.status.as_u16(), &reply.body), (206, &content.slice(100_000..100_010)));
         // A request for the complete response also asks the origin while that for a part is
         // running.
-        eventually("the whole is stored", PATIENCE, async || {
+        eventually("the whole is stored", WAIT_TIMEOUT, async || {
             (edge.metric("edge_store_urls").await >= 1.0).then_some(())
         })
         .await;
@@ -303,10 +303,10 @@ async fn concurrent_requests_for_a_part_share_a_fetch() {
     let content = bytes(1_000, 1);
     let gate = Gate::closed();
     let part = status(206).body(content.slice(10..20)).header("content-range", "bytes 10-19/1000");
-    origin.script("/a", part.behind(&gate).header("cache-control", "max-age=60"));
+    origin.script("/a", part.wait_for(&gate).header("cache-control", "max-age=60"));
     let edge = EdgeProcess::start(&origin, passes).await;
     let asking = async {
-        eventually("the origin is asked", PATIENCE, async || {
+        eventually("the origin is asked", WAIT_TIMEOUT, async || {
             (origin.count("/a") > 0).then_some(())
         })
         .await;

@@ -16,7 +16,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -117,7 +117,7 @@ impl Replica {
 
     /// Waits until the edge has acknowledged `cursor`.
     pub(crate) async fn acked(&self, cursor: &str) {
-        self.acked_within(PATIENCE, cursor).await;
+        self.acked_within(WAIT_TIMEOUT, cursor).await;
     }
 
     /// Waits up to `patience` until the edge has acknowledged `cursor`.
@@ -162,7 +162,7 @@ impl Replica {
     /// Waits for a ping that was sent after this call.
     pub(crate) async fn pinged(&self) -> Value {
         let before = self.pings().len();
-        eventually("the edge beats here", PATIENCE, async || {
+        eventually("the edge beats here", WAIT_TIMEOUT, async || {
             self.pings().get(before + 1).cloned() // one may have been on its way
         })
         .await

@@ -23,7 +23,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_origins_direct;
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
 
 /// A breaker that opens and closes quickly.
@@ -77,7 +77,7 @@ async fn leaves_a_failing_origin_alone_until_it_recovers() {
     assert_eq!(breaker(&edge).await, "open");
     for n in 3..100 {
         let refused = edge.get(&format!("/{n}")).await;
-        assert_eq!((refused.status.as_u16(), refused.code().as_str()), (503, OPEN));
+        assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (503, OPEN));
         let after: u64 = refused.header("retry-after").unwrap().parse().unwrap();
         assert!((440..=600).contains(&after), "{after}");
         let reported = "fra-1; error=destination_unavailable; next-hop=origin-1; \
@@ -108,7 +108,7 @@ async fn successful_probes_close_the_breaker() {
     for n in 0..3 {
         edge.get(&format!("/{n}")).await;
     }
-    eventually("it has cooled down and failed its probe", PATIENCE, async || {
+    eventually("it has cooled down and failed its probe", WAIT_TIMEOUT, async || {
         edge.get("/0").await;
         (edge.metric("edge_breaker_probes_total").await >= 2.0).then_some(())
     })
@@ -116,7 +116,7 @@ async fn successful_probes_close_the_breaker() {
     let probes = edge.metric("edge_breaker_probes_total").await;
     assert!(attempts(&origin, 3) as f64 <= 3.0 + probes + 1.0, "only probes reached it");
     origin.script("/0", ok("back"));
-    eventually("the origin is asked again", PATIENCE, async || {
+    eventually("the origin is asked again", WAIT_TIMEOUT, async || {
         (edge.get("/0").await.text() == "back").then_some(())
     })
     .await;
@@ -137,7 +137,7 @@ async fn operators_can_set_the_breaker() {
     })
     .await;
     assert_eq!(force(&edge, "open").await.status, 200);
-    assert_eq!(edge.get("/ok").await.code(), OPEN);
+    assert_eq!(edge.get("/ok").await.problem_code(), OPEN);
     assert_eq!(origin.count("/ok"), 0);
     assert_eq!(force(&edge, "closed").await.status, 200);
     for n in 0..10 {
@@ -306,7 +306,7 @@ async fn a_hanging_origin_does_not_block_stored_responses() {
     edge.get("/a").await;
     edge.get("/strict").await;
     let gate = Gate::closed();
-    origin.script("/a", ok("new").header("cache-control", "max-age=60").behind(&gate));
+    origin.script("/a", ok("new").header("cache-control", "max-age=60").wait_for(&gate));
     for _ in 0..5 {
         let stale = edge.get("/a").await;
         assert_eq!((stale.status.as_u16(), stale.text()), (200, "old"));
@@ -318,15 +318,15 @@ async fn a_hanging_origin_does_not_block_stored_responses() {
         assert!(reported.ends_with("detail=slow-upstream"), "{reported}");
     }
     assert_eq!(origin.count("/a"), 2, "one fetch for all who did not wait for it");
-    origin.script("/strict", ok("new").behind(&gate));
+    origin.script("/strict", ok("new").wait_for(&gate));
     let url = format!("{}/strict", edge.url());
     let mut strict = tokio::task::JoinSet::new();
     strict.spawn(async move { Client::get(&url).await });
-    eventually("it is asked for", PATIENCE, async || (origin.count("/strict") == 2).then_some(()))
+    eventually("it is asked for", WAIT_TIMEOUT, async || (origin.count("/strict") == 2).then_some(()))
         .await;
     gate.open();
     assert_eq!(strict.join_next().await.unwrap().unwrap().text(), "new", "it had to wait");
-    eventually("the fetch went on behind the clients' backs", PATIENCE, async || {
+    eventually("the fetch went on behind the clients' backs", WAIT_TIMEOUT, async || {
         (edge.get("/a").await.text() == "new").then_some(())
     })
     .await;
@@ -337,7 +337,7 @@ async fn a_hanging_origin_does_not_block_stored_responses() {
 async fn requests_without_a_free_slot_get_stale_responses_or_503() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/hangs", ok("late").behind(&gate));
+    origin.script("/hangs", ok("late").wait_for(&gate));
     origin.script("/kept", ok("kept").header("cache-control", "max-age=0").header("etag", "\"1\""));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 1.try_into().unwrap();
@@ -348,10 +348,10 @@ async fn requests_without_a_free_slot_get_stale_responses_or_503() {
     let url = format!("{}/hangs", edge.url());
     let mut hanging = tokio::task::JoinSet::new();
     hanging.spawn(async move { Client::get(&url).await });
-    eventually("it is asked for", PATIENCE, async || (origin.count("/hangs") == 1).then_some(()))
+    eventually("it is asked for", WAIT_TIMEOUT, async || (origin.count("/hangs") == 1).then_some(()))
         .await;
     let shed = edge.get("/other").await;
-    assert_eq!((shed.status.as_u16(), shed.code().as_str()), (503, FULL));
+    assert_eq!((shed.status.as_u16(), shed.problem_code().as_str()), (503, FULL));
     assert_eq!(shed.header("retry-after"), Some("1"));
     let stale = edge.get("/kept").await;
     assert_eq!(stale.text(), "kept");
@@ -380,12 +380,12 @@ async fn background_refreshes_leave_slots_for_clients() {
     .await;
     edge.get("/1").await;
     edge.get("/2").await;
-    origin.script("/1", ok("new").behind(&gate));
-    origin.script("/2", ok("new").behind(&gate));
+    origin.script("/1", ok("new").wait_for(&gate));
+    origin.script("/2", ok("new").wait_for(&gate));
     for path in ["/1", "/2"] {
         assert_eq!(edge.get(path).await.text(), "old");
     }
-    eventually("one refresh hangs", PATIENCE, async || {
+    eventually("one refresh hangs", WAIT_TIMEOUT, async || {
         (origin.count("/1") + origin.count("/2") == 3).then_some(())
     })
     .await;
@@ -402,7 +402,7 @@ async fn the_adaptive_deadline_follows_measured_latency() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     origin.script("/quick", ok("quick"));
-    origin.script("/hangs", ok("late").behind(&gate));
+    origin.script("/hangs", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].first_byte_timeout = Some(FirstByte::Adaptive);
         edge.origin[0].adaptive.quantile = Ratio::new(0.5); // one stalled request must not set it
@@ -419,7 +419,7 @@ async fn the_adaptive_deadline_follows_measured_latency() {
     let measured = edge.metric(deadline).await;
     assert!((0.25..5.0).contains(&measured), "{measured}");
     let late = edge.get("/hangs").await;
-    assert_eq!((late.status.as_u16(), late.code().as_str()), (504, LATE));
+    assert_eq!((late.status.as_u16(), late.problem_code().as_str()), (504, LATE));
     let reported = |path: &str, n: usize| -> u64 {
         origin.requests(path)[n].header("request-timeout").unwrap().parse().unwrap()
     };
@@ -485,20 +485,20 @@ async fn health_checks_detect_failure_and_recovery() {
     .await;
     assert_eq!(edge.get("/a").await.text(), "first");
     first.script("/healthz", status(500));
-    eventually("the checks tell", PATIENCE, async || {
+    eventually("the checks tell", WAIT_TIMEOUT, async || {
         (edge.get("/a").await.text() == "second").then_some(())
     })
     .await;
     assert!(edge.metric("edge_upstream_failed_checks_total").await >= 3.0);
     first.script("/healthz", ok("fine"));
-    eventually("the checks tell", PATIENCE, async || {
+    eventually("the checks tell", WAIT_TIMEOUT, async || {
         (edge.get("/a").await.text() == "first").then_some(())
     })
     .await;
     // If both look dead, the checks are probably wrong: both are used as usual.
     first.script("/healthz", status(500));
     second.script("/healthz", status(500));
-    eventually("both look dead", PATIENCE, async || {
+    eventually("both look dead", WAIT_TIMEOUT, async || {
         (edge.metric("edge_upstream_up").await == 0.0).then_some(())
     })
     .await;
@@ -510,7 +510,7 @@ async fn spreading_uses_all_origins_by_load() {
     let (first, second) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
     let gate = Gate::closed();
     for origin in [&first, &second] {
-        origin.script("/hangs", ok("late").behind(&gate));
+        origin.script("/hangs", ok("late").wait_for(&gate));
         for n in 0..40 {
             origin.script(&format!("/{n}"), ok("ok"));
         }
@@ -519,7 +519,7 @@ async fn spreading_uses_all_origins_by_load() {
     let mut hanging = tokio::task::JoinSet::new();
     let url = format!("{}/hangs", edge.url());
     hanging.spawn(async move { Client::get(&url).await });
-    eventually("one of them is loaded", PATIENCE, async || {
+    eventually("one of them is loaded", WAIT_TIMEOUT, async || {
         (first.count("/hangs") + second.count("/hangs") == 1).then_some(())
     })
     .await;
@@ -542,15 +542,15 @@ async fn repeats_cut_fetches_and_reports_dead_origins_quickly() {
     keep_origins_direct();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, quick).await;
-    origin.script("/cut", ok("half").header("cache-control", "max-age=60").then_cut());
+    origin.script("/cut", ok("half").header("cache-control", "max-age=60").then_abort());
     drop(Client::try_get(&format!("{}/cut", edge.url())).await);
     origin.script("/cut", ok("whole").header("cache-control", "max-age=60"));
     assert_eq!(edge.get("/cut").await.text(), "whole");
     drop(origin);
     let mut codes = Vec::new();
     for n in 0..20 {
-        let reply = tokio::time::timeout(scaled(PATIENCE), edge.get(&format!("/{n}"))).await;
-        codes.push(reply.unwrap().code());
+        let reply = tokio::time::timeout(scaled(WAIT_TIMEOUT), edge.get(&format!("/{n}"))).await;
+        codes.push(reply.unwrap().problem_code());
     }
     assert_eq!(codes[0], "upstream_connection_refused");
     assert!(codes.contains(&OPEN.to_owned()), "{codes:?}");

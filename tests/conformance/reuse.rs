@@ -2,7 +2,7 @@
 
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::raw_origin::{RawOrigin, close, keep};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close, send_and_keep_open};
 use meridian_tests::variant::keep_origins_on_http1;
 
 #[tokio::test]
@@ -10,11 +10,11 @@ async fn posts_reuse_connections_only_if_allowed_and_are_never_resent() {
     keep_origins_on_http1();
     for (always_reuse, connections) in [(false, [0, 1, 2]), (true, [0, 0, 0])] {
         let origin = RawOrigin::start(|request| match request.target() {
-            "/closes" => close(""),
-            _ => keep("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"),
+            "/closes" => send_and_close(""),
+            _ => send_and_keep_open("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"),
         });
         let origin = origin.await;
-        let edge = EdgeProcess::before(&origin.address(), |edge| {
+        let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
             edge.origin[0].always_reuse = always_reuse
         })
         .await;

@@ -4,7 +4,7 @@
 
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -47,7 +47,7 @@ async fn changes_the_replica_with_identity_and_cursor() {
     replicas[0].purged("first", r#"{"tag":"red"}"#, false).await;
     replicas[0].down(true);
     let last = replicas[0].purge("second", r#"{"tag":"blue"}"#, false);
-    eventually("another replica hears of it", PATIENCE, async || {
+    eventually("another replica hears of it", WAIT_TIMEOUT, async || {
         let reported = |replica: &Replica| {
             let opened = replica.opened();
             (opened == [Some("c1".to_owned())]).then_some(())
@@ -55,7 +55,7 @@ async fn changes_the_replica_with_identity_and_cursor() {
         replicas[1..].iter().find_map(reported)
     })
     .await;
-    let ping = eventually("its pings say how far it is", PATIENCE, async || {
+    let ping = eventually("its pings say how far it is", WAIT_TIMEOUT, async || {
         let pings = replicas[1..].iter().flat_map(Replica::pings);
         pings.into_iter().find(|ping| ping["cursor"] == last.as_str())
     })
@@ -64,7 +64,7 @@ async fn changes_the_replica_with_identity_and_cursor() {
     assert_eq!(replicas[0].registrations(), 1, "it has its secret already");
     assert_eq!(edge.metric("edge_purge_operations_total").await, 2.0);
     assert_eq!(edge.metric("edge_purge_drops_total").await, 0.0, "nothing was missed");
-    eventually("it knows all again", PATIENCE, async || {
+    eventually("it knows all again", WAIT_TIMEOUT, async || {
         (edge.metric("edge_control_staleness_seconds").await < 1.0).then_some(())
     })
     .await;
@@ -140,7 +140,7 @@ async fn registers_again_only_if_heartbeats_are_rejected() {
     second.refuse("/stream", None);
     first.refuse("/stream", None);
     first.refuse("/ping", Some((401, "unknown_edge")));
-    eventually("it registers", PATIENCE, async || (first.registrations() > 1).then_some(())).await;
+    eventually("it registers", WAIT_TIMEOUT, async || (first.registrations() > 1).then_some(())).await;
     first.refuse("/ping", None);
     first.pinged().await;
 }

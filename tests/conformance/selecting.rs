@@ -4,7 +4,7 @@
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
 
 const ALLOWED: &str = "access-control-allow-origin";
@@ -16,7 +16,7 @@ async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
 #[tokio::test]
 async fn vary_separates_variants() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         ok(seen.header("accept-language").unwrap_or("none").to_owned())
             .header("cache-control", "max-age=60")
             .header("vary", "Accept-Language")
@@ -37,7 +37,7 @@ async fn vary_separates_variants() {
 #[tokio::test]
 async fn responses_without_vary_do_not_hide_matching_variants() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let answer = ok("image").header("cache-control", "max-age=60");
         match seen.header("origin") {
             Some(from) => answer.header("vary", "Origin").header(ALLOWED, from),
@@ -76,7 +76,7 @@ async fn coded_content_never_reaches_clients_that_refuse_it() {
     let origin = ScriptedOrigin::start().await;
     let fresh = |body: &'static str| ok(body).header("cache-control", "max-age=60");
     let coded = move || fresh("coded").header("content-encoding", "gzip");
-    origin.script_fn("/heeds", move |seen: &Seen| {
+    origin.script_fn("/heeds", move |seen: &ReceivedRequest| {
         let accepts = seen.header("accept-encoding").is_some_and(|said| said.contains("gzip"));
         if accepts { coded() } else { fresh("plain") }
     });
@@ -125,7 +125,7 @@ async fn seeded_coded_content_is_only_for_clients_that_accept_it() {
 #[tokio::test]
 async fn equivalent_accept_encoding_shares_variants() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         ok(seen.header("accept-encoding").unwrap_or("none").to_owned())
             .header("cache-control", "max-age=60")
             .header("vary", "Accept-Encoding")

@@ -14,10 +14,10 @@ use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::variant::keep_origins_on_http1;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
@@ -82,7 +82,7 @@ async fn node(
 fn versioned(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(0));
     let now = Arc::clone(&version);
-    origin.script_fn(path, move |seen: &Seen| {
+    origin.script_fn(path, move |seen: &ReceivedRequest| {
         let etag = format!("\"{}\"", now.load(Ordering::SeqCst));
         let script = if seen.header("if-none-match") == Some(&etag) {
             status(304)
@@ -228,7 +228,7 @@ async fn waits_briefly_for_a_lagging_shield() {
     version.store(1, Ordering::SeqCst);
     tiers.below.purged("p", r#"{"tag":"red"}"#, false).await;
     let (reply, ()) = tokio::join!(tiers.child.get("/a"), async {
-        eventually("the child's request waits", PATIENCE, async || {
+        eventually("the child's request waits", WAIT_TIMEOUT, async || {
             let waits = metric(tiers.shield.admin(), "edge_requests_in_flight").await;
             (waits > 0.0).then_some(())
         })
@@ -250,12 +250,12 @@ async fn requests_after_a_purge_ignore_older_shield_fetches() {
         let n = now.load(Ordering::SeqCst);
         let script = ok(n.to_string()).header("cache-control", "max-age=60");
         let script = script.header("surrogate-key", "red");
-        if n == 0 { script.behind(&held) } else { script }
+        if n == 0 { script.wait_for(&held) } else { script }
     });
     let url = format!("{}/a", tiers.shield.url());
     let mut early = JoinSet::new();
     early.spawn(async move { Client::get(&url).await });
-    eventually("the shield fetches", PATIENCE, async || {
+    eventually("the shield fetches", WAIT_TIMEOUT, async || {
         (tiers.origin.count("/a") == 1).then_some(())
     })
     .await;
@@ -267,7 +267,7 @@ async fn requests_after_a_purge_ignore_older_shield_fetches() {
     let mut late = JoinSet::new();
     late.spawn(async move { Client::get(&url).await });
     // The tag is known only from the answer, so the child's request may wait for the older fetch.
-    eventually("the child has asked", PATIENCE, async || {
+    eventually("the child has asked", WAIT_TIMEOUT, async || {
         (metric(tiers.shield.admin(), "edge_requests_in_flight").await > 1.0).then_some(())
     })
     .await;
@@ -306,7 +306,7 @@ async fn a_second_tier_does_not_extend_freshness() {
     for replica in [&tiers.above, &tiers.below] {
         replica.purged("soft", r#"{"tag":"red"}"#, true).await;
     }
-    tiers.origin.script("/soft", page("max-age=60").behind(&gate));
+    tiers.origin.script("/soft", page("max-age=60").wait_for(&gate));
     let reply = tiers.child.get("/soft").await;
     assert_eq!(reply.text(), "page");
     assert!(statuses(&reply).contains("iad-1; hit; ttl=0"), "{}", statuses(&reply));
@@ -376,7 +376,7 @@ async fn uses_the_origin_without_its_shield() {
     versioned(&tiers.origin, "/b", "red");
     tiers.child.get("/a").await;
     tiers.shield.process().signal(Signal::KILL);
-    tiers.shield.process().end().await;
+    tiers.shield.process().wait().await;
     let reply = tiers.child.get("/b").await;
     assert_eq!((reply.status.as_u16(), reply.text()), (200, "0"));
     assert!(!statuses(&reply).contains("iad-1"), "{}", statuses(&reply));
@@ -432,7 +432,7 @@ async fn unknown_positions_bypass_the_shield() {
          event: snap-end\nid: other\ndata: {}\n\n",
     );
     tiers.below.cut();
-    eventually("the child has dropped everything", PATIENCE, async || {
+    eventually("the child has dropped everything", WAIT_TIMEOUT, async || {
         (tiers.child.metric("edge_purge_snapshots_total").await > 0.0).then_some(())
     })
     .await;

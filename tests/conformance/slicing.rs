@@ -11,8 +11,8 @@ use meridian_config::edge::{Edge, RangeFill};
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 use crate::conformance::file::{File, bytes};
 use crate::conformance::purging::{Followed, followed};
@@ -37,7 +37,7 @@ fn is_hit(reply: &Reply) -> bool {
 
 /// Numbers of the slices requested from the origin, without the first `skip` requests.
 fn asked(origin: &ScriptedOrigin, path: &str, skip: usize) -> Vec<usize> {
-    let of = |seen: &Seen| {
+    let of = |seen: &ReceivedRequest| {
         let range = seen.header("range").and_then(|range| range.strip_prefix("bytes="));
         let (first, last) = range.unwrap().split_once('-').unwrap();
         let [first, last] = [first, last].map(|byte| byte.parse::<usize>().unwrap());
@@ -192,10 +192,10 @@ async fn concurrent_requests_for_a_slice_share_a_fetch() {
     let gate = Gate::closed();
     let file = File::at(&origin, "/other", content.clone(), "\"v1\"");
     let behind = gate.clone();
-    origin.script_fn("/a", move |seen| file.answer(seen).behind(&behind));
+    origin.script_fn("/a", move |seen| file.answer(seen).wait_for(&behind));
     let edge = EdgeProcess::start(&origin, slices).await;
     let asking = async {
-        eventually("the origin is asked", PATIENCE, async || {
+        eventually("the origin is asked", WAIT_TIMEOUT, async || {
             (origin.count("/a") > 0).then_some(())
         })
         .await;
@@ -279,14 +279,14 @@ async fn a_purge_between_slices_mixes_nothing() {
     origin.script_fn("/a", move |seen| {
         let script = same.answer(seen);
         match seen.header("range") {
-            Some("bytes=131072-196607") => script.behind(&behind),
+            Some("bytes=131072-196607") => script.wait_for(&behind),
             Some(_) | None => script,
         }
     });
     let url = format!("{}/a", edge.url());
     let reading = Client::try_get(&url);
     let purging = async {
-        eventually("the third slice is asked for", PATIENCE, async || {
+        eventually("the third slice is asked for", WAIT_TIMEOUT, async || {
             (origin.count("/a") >= 3).then_some(())
         })
         .await;
@@ -329,7 +329,7 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
         File::at(&origin, "/a", content.clone(), "\"v1\"");
         let hog = ok("x").header("cache-control", "max-age=600");
         let hog = hog.header("content-length", &(SLICE * 4).to_string());
-        origin.script("/hog", hog.then_behind(&gate, vec![b'x'; SLICE * 4 - 1]));
+        origin.script("/hog", hog.then_wait_for(&gate, vec![b'x'; SLICE * 4 - 1]));
         let edge = EdgeProcess::start(&origin, |edge| {
             slices(edge);
             (edge.site[0].range_fill, edge.site[0].slice_run) = (Some(fill), None);
@@ -338,7 +338,7 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
         })
         .await;
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let _hog = client.open(get("/hog")).await.unwrap();
+        let _hog = client.send_streaming(get("/hog")).await.unwrap();
         for _ in 0..2 {
             let part = || range(&edge, "/a", "70000-200000");
             let (one, other, whole) = tokio::join!(part(), part(), edge.get("/a"));
@@ -349,7 +349,7 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
             assert!(whole.status == 200 && whole.body == content, "{fill:?}");
         }
         gate.open();
-        eventually("it is cached again", PATIENCE, async || {
+        eventually("it is cached again", WAIT_TIMEOUT, async || {
             is_hit(&range(&edge, "/a", "70000-200000").await).then_some(())
         })
         .await;

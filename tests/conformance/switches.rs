@@ -4,7 +4,7 @@ use meridian_config::edge::{Edge, Profile};
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::get_with(&format!("{}{path}", edge.url()), fields).await
@@ -15,7 +15,7 @@ fn is_hit(reply: &Reply) -> bool {
 }
 
 /// Answers in German if that is named first, else in English, like many frameworks.
-fn in_languages(seen: &Seen) -> meridian_tests::origin::Script {
+fn in_languages(seen: &ReceivedRequest) -> meridian_tests::origin::Script {
     let german = seen.header("accept-language").is_some_and(|field| field.starts_with("de"));
     let language = if german { "de" } else { "en" };
     ok(language)

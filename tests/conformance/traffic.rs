@@ -12,14 +12,14 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::traffic::{check_causes, read_traffic, read_trial, start_trial};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 const FRESH: &str = "max-age=3600";
 
-fn answer(seen: &Seen) -> Script {
+fn answer(seen: &ReceivedRequest) -> Script {
     let (path, query) = seen.path.split_once('?').unwrap_or((&seen.path, ""));
     let page = |body: String, lifetime| ok(body).header("cache-control", lifetime);
     match path.split('/').nth(1).unwrap_or_default() {
@@ -35,7 +35,7 @@ fn answer(seen: &Seen) -> Script {
         "streamed" => {
             let gate = Gate::closed();
             gate.open();
-            page("head".to_owned(), FRESH).then_behind(&gate, format!("{}", query.ends_with("=49")))
+            page("head".to_owned(), FRESH).then_wait_for(&gate, format!("{}", query.ends_with("=49")))
         }
         _ => page(path.to_owned(), FRESH),
     }
@@ -122,7 +122,7 @@ async fn top_lists_of_a_quiet_edge_are_exact_and_name_the_url_of_the_client() {
         let url = format!("{}/old/a?page={}", edge.url(), index % 4);
         Client::get_with(&url, &[("user-agent", "reader/1")]).await;
     }
-    let top = eventually("all responses have ended", PATIENCE, async || {
+    let top = eventually("all responses have ended", WAIT_TIMEOUT, async || {
         let top = read_traffic(edge.admin(), "").await["top"].take();
         let is_complete = |list: &str| top[list][0]["value"] == 12;
         ["requests", "user-agents", "clients"].into_iter().all(is_complete).then_some(top)
@@ -149,7 +149,7 @@ async fn evictions_are_told_from_first_requests() {
         for index in 0..180 {
             edge.get(&format!("/large/{}", index % 60)).await;
         }
-        let fetches = origin.all().iter().filter(|seen| seen.path.starts_with("/large")).count();
+        let fetches = origin.all_requests().iter().filter(|seen| seen.path.starts_with("/large")).count();
         let causes = &read_traffic(edge.admin(), "").await["totals"]["causes"];
         let expected = match first {
             Some(first) => json!({ "first": first, "evicted": fetches - first }),
@@ -161,7 +161,7 @@ async fn evictions_are_told_from_first_requests() {
 
 /// Waits until the trial has seen `requests`: a request joins it when its fetch has ended.
 async fn wait_for_trial(edge: &EdgeProcess, requests: u64) -> Value {
-    eventually("the trial has all requests", PATIENCE, async || {
+    eventually("the trial has all requests", WAIT_TIMEOUT, async || {
         Some(read_trial(edge.admin(), "default").await).filter(|it| it["requests"] == requests)
     })
     .await
@@ -279,7 +279,7 @@ async fn the_tail_filters_at_the_edge_and_hides_values() {
         Client::get(&url).await; // keeps the tail open on a slow machine
         edge.get(path).await;
     }
-    let lines = eventually("both lines have arrived", PATIENCE, async || {
+    let lines = eventually("both lines have arrived", WAIT_TIMEOUT, async || {
         Client::get(&url).await.json()["lines"].as_array().cloned().filter(|it| it.len() == 2)
     })
     .await;

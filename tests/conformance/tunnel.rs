@@ -13,7 +13,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -80,7 +80,7 @@ async fn read_to(stream: &mut TcpStream, end: &str) -> String {
             assert!(n > 0, "it ended before {end:?}: {}", String::from_utf8_lossy(&read));
         }
     };
-    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
+    timeout(scaled(WAIT_TIMEOUT), reading).await.expect("it comes in time");
     String::from_utf8(read).unwrap()
 }
 
@@ -94,13 +94,13 @@ async fn open(edge: &EdgeProcess) -> (TcpStream, String) {
             assert!(stream.read_buf(&mut head).await.unwrap() > 0, "it ended before its head");
         }
     };
-    timeout(scaled(PATIENCE), reading).await.expect("it comes in time");
+    timeout(scaled(WAIT_TIMEOUT), reading).await.expect("it comes in time");
     (stream, String::from_utf8(head).unwrap())
 }
 
 async fn ends(stream: &mut TcpStream) {
     let mut rest = Vec::new();
-    let ended = timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
+    let ended = timeout(scaled(WAIT_TIMEOUT), stream.read_to_end(&mut rest)).await;
     assert!(ended.is_ok(), "the tunnel ends");
 }
 
@@ -128,7 +128,7 @@ async fn allowed_protocols_pass_in_both_directions() {
     assert_eq!(read_to(&mut stream, "three").await, ">three");
     stream.shutdown().await.unwrap();
     ends(&mut stream).await;
-    eventually("its place is free", PATIENCE, async || {
+    eventually("its place is free", WAIT_TIMEOUT, async || {
         (edge.metric("edge_tunnels").await == 0.0).then_some(())
     })
     .await;
@@ -194,7 +194,7 @@ async fn limits_number_and_idle_time_of_tunnels() {
     let (_second, head) = open(&edge).await;
     assert!(head.starts_with("HTTP/1.1 503 "), "one past the limit: {head}");
     ends(&mut first).await;
-    let third = eventually("there is a place again", PATIENCE, async || {
+    let third = eventually("there is a place again", WAIT_TIMEOUT, async || {
         let (stream, head) = open(&edge).await;
         head.starts_with("HTTP/1.1 101 ").then_some(stream)
     })
@@ -230,7 +230,7 @@ async fn tunnels_are_requests_in_flight() {
     let (_second, head) = open(&edge).await;
     assert!(head.starts_with("HTTP/1.1 429 "), "{head}");
     drop(first);
-    eventually("the place is free again", PATIENCE, async || {
+    eventually("the place is free again", WAIT_TIMEOUT, async || {
         open(&edge).await.1.starts_with("HTTP/1.1 101 ").then_some(())
     })
     .await;
@@ -246,7 +246,7 @@ async fn draining_ends_tunnels() {
     let (mut stream, _head) = open(&edge).await;
     edge.process().signal(Signal::TERM);
     ends(&mut stream).await;
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
 }
 
 #[tokio::test]
@@ -275,7 +275,7 @@ async fn tunnels_are_logged_when_they_end() {
     assert_eq!(edge.metric("edge_responses_total").await, 1.0, "it is answered");
     assert!(access_log::lines(&edge).is_empty(), "and goes on");
     drop(stream);
-    let lines = eventually("it is logged", PATIENCE, async || {
+    let lines = eventually("it is logged", WAIT_TIMEOUT, async || {
         Some(access_log::lines(&edge)).filter(|lines| !lines.is_empty())
     })
     .await;

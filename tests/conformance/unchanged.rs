@@ -8,7 +8,7 @@ use http::{Method, Request};
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 use crate::conformance::shield::tiers;
 use crate::conformance::site_rules::rules;
@@ -162,7 +162,7 @@ async fn signed_requests_stay_unchanged_and_share_answers_only_if_allowed() {
 #[tokio::test]
 async fn answers_in_unkeyed_codings_are_private() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let accept = seen.header("accept-encoding").unwrap_or_default();
         let coding = if accept.contains("deflate") { "deflate" } else { "identity" };
         ok(coding).header("cache-control", "public, max-age=60").header("content-encoding", coding)
@@ -182,7 +182,7 @@ async fn answers_in_unkeyed_codings_are_private() {
 async fn shareable_answers_are_stored_despite_credentials() {
     let origin = ScriptedOrigin::start().await;
     for (path, lifetime) in [("/all", "s-maxage=60"), ("/own", "max-age=60")] {
-        origin.script_fn(path, move |seen: &Seen| {
+        origin.script_fn(path, move |seen: &ReceivedRequest| {
             let is_known = seen.header("if-none-match") == Some("\"1\"");
             let script = if is_known { status(304) } else { ok("a") };
             script.header("cache-control", lifetime).header("etag", "\"1\"")

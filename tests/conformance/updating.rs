@@ -3,7 +3,7 @@
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 
 async fn ask(edge: &EdgeProcess, method: Method, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::request(method, &format!("{}{path}", edge.url()), fields, "".into()).await
@@ -28,7 +28,7 @@ async fn head_freshens_or_outdates_stored_responses() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for (path, code, fields, updated) in rows {
-        origin.script_fn(path, move |seen: &Seen| {
+        origin.script_fn(path, move |seen: &ReceivedRequest| {
             if seen.method == Method::HEAD {
                 let answer = status(code).header("cache-control", "max-age=60").header("x-n", "2");
                 return fields.iter().fold(answer, |answer, (n, v)| answer.header(n, v));
@@ -69,7 +69,7 @@ async fn head_is_forwarded_if_nothing_is_stored() {
 #[tokio::test]
 async fn private_head_requests_do_not_update_the_store() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let age = if seen.method == Method::HEAD { "max-age=60" } else { "max-age=0" };
         let reported = seen.header("x-forwarded-host").unwrap_or("nobody").to_owned();
         ok("body").header("cache-control", age).header("etag", "\"1\"").header("x-told", &reported)
@@ -89,7 +89,7 @@ async fn a_304_freshens_all_selected_responses() {
     let origin = ScriptedOrigin::start().await;
     // The selecting field changes: both responses are stored, and a request with both fields
     // selects both.
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let (vary, tag) = match seen.header("x-one") {
             Some(_) => ("x-one", "\"same\""),
             None => ("x-two", "\"same\""),
@@ -117,7 +117,7 @@ async fn a_304_freshens_all_selected_responses() {
 #[tokio::test]
 async fn a_304_can_change_the_selecting_fields() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let answer = match seen.header("if-none-match") {
             Some(_) => status(304).header("cache-control", "max-age=60").header("vary", "x-two"),
             None => ok("body").header("cache-control", "max-age=0"),
@@ -139,7 +139,7 @@ async fn a_304_can_change_the_selecting_fields() {
 #[tokio::test]
 async fn client_conditions_are_not_forwarded() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let answer = match seen.header("if-none-match") {
             Some("\"1\"") => status(304),
             Some(other) => panic!("the client's own: {other}"),

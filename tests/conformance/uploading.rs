@@ -12,9 +12,9 @@ use meridian_config::edge::Edge;
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::raw_h2::{Outcome, RawH2};
+use meridian_tests::raw_h2::{H2Outcome, RawH2};
 use meridian_tests::variant::keep_origins_direct;
-use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -60,7 +60,7 @@ async fn answer(mut client: TcpStream, rest: usize) -> String {
 }
 
 async fn reaches(edge: &EdgeProcess, metric: &str, value: f64) {
-    eventually(metric, PATIENCE, async || (edge.metric(metric).await == value).then_some(())).await;
+    eventually(metric, WAIT_TIMEOUT, async || (edge.metric(metric).await == value).then_some(())).await;
 }
 
 #[tokio::test]
@@ -132,14 +132,14 @@ async fn without_limits_slow_uploads_block_the_origin() {
         clients.push(slow(&edge, 1_000, 10).await);
         reaches(&edge, "edge_upstream_in_flight", n).await;
     }
-    assert_eq!(edge.get("/read").await.code(), SHED);
+    assert_eq!(edge.get("/read").await.problem_code(), SHED);
 }
 
 #[tokio::test]
 async fn gives_up_on_origins_that_stop_reading() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap(); // the kernel accepts, but nothing reads
     let address = listener.local_addr().unwrap().to_string();
-    let edge = EdgeProcess::before(&address, |edge| {
+    let edge = EdgeProcess::in_front_of(&address, |edge| {
         edge.origin[0].between_bytes_timeout = HumanDuration::millis(300);
     })
     .await;
@@ -161,7 +161,7 @@ async fn slow_origins_get_the_complete_upload() {
     keep_origins_direct();
     let length = 12 << 20; // much more than the kernel buffers for it
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
         edge.origin[0].between_bytes_timeout = timer(3_000);
     })
     .await;
@@ -192,7 +192,7 @@ async fn slow_origins_get_the_complete_upload() {
 async fn uploads_continue_after_an_early_answer() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let edge = EdgeProcess::before(&address, |edge| {
+    let edge = EdgeProcess::in_front_of(&address, |edge| {
         edge.origin[0].retry_buffer = ByteSize::bytes(0);
     })
     .await;
@@ -227,7 +227,7 @@ async fn answering(listener: &TcpListener, read: &[u8], answer: &str) -> TcpStre
 #[tokio::test]
 async fn interrupted_uploads_look_incomplete() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |edge| {
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
         edge.origin[0].between_bytes_timeout = timer(1_000); // it never ends its answers
     })
     .await;
@@ -247,10 +247,10 @@ async fn interrupted_uploads_look_incomplete() {
     let mut client = RawH2::connect(edge.url(), &[]).await;
     let fields: [(&[u8], &[u8]); 4] =
         [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a"), (b":authority", b"h")];
-    client.open(1, &fields, false).await;
-    client.data(1, b"part", false).await;
+    client.open_stream(1, &fields, false).await;
+    client.send_data(1, b"part", false).await;
     let mut at_origin = answering(&listener, b"4\r\npart\r\n", early).await;
-    client.begun(1).await;
+    client.wait_for_head(1).await;
     client.reset(1).await;
     let mut rest = Vec::new();
     drop(at_origin.read_to_end(&mut rest).await);
@@ -269,13 +269,13 @@ async fn shortened_bodies_never_reach_an_origin() {
         [(b":method", b"POST"), (b":scheme", b"http"), (b":path", path), (b":authority", b"h")]
     };
     let said: (&[u8], &[u8]) = (b"content-length", b"100");
-    client.open(1, &[&fields(b"/write")[..], &[said]].concat(), false).await;
-    client.data(1, b"part", false).await;
+    client.open_stream(1, &[&fields(b"/write")[..], &[said]].concat(), false).await;
+    client.send_data(1, b"part", false).await;
     reaches(&edge, "edge_request_bodies_bytes", 100.0).await;
     client.reset(1).await;
     reaches(&edge, "edge_request_bodies_bytes", 0.0).await;
-    client.open(3, &fields(b"/read"), true).await;
-    assert_eq!(client.outcome(3).await, Outcome::Answered(200, b"read".to_vec()));
+    client.open_stream(3, &fields(b"/read"), true).await;
+    assert_eq!(client.outcome(3).await, H2Outcome::Response(200, b"read".to_vec()));
     assert_eq!(origin.count("/write"), 0);
 }
 
@@ -283,7 +283,7 @@ async fn shortened_bodies_never_reach_an_origin() {
 async fn uploads_continue_while_the_client_does_not_read() {
     let length = 32 << 20; // more than all buffers on the way, in both directions
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), |_| {}).await;
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |_| {}).await;
     let mut client = slow(&edge, length, 10).await;
     let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n");
     let (mut uploaded, mut answers) = answering(&listener, b"xxxxxxxxxx", &head).await.into_split();

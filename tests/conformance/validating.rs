@@ -8,15 +8,15 @@ use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::raw;
 use meridian_tests::variant::{has_http2_origins, keep_origins_direct, keep_origins_on_http1};
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 
 #[tokio::test]
 async fn a_304_freshens_a_stale_response() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         if seen.header("if-none-match") == Some("\"v1\"") {
             status(304).header("cache-control", "max-age=60").header("x-round", "2")
         } else {
@@ -41,7 +41,7 @@ async fn a_304_freshens_a_stale_response() {
 #[tokio::test]
 async fn a_304_for_another_representation_is_ignored() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         if seen.header("if-none-match").is_some() {
             status(304).header("etag", "\"other\"").header("cache-control", "max-age=60")
         } else {
@@ -63,14 +63,14 @@ async fn stale_while_revalidate_answers_at_once() {
     origin.script("/a", ok("old").header("cache-control", fields).header("etag", "\"1\""));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     edge.get("/a").await;
-    origin.script("/a", ok("new").header("cache-control", "max-age=60").behind(&gate));
+    origin.script("/a", ok("new").header("cache-control", "max-age=60").wait_for(&gate));
     for _ in 0..3 {
         let stale = edge.get("/a").await;
         assert_eq!(stale.text(), "old");
         assert!(stale.cache_status().starts_with("fra-1; hit; ttl="), "{}", stale.cache_status());
     }
     gate.open();
-    eventually("the refreshed response", PATIENCE, async || {
+    eventually("the refreshed response", WAIT_TIMEOUT, async || {
         (edge.get("/a").await.text() == "new").then_some(())
     })
     .await;
@@ -98,9 +98,9 @@ async fn stale_responses_replace_errors() {
     assert_eq!(edge.get("/strict").await.status, 503, "must-revalidate forbids it");
 
     drop(origin);
-    eventually("the origin is gone", PATIENCE, async || {
+    eventually("the origin is gone", WAIT_TIMEOUT, async || {
         let reply = edge.get("/strict").await;
-        (reply.status == 502 && reply.code() == "upstream_connection_refused").then_some(())
+        (reply.status == 502 && reply.problem_code() == "upstream_connection_refused").then_some(())
     })
     .await;
     let stale = edge.get("/a").await;
@@ -116,14 +116,14 @@ async fn stale_responses_replace_errors() {
 async fn hanging_origins_cost_at_most_the_deadline() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(200)));
     })
     .await;
-    let reply = tokio::time::timeout(scaled(PATIENCE), edge.get("/a")).await.unwrap();
+    let reply = tokio::time::timeout(scaled(WAIT_TIMEOUT), edge.get("/a")).await.unwrap();
     assert_eq!(reply.status, 504);
-    assert_eq!(reply.code(), "upstream_http_response_timeout");
+    assert_eq!(reply.problem_code(), "upstream_http_response_timeout");
     assert_eq!(
         reply.header("proxy-status"),
         Some(
@@ -141,9 +141,9 @@ async fn cut_bodies_are_visible_and_not_stored() {
             let gate = Gate::closed();
             let cut = ok("half").header("cache-control", "max-age=60");
             let cut = length.iter().fold(cut, |cut, n| cut.header("content-length", n));
-            origin.script(path, cut.then_behind(&gate, "more").then_cut());
+            origin.script(path, cut.then_wait_for(&gate, "more").then_abort());
             let mut client = Client::http1(edge.url()).await.unwrap();
-            let body = client.open(get(path)).await.unwrap().into_body();
+            let body = client.send_streaming(get(path)).await.unwrap().into_body();
             gate.open();
             assert!(body.collect().await.is_err(), "{path}: the client can tell");
             assert_eq!(origin.count(path), round, "{path} is fetched again");
@@ -154,7 +154,7 @@ async fn cut_bodies_are_visible_and_not_stored() {
 #[tokio::test]
 async fn freshening_keeps_governing_fields_without_duplicates() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let answer = if seen.header("if-none-match").is_some() {
             status(304) // RFC 9110 §15.4.5 does not require Surrogate-Control here
         } else {
@@ -184,7 +184,7 @@ async fn freshening_keeps_governing_fields_without_duplicates() {
 #[tokio::test]
 async fn an_origin_that_closes_a_kept_connection_under_a_request_fails_no_request() {
     let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-    let (address, _serving) = raw::fickle_origin(answer).await;
+    let (address, _serving) = raw::closing_origin(answer).await;
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.peers.insert("origin-1".parse().unwrap(), address.to_string().parse().unwrap());
@@ -234,7 +234,7 @@ async fn closes_idle_connections_before_the_origin_does() {
     origin.script("/twice", ok("a").header("keep-alive", "timeout=3"));
     edge.get("/twice").await;
     assert_eq!(edge.metric(idle).await, 1.0);
-    eventually("the idle connection is closed", PATIENCE, async || {
+    eventually("the idle connection is closed", WAIT_TIMEOUT, async || {
         (edge.metric(idle).await == 0.0).then_some(())
     })
     .await;

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-/// The `meridian` program with the same profile as this test.
+/// The `meridian_binary` program with the same profile as this test.
 ///
 /// Cargo does not build binaries of other packages for a test: run `cargo build` with the same
 /// `--profile` first; `tests/run` does it. `MERIDIAN_TEST_BINARY` names another program, such as a
 /// released one.
-pub fn meridian() -> PathBuf {
+pub fn meridian_binary() -> PathBuf {
     if let Some(binary) = std::env::var_os("MERIDIAN_TEST_BINARY") {
         return binary.into();
     }

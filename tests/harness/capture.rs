@@ -12,17 +12,17 @@ use tokio::task::JoinSet;
 /// The first byte of a TLS handshake (RFC 8446 §5.1); requests begin with a letter.
 const HANDSHAKE: u8 = 22;
 
-/// A relay on a free local port; it stops when dropped.
+/// A relay on a free local port that records all bytes; it stops when dropped.
 #[derive(Debug)]
 pub struct Capture {
     address: SocketAddr,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<CapturedTraffic>>,
     _serving: JoinSet<()>,
 }
 
-/// What has passed.
+/// The bytes that have passed through the relay.
 #[derive(Debug, Default, Clone)]
-pub struct Seen {
+pub struct CapturedTraffic {
     ways: Vec<Way>,
 }
 
@@ -33,14 +33,14 @@ struct Way {
     asks: bool,
 }
 
-impl Seen {
-    /// Whether one direction of a connection had this text.
-    pub fn has(&self, text: &str) -> bool {
+impl CapturedTraffic {
+    /// Whether any connection carried this text, in either direction.
+    pub fn contains(&self, text: &str) -> bool {
         let has = |way: &Way| way.bytes.windows(text.len()).any(|part| part == text.as_bytes());
         self.ways.iter().any(has)
     }
 
-    /// Connections over TLS, and others.
+    /// The number of TLS connections, and the number of other connections.
     pub fn connections(&self) -> [usize; 2] {
         let firsts = self.ways.iter().filter(|way| way.asks).filter_map(|way| way.bytes.first());
         let (secured, others): (Vec<u8>, Vec<u8>) = firsts.partition(|first| **first == HANDSHAKE);
@@ -49,11 +49,11 @@ impl Seen {
 }
 
 impl Capture {
-    /// Before the server at `target`, which may start later.
-    pub async fn before(target: SocketAddr) -> Self {
+    /// Starts a relay in front of the server at `target`, which may start later.
+    pub async fn in_front_of(target: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let seen = Arc::<Mutex<Seen>>::default();
+        let seen = Arc::<Mutex<CapturedTraffic>>::default();
         let log = Arc::clone(&seen);
         let mut serving = JoinSet::new();
         serving.spawn(async move {
@@ -72,13 +72,13 @@ impl Capture {
         self.address
     }
 
-    /// What has passed so far.
-    pub fn seen(&self) -> Seen {
+    /// The traffic captured so far.
+    pub fn captured(&self) -> CapturedTraffic {
         self.seen.lock().unwrap().clone()
     }
 }
 
-async fn relay(near: TcpStream, target: SocketAddr, log: Arc<Mutex<Seen>>) {
+async fn relay(near: TcpStream, target: SocketAddr, log: Arc<Mutex<CapturedTraffic>>) {
     let Ok(far) = TcpStream::connect(target).await else { return };
     for stream in [&near, &far] {
         stream.set_nodelay(true).unwrap();
@@ -91,7 +91,7 @@ async fn relay(near: TcpStream, target: SocketAddr, log: Arc<Mutex<Seen>>) {
 async fn copy(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    log: &Mutex<Seen>,
+    log: &Mutex<CapturedTraffic>,
     asks: bool,
 ) -> io::Result<()> {
     let number = {

@@ -13,15 +13,15 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::tls::{self, Stream};
-use crate::wait::{PATIENCE, pause, scaled};
+use crate::wait::{WAIT_TIMEOUT, pause, scaled};
 
 /// Time limit of an exchange, including the body.
 const EXCHANGE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// An error of an exchange.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+/// Any error of a request.
+pub type ClientError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A connection that is kept open, with one request at a time.
+/// A keep-alive connection, with one request at a time.
 #[derive(Debug)]
 pub struct Client {
     scheme: &'static str,
@@ -37,19 +37,19 @@ enum Sender {
     Http2(http2::SendRequest<Full<Bytes>>),
 }
 
-/// A complete answer.
+/// A complete response.
 #[derive(Debug, Clone)]
 pub struct Reply {
     /// The status.
     pub status: StatusCode,
-    /// The header fields.
+    /// The headers.
     pub headers: HeaderMap,
-    /// The whole body.
+    /// The complete body.
     pub body: Bytes,
 }
 
 impl Reply {
-    /// A header field, or `None`. The first line, if there are several.
+    /// The first value of a header, or `None`.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -64,8 +64,8 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error} in {self:?}"))
     }
 
-    /// The member `code` of a problem (RFC 9457).
-    pub fn code(&self) -> String {
+    /// The `code` member of a problem response (RFC 9457).
+    pub fn problem_code(&self) -> String {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{self:?}");
         self.json().get("code").and_then(|code| code.as_str()).unwrap().to_owned()
     }
@@ -74,10 +74,10 @@ impl Reply {
     /// with the same idempotency key.
     pub fn is_undecided(&self) -> bool {
         let is_problem = self.header("content-type") == Some("application/problem+json");
-        is_problem && ["no_quorum", "outcome_unknown", "durability_short"].contains(&&*self.code())
+        is_problem && ["no_quorum", "outcome_unknown", "durability_short"].contains(&&*self.problem_code())
     }
 
-    /// The `Cache-Status`, or an empty text.
+    /// The `Cache-Status` header, or an empty string.
     pub fn cache_status(&self) -> &str {
         self.header("cache-status").unwrap_or_default()
     }
@@ -88,7 +88,7 @@ pub(crate) async fn repeat_until_decided<F>(mut send: impl FnMut() -> F) -> Repl
 where
     F: Future<Output = Reply>,
 {
-    let end = Instant::now() + scaled(PATIENCE);
+    let end = Instant::now() + scaled(WAIT_TIMEOUT);
     loop {
         let reply = send().await;
         if !reply.is_undecided() {
@@ -101,34 +101,34 @@ where
 
 impl Client {
     /// Connects for HTTP/1.1; a path in `url` is ignored.
-    pub async fn http1(url: &str) -> Result<Self, Failure> {
+    pub async fn http1(url: &str) -> Result<Self, ClientError> {
         let (authority, _) = split(url);
         Self::http1_over(scheme(url), authority, connect(url, HTTP11).await?).await
     }
 
-    /// The same over a stream that is open.
+    /// Starts HTTP/1.1 over an open stream.
     pub async fn http1_over(
         scheme: &'static str,
         authority: &str,
         stream: impl Stream + 'static,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ClientError> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let connection = async { drop(connection.await) };
         Ok(Self::over(scheme, authority, Sender::Http1(sender), connection))
     }
 
     /// Connects for HTTP/2, in clear text with prior knowledge.
-    pub async fn http2(url: &str) -> Result<Self, Failure> {
+    pub async fn http2(url: &str) -> Result<Self, ClientError> {
         let (authority, _) = split(url);
         Self::http2_over(scheme(url), authority, connect(url, H2).await?).await
     }
 
-    /// The same over a stream that is open.
+    /// Starts HTTP/2 over an open stream.
     pub async fn http2_over(
         scheme: &'static str,
         authority: &str,
         stream: impl Stream + 'static,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ClientError> {
         let stream = TokioIo::new(stream);
         let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
         let connection = async { drop(connection.await) };
@@ -146,19 +146,19 @@ impl Client {
         Self { scheme, authority: authority.to_owned(), sender, _connection: tasks }
     }
 
-    /// Sends a request and reads the complete answer. Its URI is a path; `Host` is added unless it
-    /// is there.
-    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, Failure> {
+    /// Sends a request and reads the complete response. Its URI is a path; `Host` is added if it is
+    /// missing.
+    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, ClientError> {
         timeout(scaled(EXCHANGE_PATIENCE), async {
-            let (head, body) = self.open(request).await?.into_parts();
+            let (head, body) = self.send_streaming(request).await?.into_parts();
             let body = body.collect().await?.to_bytes();
             Ok(Reply { status: head.status, headers: head.headers, body })
         })
         .await?
     }
 
-    /// Sends a request and reads the head of the answer; the caller reads the body.
-    pub async fn open(&mut self, request: Request<Bytes>) -> Result<Response<Incoming>, Failure> {
+    /// Sends a request and reads the response head; the caller reads the body.
+    pub async fn send_streaming(&mut self, request: Request<Bytes>) -> Result<Response<Incoming>, ClientError> {
         let mut request = request.map(Full::new);
         match &mut self.sender {
             Sender::Http1(sender) => {
@@ -181,7 +181,7 @@ impl Client {
     }
 
     /// Requests a path over this connection.
-    pub async fn path(&mut self, path: &str) -> Reply {
+    pub async fn get_path(&mut self, path: &str) -> Reply {
         self.send(get(path)).await.unwrap_or_else(|error| panic!("{path}: {error:?}"))
     }
 
@@ -191,12 +191,12 @@ impl Client {
     }
 
     /// Like [`Self::get`], for requests that may fail.
-    pub async fn try_get(url: &str) -> Result<Reply, Failure> {
+    pub async fn try_get(url: &str) -> Result<Reply, ClientError> {
         let (_, path) = split(url);
         Self::http1(url).await?.send(get(path)).await
     }
 
-    /// Requests a URL with header fields.
+    /// Requests a URL with these headers.
     pub async fn get_with(url: &str, headers: &[(&str, &str)]) -> Reply {
         Self::request(Method::GET, url, headers, Bytes::new()).await
     }
@@ -227,7 +227,7 @@ impl Client {
         url: &str,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, ClientError> {
         let (_, path) = split(url);
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
@@ -238,7 +238,7 @@ impl Client {
     }
 }
 
-/// A GET for a path.
+/// Builds a GET request for a path.
 pub fn get(path: &str) -> Request<Bytes> {
     Request::get(path).body(Bytes::new()).unwrap()
 }
@@ -266,7 +266,7 @@ fn scheme(url: &str) -> &'static str {
     if url.starts_with("https:") { "https" } else { "http" }
 }
 
-async fn connect(url: &str, protocol: &[u8]) -> Result<Box<dyn Stream>, Failure> {
+async fn connect(url: &str, protocol: &[u8]) -> Result<Box<dyn Stream>, ClientError> {
     let (authority, _) = split(url);
     let server = format!("{}://{authority}", scheme(url));
     Ok(timeout(scaled(EXCHANGE_PATIENCE), tls::connect(&server, &[protocol])).await??)

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::client::{Client, Reply};
-use crate::process::{Ended, Process, Signal, all_gone, children, runs_meridian, send};
-use crate::wait::{PATIENCE, eventually, soon, timer};
+use crate::process::{ProcessOutput, Process, Signal, wait_for_exits, list_children, is_meridian_process, send_signal};
+use crate::wait::{WAIT_TIMEOUT, eventually, poll_blocking, timer};
 
 /// A running cluster. Dropping it stops it; the test fails if a process remains.
 #[derive(Debug)]
@@ -40,9 +40,9 @@ pub struct ClusterFile {
     pub consistency: String,
     /// The front door.
     pub front: String,
-    /// The address that browsers open and stay on.
+    /// The site URL for browsers, which does not redirect to an edge.
     pub site: String,
-    /// The same over HTTPS, if there is an authority for certificates.
+    /// The site URL over HTTPS, if there is a CA.
     pub https: Option<String>,
     /// The web console, unless it is off.
     pub console: Option<Console>,
@@ -76,7 +76,7 @@ pub struct Node {
     pub region: String,
     /// Its listener.
     pub url: String,
-    /// The same over HTTPS, for edges.
+    /// Its HTTPS listener, for edges.
     #[serde(default)]
     pub https: Option<String>,
     /// Its admin listener, if it is separate.
@@ -103,7 +103,7 @@ impl Node {
     /// what it has stored.
     async fn caught_up(&self) {
         let status = format!("{}/v1/status", self.admin());
-        eventually(format!("{} knows the purges", self.name), PATIENCE, async || {
+        eventually(format!("{} knows the purges", self.name), WAIT_TIMEOUT, async || {
             let reply = Client::try_get(&status).await.ok()?;
             reply.json().pointer("/control/staleness_seconds")?.as_f64()
         })
@@ -112,9 +112,10 @@ impl Node {
 }
 
 impl Cluster {
-    /// Starts `meridian up --port 0` in a temporary folder with additional `arguments`, and waits
-    /// until it is ready. It has one region (`fra`) and one replica unless `arguments` say otherwise.
-    /// Its replicas wait for a quorum and for heartbeats longer than a stall lasts.
+    /// Starts `meridian up --port 0` in a temporary directory with additional `arguments`, and
+    /// waits until it is ready. It has one region (`fra`) and one replica unless `arguments`
+    /// override them. The quorum and heartbeat timeouts of its replicas are long enough for a stall
+    /// of the machine.
     pub async fn start(arguments: &[&str]) -> Self {
         Self::start_in(tempfile::tempdir().unwrap(), arguments).await
     }
@@ -137,7 +138,7 @@ impl Cluster {
         Self::begin(variables, home, Timeouts::Generous, &add_smallest_size(arguments)).await
     }
 
-    /// The same with keys of `[[origin]]` for all edges.
+    /// Like [`Self::start`], with these `[[origin]]` settings for all edges.
     pub async fn with_origin_settings(settings: &str, arguments: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("origin-settings.toml");
@@ -147,7 +148,8 @@ impl Cluster {
         Self::start_in(home, &all).await
     }
 
-    /// The same with the folder `meridian` in `home`, whose data is used if there is any.
+    /// Like [`Self::start`], with the directory `meridian` in `home`, whose data is reused if there
+    /// is any.
     pub async fn start_in(home: TempDir, arguments: &[&str]) -> Self {
         Self::begin(&[], home, Timeouts::Generous, &add_smallest_size(arguments)).await
     }
@@ -166,8 +168,8 @@ impl Cluster {
     }
 
     async fn ready(&mut self) {
-        let file = eventually("`up` is ready", PATIENCE, async || {
-            assert!(self.up.runs(), "`meridian up` has ended:\n{}", self.up.stderr());
+        let file = eventually("`up` is ready", WAIT_TIMEOUT, async || {
+            assert!(self.up.is_running(), "`meridian up` has ended:\n{}", self.up.stderr());
             // It writes the file first, and only then prints its addresses.
             read(&self.dir.join("cluster.json")).filter(|_| self.up.stdout().contains("\nReady "))
         })
@@ -188,18 +190,18 @@ impl Cluster {
 
     /// Remembers the current child processes of `up`.
     fn see(&mut self) {
-        let now = children(self.up.pid());
+        let now = list_children(self.up.pid());
         self.seen.extend(now);
         self.seen.sort_unstable();
         self.seen.dedup();
     }
 
-    /// Its folder, for `--dir`.
+    /// Its directory, for `--dir`.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The home folder of its processes.
+    /// The home directory of its processes.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -248,17 +250,17 @@ impl Cluster {
         let log = self.dir.join("log/front.log");
         eventually(
             format!("a failover explains why it was false that {what}"),
-            PATIENCE,
+            WAIT_TIMEOUT,
             async || std::fs::read_to_string(&log).unwrap().contains("usable=false").then_some(()),
         )
         .await;
-        eventually(what, PATIENCE, attempt).await
+        eventually(what, WAIT_TIMEOUT, attempt).await
     }
 
     /// Kills a node with SIGKILL, and returns its entry.
     pub fn kill(&self, name: &str) -> Node {
         let node = self.file().node(name);
-        send(node.pid.unwrap(), Signal::KILL);
+        send_signal(node.pid.unwrap(), Signal::KILL);
         node
     }
 
@@ -267,20 +269,20 @@ impl Cluster {
         let file = self.file();
         let console = file.console.as_ref().and_then(|console| console.pid);
         let named: Vec<u32> = file.nodes().filter_map(|node| node.pid).chain(console).collect();
-        children(self.up.pid()).into_iter().find(|pid| !named.contains(pid))
+        list_children(self.up.pid()).into_iter().find(|pid| !named.contains(pid))
     }
 
     /// Kills the front door with SIGKILL, and returns its process id.
     pub fn kill_front(&self) -> u32 {
         let pid = self.front_pid().expect("the front door runs");
-        send(pid, Signal::KILL);
+        send_signal(pid, Signal::KILL);
         pid
     }
 
     /// Waits until a killed node has been restarted at the same address and is healthy.
-    pub async fn restarted(&mut self, killed: &Node) -> Node {
+    pub async fn wait_for_restart(&mut self, killed: &Node) -> Node {
         let what = format!("{} is restarted", killed.name);
-        let node = eventually(what, PATIENCE, async || {
+        let node = eventually(what, WAIT_TIMEOUT, async || {
             let node = read(&self.dir.join("cluster.json"))?.node(&killed.name);
             (node.pid != killed.pid && node.is_healthy().await).then_some(node)
         })
@@ -292,26 +294,26 @@ impl Cluster {
 
     /// Stops the cluster with a signal, checks that nothing remains, and returns the output of
     /// `up`.
-    pub async fn stop(mut self, signal: Signal) -> Ended {
+    pub async fn stop(mut self, signal: Signal) -> ProcessOutput {
         let file = self.file();
         self.see();
         self.up.signal(signal);
-        let ended = self.up.end().await;
-        all_gone(&self.seen).await;
+        let ended = self.up.wait().await;
+        wait_for_exits(&self.seen).await;
         assert!(!self.dir.join("cluster.json").exists(), "cluster.json is left behind");
         file.nobody_listens().await;
         ended
     }
 
-    /// Kills all nodes and `up` with SIGKILL, and starts `up` again in the same folder.
-    pub async fn crash(&mut self, arguments: &[&str]) {
+    /// Kills all nodes and `up` with SIGKILL, and starts `up` again in the same directory.
+    pub async fn crash_and_restart(&mut self, arguments: &[&str]) {
         self.see();
-        for pid in self.seen.iter().filter(|pid| runs_meridian(**pid)) {
-            send(*pid, Signal::KILL);
+        for pid in self.seen.iter().filter(|pid| is_meridian_process(**pid)) {
+            send_signal(*pid, Signal::KILL);
         }
         self.up.signal(Signal::KILL);
-        self.up.end().await;
-        all_gone(&self.seen).await;
+        self.up.wait().await;
+        wait_for_exits(&self.seen).await;
         std::fs::remove_file(self.dir.join("cluster.json")).unwrap(); // so that only a new one counts
         self.up =
             up(&[], self.home.path(), &self.dir, self.timeouts, &add_smallest_size(arguments));
@@ -319,12 +321,12 @@ impl Cluster {
     }
 
     /// Kills `up` with SIGKILL, and waits until its children have stopped by themselves.
-    pub async fn orphan(mut self) {
+    pub async fn kill_supervisor(mut self) {
         let file = self.file();
         self.see();
         self.up.signal(Signal::KILL);
-        self.up.end().await;
-        all_gone(&self.seen).await;
+        self.up.wait().await;
+        wait_for_exits(&self.seen).await;
         file.nobody_listens().await;
     }
 }
@@ -390,7 +392,7 @@ impl ClusterFile {
     /// The system may close sockets slightly after a process has ended.
     async fn nobody_listens(&self) {
         for address in self.addresses() {
-            eventually(format!("nobody listens at {address}"), PATIENCE, async || {
+            eventually(format!("nobody listens at {address}"), WAIT_TIMEOUT, async || {
                 tokio::net::TcpStream::connect(&address).await.is_err().then_some(())
             })
             .await;
@@ -400,15 +402,15 @@ impl ClusterFile {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.up.runs() {
+        if self.up.is_running() {
             self.see();
             self.up.signal(Signal::TERM);
         }
-        let ended = soon(PATIENCE, || !self.up.runs());
-        let gone = ended && soon(PATIENCE, || self.seen.iter().all(|pid| !runs_meridian(*pid)));
+        let ended = poll_blocking(WAIT_TIMEOUT, || !self.up.is_running());
+        let gone = ended && poll_blocking(WAIT_TIMEOUT, || self.seen.iter().all(|pid| !is_meridian_process(*pid)));
         if !gone {
-            for pid in self.seen.iter().filter(|pid| runs_meridian(**pid)) {
-                send(*pid, Signal::KILL);
+            for pid in self.seen.iter().filter(|pid| is_meridian_process(**pid)) {
+                send_signal(*pid, Signal::KILL);
             }
             if !std::thread::panicking() {
                 panic!("the cluster left processes behind");

@@ -7,13 +7,13 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use prost::Message;
 
-use crate::origin::{ScriptedOrigin, Seen, ok};
-use crate::wait::{PATIENCE, eventually};
+use crate::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// The path for traces.
-pub const PATH: &str = "/v1/traces";
+pub const TRACES_PATH: &str = "/v1/traces";
 
-/// A collector.
+/// An OTLP trace collector.
 pub struct Collector(ScriptedOrigin);
 
 /// A received span.
@@ -25,30 +25,30 @@ pub struct Span {
     pub node: String,
     /// Its name.
     pub name: String,
-    /// Its trace, in hexadecimal digits.
+    /// Its trace ID, in hex.
     pub trace: String,
-    /// Its own number.
+    /// Its span ID.
     pub id: String,
-    /// That of its parent; empty: it has none.
+    /// The span ID of its parent; empty if it has none.
     pub parent: String,
-    /// The traces that it refers to.
+    /// The IDs of the linked traces.
     pub links: Vec<String>,
     /// Its attributes as text.
     pub attributes: BTreeMap<String, String>,
 }
 
 impl Span {
-    /// An attribute, or nothing.
+    /// An attribute, or an empty string.
     pub fn get(&self, name: &str) -> &str {
         self.attributes.get(name).map_or("", String::as_str)
     }
 }
 
 impl Collector {
-    /// Starts a collector that takes everything.
+    /// Starts a collector that accepts all spans.
     pub async fn start() -> Self {
         let server = ScriptedOrigin::start().await;
-        server.script(PATH, ok(""));
+        server.script(TRACES_PATH, ok(""));
         Self(server)
     }
 
@@ -57,23 +57,23 @@ impl Collector {
         self.0.url()
     }
 
-    /// The server, to change its answers.
+    /// The server, to change its responses.
     pub fn server(&self) -> &ScriptedOrigin {
         &self.0
     }
 
     /// All spans so far.
     pub fn spans(&self) -> Vec<Span> {
-        self.0.requests(PATH).iter().flat_map(spans_in).collect()
+        self.0.requests(TRACES_PATH).iter().flat_map(spans_in).collect()
     }
 
-    /// Waits until `condition` finds something among the spans.
-    pub async fn until<T>(&self, what: &str, condition: impl Fn(&[Span]) -> Option<T>) -> T {
-        eventually(what, PATIENCE, async || condition(&self.spans())).await
+    /// Waits until `condition` returns a value for the received spans.
+    pub async fn wait_for<T>(&self, what: &str, condition: impl Fn(&[Span]) -> Option<T>) -> T {
+        eventually(what, WAIT_TIMEOUT, async || condition(&self.spans())).await
     }
 }
 
-fn spans_in(request: &Seen) -> Vec<Span> {
+fn spans_in(request: &ReceivedRequest) -> Vec<Span> {
     let batch = ExportTraceServiceRequest::decode(request.body.clone()).unwrap();
     let mut found = Vec::new();
     for group in batch.resource_spans {

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::{Method, Request};
 use serde_json::Value;
 
-use crate::client::{Client, Failure, Reply, repeat_until_decided};
+use crate::client::{Client, ClientError, Reply, repeat_until_decided};
 use crate::cluster::Cluster;
 use crate::wait::eventually;
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
-/// A control replica and a token of all scopes.
+/// A client of one control replica, with a token that has all scopes.
 #[derive(Debug, Clone)]
 pub struct Control {
     url: String,
@@ -22,13 +22,13 @@ pub struct Control {
 
 impl Control {
     /// The first control replica of a cluster.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub fn for_cluster(cluster: &Cluster) -> Self {
         let url = cluster.file().controls.first().unwrap().url.clone();
         Self { url, bearer: format!("Bearer {}", cluster.token()) }
     }
 
     /// The replica at `url`.
-    pub fn at(url: &str, token: &str) -> Self {
+    pub fn for_url(url: &str, token: &str) -> Self {
         Self { url: url.to_owned(), bearer: format!("Bearer {token}") }
     }
 
@@ -50,7 +50,7 @@ impl Control {
     }
 
     /// Whether this replica is at `url`.
-    pub fn is(&self, url: &str) -> bool {
+    pub fn has_url(&self, url: &str) -> bool {
         self.url == url
     }
 
@@ -61,14 +61,14 @@ impl Control {
         target: &str,
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, ClientError> {
         let mut all = vec![("authorization", self.bearer.as_str())];
         all.extend(headers);
         Client::try_request(method, &format!("{}{target}", self.url), &all, body.into()).await
     }
 
-    /// Sends a request until the replica decides it, as a real client does. A `POST` gets an
-    /// idempotency key unless it has one, so that it takes effect once.
+    /// Sends a request, and retries it until the outcome is known, as a real client does. A `POST`
+    /// gets an idempotency key unless it has one, so that it takes effect once.
     pub async fn call(
         &self,
         method: Method,
@@ -91,13 +91,13 @@ impl Control {
         order: &Value,
         query: &str,
         key: Option<&str>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, ClientError> {
         let mut headers = JSON.to_vec();
         headers.extend(key.map(|key| ("idempotency-key", key)));
         self.send(Method::POST, &format!("/v1/purges?{query}"), &headers, order.to_string()).await
     }
 
-    /// Sends a purge, which must be accepted, and returns the answer.
+    /// Sends a purge, which must be accepted, and returns the response body.
     pub async fn purge(&self, order: &Value, query: &str) -> Value {
         let reply =
             self.call(Method::POST, &format!("/v1/purges?{query}"), &JSON, order.to_string()).await;
@@ -115,7 +115,7 @@ impl Control {
     }
 
     /// Sends many purges sequentially over one connection.
-    pub async fn purge_in_turn(&self, orders: impl IntoIterator<Item = Value>) {
+    pub async fn purge_sequentially(&self, orders: impl IntoIterator<Item = Value>) {
         let mut client = Client::http1(&self.url).await.unwrap();
         for order in orders {
             let request = Request::post("/v1/purges").header("authorization", &self.bearer);
@@ -132,7 +132,7 @@ impl Control {
         }
     }
 
-    /// One purge with its delivery.
+    /// One purge with its delivery status.
     pub async fn purge_view(&self, id: &str) -> Value {
         let reply = self.call(Method::GET, &format!("/v1/purges/{id}"), &[], "").await;
         assert_eq!(reply.status, 200, "{}", reply.text());
@@ -140,7 +140,7 @@ impl Control {
     }
 
     /// Waits until every registered edge has applied a purge.
-    pub async fn applied_everywhere(&self, id: &str, deadline: Duration) {
+    pub async fn wait_until_applied(&self, id: &str, deadline: Duration) {
         eventually(format!("purge {id} is applied everywhere"), deadline, async || {
             let view = self.purge_view(id).await;
             let edges = view.get("edges").unwrap();

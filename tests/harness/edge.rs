@@ -12,20 +12,20 @@ use rustix::process::Signal;
 use socket2::Socket;
 use tempfile::TempDir;
 
-use crate::binary::meridian;
+use crate::binary::meridian_binary;
 use crate::client::{Client, Reply, metric};
 use crate::origin::ScriptedOrigin;
 use crate::process::{IS_PORTABLE, Process};
 use crate::tls;
-use crate::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
+use crate::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
 use crate::variant::{has_http2_origins, has_https_clients, has_tls_origins};
-use crate::wait::{PATIENCE, eventually, timer};
+use crate::wait::{WAIT_TIMEOUT, eventually, timer};
 
-pub use crate::ports::{bound, port};
+pub use crate::ports::{bound_address, reserve_port};
 
-/// How clients reach an edge.
+/// The protocol that clients use to reach an edge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum ClientProtocol {
     /// `http`.
     ClearText,
     /// `https`, with HTTP/1.1.
@@ -38,7 +38,7 @@ pub enum Way {
 #[derive(Debug)]
 pub struct EdgeProcess {
     process: Process,
-    way: Way,
+    way: ClientProtocol,
     url: String,
     address: String,
     https: String,
@@ -54,29 +54,30 @@ impl EdgeProcess {
     /// Starts an edge `fra-1` in front of `origin`, with a configuration changed by `change`, and
     /// waits until it is ready.
     pub async fn start(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> Self {
-        Self::before(&origin.address(), change).await
+        Self::in_front_of(&origin.address(), change).await
     }
 
-    /// The same in front of any server at `origin`, `host:port`.
-    pub async fn before(origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
-        let way = if has_https_clients() { Way::Tls } else { Way::ClearText };
-        Self::reached(way, origin, change).await
+    /// Like [`Self::start`], in front of any server at `origin` (`host:port`).
+    pub async fn in_front_of(origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
+        let way = if has_https_clients() { ClientProtocol::Tls } else { ClientProtocol::ClearText };
+        Self::with_protocol(way, origin, change).await
     }
 
-    /// The same for clients that come this way: [`Self::url`] is the listener for them.
-    pub async fn reached(way: Way, origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
+    /// Like [`Self::in_front_of`], for clients with this protocol: [`Self::url`] is the listener
+    /// for them.
+    pub async fn with_protocol(way: ClientProtocol, origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
         match way {
-            Way::ClearText => Self::with(origin, &[], change).await,
-            Way::Tls | Way::Http2 => {
+            ClientProtocol::ClearText => Self::with(origin, &[], change).await,
+            ClientProtocol::Tls | ClientProtocol::Http2 => {
                 let edge = Self::with(origin, &[&["127.0.0.1"]], change).await;
                 Self { way, url: edge.https.clone(), ..edge }
             }
         }
     }
 
-    /// The same with HTTPS, and a certificate for each of these lists of names: `0.pem` with `0.key` in
-    /// [`Self::home`], and so on.
-    pub async fn secured(
+    /// Like [`Self::start`], with HTTPS and a certificate for each of these lists of names: `0.pem`
+    /// with `0.key` in [`Self::home`], and so on.
+    pub async fn with_tls(
         origin: &ScriptedOrigin,
         certificates: &[&[&str]],
         change: impl FnOnce(&mut Edge),
@@ -84,8 +85,8 @@ impl EdgeProcess {
         Self::with(&origin.address(), certificates, change).await
     }
 
-    /// The same in front of any server at `origin`, and over HTTP/3 as well.
-    pub async fn over_http3(
+    /// Like [`Self::with_tls`], in front of any server at `origin`, and with HTTP/3 enabled.
+    pub async fn with_http3(
         origin: &str,
         certificates: &[&[&str]],
         change: impl FnOnce(&mut Edge),
@@ -99,14 +100,14 @@ impl EdgeProcess {
 
     async fn with(origin: &str, certificates: &[&[&str]], change: impl FnOnce(&mut Edge)) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let ports = [port(), port(), port()];
-        let [listen, admin, tls] = ports.each_ref().map(bound);
+        let ports = [reserve_port(), reserve_port(), reserve_port()];
+        let [listen, admin, tls] = ports.each_ref().map(bound_address);
         let mut config = configuration(listen, admin, origin);
         if !certificates.is_empty() {
             config.tls = Some(toml::from_str(&format!("listen = \"{tls}\"")).unwrap());
         }
         for (number, names) in certificates.iter().enumerate() {
-            let (chain, key) = tls::save(home.path(), &number.to_string(), names);
+            let (chain, key) = tls::save_certificate(home.path(), &number.to_string(), names);
             config.certificate.push(CertificateFiles { chain, key });
         }
         change(&mut config);
@@ -128,7 +129,7 @@ impl EdgeProcess {
         let process = Process::start(home.path(), &arguments);
         let (url, admin) = (format!("http://{listen}"), format!("http://{admin}"));
         let https = format!("https://{tls}");
-        let way = Way::ClearText;
+        let way = ClientProtocol::ClearText;
         let mut edge = Self {
             process,
             way,
@@ -144,20 +145,21 @@ impl EdgeProcess {
         edge
     }
 
-    /// Ends the process with a signal, and starts it again with the same configuration and folders.
+    /// Stops the process with a signal, and starts it again with the same configuration and
+    /// directories.
     pub async fn restart(&mut self, signal: Signal) {
         self.process.signal(signal);
-        self.process.end().await;
-        self.again().await;
+        self.process.wait().await;
+        self.start_again().await;
     }
 
-    /// Starts it again after its end.
-    pub async fn again(&mut self) {
-        self.again_as(&meridian(), &[]).await;
+    /// Starts the process again after it has exited.
+    pub async fn start_again(&mut self) {
+        self.start_again_as(&meridian_binary(), &[]).await;
     }
 
-    /// The same by another path of the program, with these environment variables.
-    pub async fn again_as(&mut self, program: &Path, variables: &[(&str, &str)]) {
+    /// Like [`Self::start_again`], with another binary and these environment variables.
+    pub async fn start_again_as(&mut self, program: &Path, variables: &[(&str, &str)]) {
         let file = self.home.path().join("edge.toml");
         let arguments = ["edge", "--config", file.to_str().unwrap()];
         self.process = Process::start_as(program, self.home.path(), &arguments, variables);
@@ -166,8 +168,8 @@ impl EdgeProcess {
 
     async fn ready(&mut self) {
         let ready = format!("{}/readyz", self.admin);
-        eventually("the edge is ready", PATIENCE, async || {
-            assert!(self.process.runs(), "the edge has ended:\n{}", self.process.stderr());
+        eventually("the edge is ready", WAIT_TIMEOUT, async || {
+            assert!(self.process.is_running(), "the edge has ended:\n{}", self.process.stderr());
             Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
         })
         .await;
@@ -183,8 +185,8 @@ impl EdgeProcess {
         &self.address
     }
 
-    /// How clients reach [`Self::url`].
-    pub fn way(&self) -> Way {
+    /// The protocol of [`Self::url`].
+    pub fn client_protocol(&self) -> ClientProtocol {
         self.way
     }
 
@@ -193,7 +195,7 @@ impl EdgeProcess {
         &self.https
     }
 
-    /// The folder of its configuration.
+    /// The directory of its configuration.
     pub fn home(&self) -> &Path {
         self.home.path()
     }
@@ -229,10 +231,10 @@ async fn secure(config: &mut Edge) -> (TestAuthority, Vec<TlsRelay>) {
         let Some(address) = config.peers.get_mut(&origin.name) else { continue };
         let server = authority.server("origin.example");
         let server = if http2 { with_http2(server) } else { server };
-        let relay = TlsRelay::before(address.as_str(), server, Ending::Whole).await;
+        let relay = TlsRelay::in_front_of(address.as_str(), server, CloseMode::Clean).await;
         origin.authority.get_or_insert_with(|| address.clone());
         let name = Some("origin.example".parse().unwrap());
-        origin.tls = Some(OriginTls { name, http2, ..authority.trusted() });
+        origin.tls = Some(OriginTls { name, http2, ..authority.origin_tls() });
         *address = relay.address().parse().unwrap();
         relays.push(relay);
     }

@@ -1,7 +1,7 @@
-//! Heads of HTTP/2 (RFC 7541), without a dynamic table: [`NO_TABLE`] tells the server to use none.
+//! Heads of HTTP/2 (RFC 7541), without a dynamic table: [`NO_DYNAMIC_TABLE`] tells the server to use none.
 
 /// `SETTINGS_HEADER_TABLE_SIZE` of 0 (RFC 9113 §6.5.2).
-pub const NO_TABLE: &[u8] = &[0, 1, 0, 0, 0, 0];
+pub const NO_DYNAMIC_TABLE: &[u8] = &[0, 1, 0, 0, 0, 0];
 
 /// The static table (RFC 7541, Appendix A): names, and values that answers have.
 const KNOWN: &str = ":authority :method=GET :method=POST :path=/ :path=/index.html :scheme=http \
@@ -29,8 +29,8 @@ const CODES: [(u32, &str); 10] = [
     (15, "<`{"),
 ];
 
-/// Adds a field as a literal, without Huffman coding (§6.2.2).
-pub fn add(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+/// Appends a header as a literal, without Huffman coding (§6.2.2).
+pub fn encode_header(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     block.push(0);
     add_text(block, 0, 7, name);
     add_text(block, 0, 7, value);
@@ -50,8 +50,8 @@ pub(crate) fn add_text(block: &mut Vec<u8>, flags: u8, bits: u32, text: &[u8]) {
     block.extend(text);
 }
 
-/// The fields of a head, in their order.
-pub fn fields(mut block: &[u8]) -> Vec<(String, String)> {
+/// Decodes the headers of a header block, in order.
+pub fn decode_headers(mut block: &[u8]) -> Vec<(String, String)> {
     let known: Vec<(&str, &str)> =
         KNOWN.split(' ').map(|entry| entry.split_once('=').unwrap_or((entry, ""))).collect();
     let mut fields = Vec::new();
@@ -150,7 +150,7 @@ mod tests {
         ];
         block.extend(date);
         let long = "x".repeat(300);
-        add(&mut block, b"x-own", long.as_bytes());
+        encode_header(&mut block, b"x-own", long.as_bytes());
         let want = [
             (":status", "200"),
             (":status", "302"),
@@ -158,6 +158,6 @@ mod tests {
             ("date", "Mon, 21 Oct 2013 20:13:21 GMT"),
             ("x-own", &long),
         ];
-        assert_eq!(fields(&block), want.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        assert_eq!(decode_headers(&block), want.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 }

@@ -15,42 +15,42 @@ use quinn::{ClientConfig, Endpoint, TransportConfig};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::client::{Failure, Reply};
+use crate::client::{ClientError, Reply};
 use crate::cluster::address;
-use crate::tls::settings;
-use crate::wait::{PATIENCE, scaled};
+use crate::tls::client_config;
+use crate::wait::{WAIT_TIMEOUT, scaled};
 
 /// A request whose response has not been read yet.
-pub type Asked = RequestStream<BidiStream<Bytes>, Bytes>;
+pub type PendingRequest = RequestStream<BidiStream<Bytes>, Bytes>;
 
-/// A connection. Clones of its [`Self::requests`] send many requests at once.
+/// An HTTP/3 connection. Clone [`Self::requests`] to send concurrent requests.
 #[derive(Debug)]
 pub struct Http3 {
     endpoint: Endpoint,
-    /// The connection below HTTP.
+    /// The underlying QUIC connection.
     pub quic: quinn::Connection,
     /// Sends requests.
-    pub requests: Requests,
+    pub requests: RequestSender,
     _driver: JoinSet<()>,
 }
 
 /// Sends requests over a connection.
 #[derive(Clone)]
-pub struct Requests {
-    /// The host of further requests.
+pub struct RequestSender {
+    /// The `:authority` of subsequent requests.
     pub authority: String,
     sender: SendRequest<OpenStreams, Bytes>,
 }
 
-impl std::fmt::Debug for Requests {
+impl std::fmt::Debug for RequestSender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "requests to {}", self.authority)
     }
 }
 
-/// An endpoint for clients at a free port.
+/// A client endpoint on a free port.
 pub fn endpoint() -> Endpoint {
-    endpoint_with(settings(&[H3]))
+    endpoint_with(client_config(&[H3]))
 }
 
 fn endpoint_with(settings: rustls::ClientConfig) -> Endpoint {
@@ -64,8 +64,8 @@ fn local() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, 0).into()
 }
 
-/// Connects to the server at `url`, and asks for the certificate of `name`.
-pub async fn connect(url: &str, name: &str) -> Result<(Endpoint, quinn::Connection), Failure> {
+/// Opens a QUIC connection to the server at `url`, with `name` as the SNI.
+pub async fn connect(url: &str, name: &str) -> Result<(Endpoint, quinn::Connection), ClientError> {
     connect_by(endpoint(), url, name).await
 }
 
@@ -73,33 +73,34 @@ async fn connect_by(
     endpoint: Endpoint,
     url: &str,
     name: &str,
-) -> Result<(Endpoint, quinn::Connection), Failure> {
+) -> Result<(Endpoint, quinn::Connection), ClientError> {
     let connecting = endpoint.connect(address(url).parse()?, name)?;
-    let quic = timeout(scaled(PATIENCE), connecting).await??;
+    let quic = timeout(scaled(WAIT_TIMEOUT), connecting).await??;
     Ok((endpoint, quic))
 }
 
 impl Http3 {
     /// Connects to the server at `url`, for requests to `name`.
-    pub async fn to(url: &str, name: &str) -> Result<Self, Failure> {
+    pub async fn connect(url: &str, name: &str) -> Result<Self, ClientError> {
         let (endpoint, quic) = connect(url, name).await?;
         Self::over(endpoint, quic, name).await
     }
 
-    /// The same with a server whose certificate comes from another authority, which is PEM.
-    pub async fn trusting(authority: &[u8], url: &str, name: &str) -> Result<Self, Failure> {
+    /// Like [`Self::connect`], but trusts the CA certificate `authority` (PEM).
+    pub async fn connect_with_ca(authority: &[u8], url: &str, name: &str) -> Result<Self, ClientError> {
         let mut settings = for_origins(roots::from_pem(authority)?, None, false)?;
         settings.alpn_protocols = vec![H3.to_vec()];
         let (endpoint, quic) = connect_by(endpoint_with(settings), url, name).await?;
         Self::over(endpoint, quic, name).await
     }
 
-    /// Like [`Self::to`], for a client that moves. It pings while it waits: a server that could not validate the new
-    /// address in time goes back to the old one (RFC 9000 §9.3.2), until the next packet comes.
-    pub async fn moving(url: &str, name: &str) -> Result<Self, Failure> {
+    /// Like [`Self::connect`], for a client that migrates. It sends keep-alive pings: a server that
+    /// could not validate the new address in time goes back to the old one (RFC 9000 §9.3.2), until
+    /// the next packet arrives.
+    pub async fn connect_migrating(url: &str, name: &str) -> Result<Self, ClientError> {
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(Duration::from_millis(500)));
-        let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(settings(&[H3]))?));
+        let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_config(&[H3]))?));
         config.transport_config(Arc::new(transport));
         let mut endpoint = endpoint();
         endpoint.set_default_client_config(config);
@@ -111,33 +112,33 @@ impl Http3 {
         endpoint: Endpoint,
         quic: quinn::Connection,
         name: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ClientError> {
         let streams = h3_quinn::Connection::new(quic.clone());
         let (mut driver, sender) = h3::client::new(streams).await?;
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { drop(driver.wait_idle().await) });
-        let requests = Requests { authority: name.to_owned(), sender };
+        let requests = RequestSender { authority: name.to_owned(), sender };
         Ok(Self { endpoint, quic, requests, _driver: tasks })
     }
 
-    /// Goes on at another port, as behind a router that has forgotten the client.
-    pub fn moves(&self) {
+    /// Migrates to another local port, as after a NAT rebinding.
+    pub fn migrate(&self) {
         self.endpoint.rebind(UdpSocket::bind(local()).unwrap()).unwrap();
     }
 
-    /// Sends a request and reads the complete answer; see [`Requests::send`].
-    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, Failure> {
+    /// Sends a request and reads the complete response; see [`RequestSender::send`].
+    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, ClientError> {
         self.requests.send(request).await
     }
 }
 
-impl Requests {
-    /// Sends a request and reads the complete answer. Its URI is a path.
-    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, Failure> {
-        timeout(scaled(PATIENCE), async {
+impl RequestSender {
+    /// Sends a request and reads the complete response. Its URI is a path.
+    pub async fn send(&mut self, request: Request<Bytes>) -> Result<Reply, ClientError> {
+        timeout(scaled(WAIT_TIMEOUT), async {
             let (head, body) = request.into_parts();
             let (mut sending, mut receiving) =
-                self.ask(Request::from_parts(head, ())).await?.split();
+                self.send_head(Request::from_parts(head, ())).await?.split();
             // A server may answer before it has read everything.
             let send = async {
                 if !body.is_empty() {
@@ -151,7 +152,7 @@ impl Requests {
                 while let Some(mut data) = receiving.recv_data().await? {
                     body.extend_from_slice(&data.copy_to_bytes(data.remaining()));
                 }
-                Ok::<_, Failure>((head.into_parts().0, body.freeze()))
+                Ok::<_, ClientError>((head.into_parts().0, body.freeze()))
             };
             let (_sent, received) = tokio::join!(send, receive);
             let (head, body) = received?;
@@ -160,8 +161,8 @@ impl Requests {
         .await?
     }
 
-    /// Sends the head of a request. The caller goes on.
-    pub async fn ask(&mut self, mut request: Request<()>) -> Result<Asked, Failure> {
+    /// Sends the head of a request; the caller sends the body and reads the response.
+    pub async fn send_head(&mut self, mut request: Request<()>) -> Result<PendingRequest, ClientError> {
         let path = request.uri().path_and_query().unwrap().clone();
         let uri = http::Uri::builder().scheme("https").authority(self.authority.as_str());
         *request.uri_mut() = uri.path_and_query(path).build()?;

@@ -13,31 +13,31 @@ use std::hash::Hash;
 pub trait Object {
     /// Its state.
     type State: Clone + Eq + Hash;
-    /// A call with its answer, if there was one.
+    /// A call with its response, if there was one.
     type Call;
 
     /// The state before the first call.
     fn initial() -> Self::State;
 
-    /// The state after `call`; `None` if the answer is impossible in `state`.
+    /// The state after `call`; `None` if the response is impossible in `state`.
     fn apply(state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
 /// A call as its client saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recorded<C> {
-    /// The request and its answer.
+pub struct RecordedCall<C> {
+    /// The request and its response.
     pub call: C,
     /// When it was sent.
     pub sent: u64,
-    /// When the answer arrived; `None` if it never did, so that the effect is unknown.
+    /// When the response arrived; `None` if it never did, so that the effect is unknown.
     pub answered: Option<u64>,
 }
 
-/// Whether `history` is linearizable: every answered call takes effect at one moment between
-/// request and answer, and every other call at one moment after its request, or never.
+/// Whether `history` is linearizable: every completed call takes effect at one instant between
+/// request and response, and every other call at one instant after its request, or never.
 #[must_use]
-pub fn is_linearizable<O: Object>(history: &[Recorded<O::Call>]) -> bool {
+pub fn is_linearizable<O: Object>(history: &[RecordedCall<O::Call>]) -> bool {
     let calls = Calls::of(history);
     let mut seen = HashSet::new();
     let mut open = vec![(Done::default(), O::initial())];
@@ -73,12 +73,12 @@ pub fn is_linearizable<O: Object>(history: &[Recorded<O::Call>]) -> bool {
 /// The calls of a history, each kind in the order of requests.
 struct Calls<'a, C> {
     /// With the time of the answer.
-    answered: Vec<(&'a Recorded<C>, u64)>,
-    unheard: Vec<&'a Recorded<C>>,
+    answered: Vec<(&'a RecordedCall<C>, u64)>,
+    unheard: Vec<&'a RecordedCall<C>>,
 }
 
 impl<'a, C> Calls<'a, C> {
-    fn of(history: &'a [Recorded<C>]) -> Self {
+    fn of(history: &'a [RecordedCall<C>]) -> Self {
         let (mut answered, mut unheard) = (Vec::new(), Vec::new());
         for recorded in history {
             match recorded.answered {
@@ -151,13 +151,13 @@ pub enum RegisterCall {
         /// The value.
         value: u64,
         /// The result.
-        outcome: Written,
+        outcome: WriteOutcome,
     },
 }
 
 /// The result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteOutcome {
     /// Its revision, higher than all earlier ones.
     Revision(u64),
     /// The condition did not match.
@@ -168,7 +168,7 @@ pub enum Written {
 
 /// The state of a register.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub struct Held {
+pub struct RegisterState {
     value: Option<u64>,
     /// `None` if the writer never learned its revision.
     revision: Option<u64>,
@@ -181,16 +181,16 @@ impl Register {
     /// this is linearizable if and only if `history` is, because invisible writes need not have
     /// happened. Values must be unique.
     #[must_use]
-    pub fn without_unseen(history: &[Recorded<RegisterCall>]) -> Vec<Recorded<RegisterCall>> {
+    pub fn without_unobserved(history: &[RecordedCall<RegisterCall>]) -> Vec<RecordedCall<RegisterCall>> {
         let read: HashSet<u64> = history.iter().filter_map(Self::value_read).collect();
         let unseen = |call: &RegisterCall| match call {
-            RegisterCall::Write { value, outcome: Written::Unknown, .. } => !read.contains(value),
+            RegisterCall::Write { value, outcome: WriteOutcome::Unknown, .. } => !read.contains(value),
             RegisterCall::Write { .. } | RegisterCall::Read(_) => false,
         };
         history.iter().filter(|recorded| !unseen(&recorded.call)).cloned().collect()
     }
 
-    fn value_read(recorded: &Recorded<RegisterCall>) -> Option<u64> {
+    fn value_read(recorded: &RecordedCall<RegisterCall>) -> Option<u64> {
         match recorded.call {
             RegisterCall::Read(found) => found.map(|(_, value)| value),
             RegisterCall::Write { .. } => None,
@@ -199,14 +199,14 @@ impl Register {
 }
 
 impl Object for Register {
-    type State = Held;
+    type State = RegisterState;
     type Call = RegisterCall;
 
-    fn initial() -> Held {
-        Held { value: None, revision: Some(0), above: 0 }
+    fn initial() -> RegisterState {
+        RegisterState { value: None, revision: Some(0), above: 0 }
     }
 
-    fn apply(held: &Held, call: &RegisterCall) -> Option<Held> {
+    fn apply(held: &RegisterState, call: &RegisterCall) -> Option<RegisterState> {
         match *call {
             RegisterCall::Read(found) => held.read(found),
             RegisterCall::Write { expected, value, outcome } => {
@@ -216,7 +216,7 @@ impl Object for Register {
     }
 }
 
-impl Held {
+impl RegisterState {
     /// The state after a read of `found`, which may reveal the revision of an unanswered write.
     fn read(&self, found: Option<(u64, u64)>) -> Option<Self> {
         let Some((revision, value)) = found else {
@@ -230,20 +230,20 @@ impl Held {
         (self.value == Some(value) && fits).then_some(read)
     }
 
-    fn write(&self, expected: Option<u64>, value: u64, outcome: Written) -> Option<Self> {
+    fn write(&self, expected: Option<u64>, value: u64, outcome: WriteOutcome) -> Option<Self> {
         let could_hold = expected.is_none_or(|expected| self.may_have(expected));
         let must_hold = expected.is_none_or(|expected| self.revision == Some(expected));
         match outcome {
-            Written::Conflict => (!must_hold).then(|| self.clone()),
-            Written::Revision(revision) => {
+            WriteOutcome::Conflict => (!must_hold).then(|| self.clone()),
+            WriteOutcome::Revision(revision) => {
                 let grows = revision > self.above;
                 let after = Self { value: Some(value), revision: Some(revision), above: revision };
                 (could_hold && grows).then_some(after)
             }
-            Written::Unknown if could_hold => {
+            WriteOutcome::Unknown if could_hold => {
                 Some(Self { value: Some(value), revision: None, above: self.above })
             }
-            Written::Unknown => Some(self.clone()),
+            WriteOutcome::Unknown => Some(self.clone()),
         }
     }
 

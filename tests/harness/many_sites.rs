@@ -59,7 +59,7 @@ pub async fn start_new_edge(cluster: &Cluster, name: &str) -> EdgeProcess {
     let (token, state) = (&file.token_file, cluster.home().join(name));
     let control =
         format!("replicas = ['c']\ntoken_file = {token:?}\nstate = {state:?}\nready_after = '1h'");
-    EdgeProcess::before(address(&origin.url), |edge| {
+    EdgeProcess::in_front_of(address(&origin.url), |edge| {
         edge.name = name.parse().unwrap();
         edge.site.clear();
         edge.peers.insert("c".parse().unwrap(), address(&replica.url).parse().unwrap());

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::ports::{bound, port};
+use crate::ports::{bound_address, reserve_port};
 use crate::wait::pause;
 
 /// Bounds the file descriptors of a process that starts many origins.
@@ -42,33 +42,33 @@ pub struct ScriptedOrigin {
 
 /// A received request.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct ReceivedRequest {
     /// The method.
     pub method: Method,
     /// Path and query.
     pub path: String,
-    /// The header fields.
+    /// The headers.
     pub headers: HeaderMap,
-    /// The whole body.
+    /// The complete body.
     pub body: Bytes,
 }
 
-impl Seen {
-    /// A header field of the request.
+impl ReceivedRequest {
+    /// The first value of a request header.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 }
 
-/// In place of a path: the request with which `up` recognises an application.
+/// Use it in place of a path to script the probe with which `up` recognises an application.
 pub const PROBE: &str = "probe";
 
-type Answers = Arc<dyn Fn(&Seen) -> Script + Send + Sync>;
+type Answers = Arc<dyn Fn(&ReceivedRequest) -> Script + Send + Sync>;
 
 #[derive(Default)]
 struct State {
     scripts: Mutex<HashMap<String, Answers>>,
-    seen: Mutex<Vec<Seen>>,
+    seen: Mutex<Vec<ReceivedRequest>>,
 }
 
 impl std::fmt::Debug for State {
@@ -77,7 +77,7 @@ impl std::fmt::Debug for State {
     }
 }
 
-/// A scripted answer.
+/// A scripted response.
 #[derive(Debug, Clone)]
 pub struct Script {
     status: StatusCode,
@@ -97,7 +97,7 @@ enum Part {
     Cut,
 }
 
-/// Holds back an answer until the test opens it.
+/// Holds back a response until the test opens it.
 #[derive(Debug, Clone)]
 pub struct Gate(Arc<watch::Sender<bool>>);
 
@@ -136,37 +136,37 @@ pub fn status(code: u16) -> Script {
 }
 
 impl Script {
-    /// With a body and its length.
+    /// Sets the body, which is sent with `Content-Length`.
     #[must_use]
     pub fn body(mut self, body: impl Into<Bytes>) -> Self {
         self.parts = vec![Part::Data(body.into())];
         self
     }
 
-    /// With a header field.
+    /// Adds a header.
     #[must_use]
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.parse().unwrap(), value.parse().unwrap()));
         self
     }
 
-    /// With a header field whose value need not be ASCII.
+    /// Adds a header whose value need not be ASCII.
     #[must_use]
     pub fn header_bytes(mut self, name: &str, value: &[u8]) -> Self {
         self.headers.push((name.parse().unwrap(), HeaderValue::from_bytes(value).unwrap()));
         self
     }
 
-    /// Delays the answer by `delay`.
+    /// Delays the response by `delay`.
     #[must_use]
-    pub fn after(mut self, delay: Duration) -> Self {
+    pub fn with_delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
         self
     }
 
-    /// Delays the answer until `gate` is open.
+    /// Delays the response until `gate` is open.
     #[must_use]
-    pub fn behind(mut self, gate: &Gate) -> Self {
+    pub fn wait_for(mut self, gate: &Gate) -> Self {
         self.gate = Some(gate.clone());
         self
     }
@@ -174,7 +174,7 @@ impl Script {
     /// Adds a part of the body that is sent when `gate` is open. The body is then chunked, unless
     /// the script sets a length.
     #[must_use]
-    pub fn then_behind(mut self, gate: &Gate, part: impl Into<Bytes>) -> Self {
+    pub fn then_wait_for(mut self, gate: &Gate, part: impl Into<Bytes>) -> Self {
         self.parts.extend([Part::Wait(gate.clone()), Part::Data(part.into())]);
         self.sized = false;
         self
@@ -188,9 +188,9 @@ impl Script {
         self
     }
 
-    /// Then breaks the connection within the body.
+    /// Then aborts the connection in the middle of the body.
     #[must_use]
-    pub fn then_cut(mut self) -> Self {
+    pub fn then_abort(mut self) -> Self {
         self.parts.push(Part::Cut);
         self.sized = false;
         self
@@ -198,13 +198,13 @@ impl Script {
 }
 
 impl ScriptedOrigin {
-    /// Starts an origin that answers 404 to everything.
+    /// Starts an origin that responds with 404 to everything.
     pub async fn start() -> Self {
         Self::with_send_buffer(None).await
     }
 
-    /// The same with a fixed send buffer. Thousands of stalled responses would otherwise use up the TCP memory of the
-    /// machine, which the edge needs too.
+    /// Like [`Self::start`], with a fixed send buffer. Thousands of stalled responses would
+    /// otherwise use up the TCP memory of the machine, which the edge needs too.
     pub async fn with_send_buffer(size: Option<usize>) -> Self {
         let address = reserve_address();
         let listener = TcpListener::bind(address).await.unwrap();
@@ -229,28 +229,28 @@ impl ScriptedOrigin {
         format!("http://{}", self.address)
     }
 
-    /// Sets the answer for `path` with its query.
+    /// Sets the response for `path`, which includes the query.
     pub fn script(&self, path: &str, script: Script) {
         self.script_fn(path, move |_| script.clone());
     }
 
-    /// Sets a function that answers requests for `path`.
-    pub fn script_fn(&self, path: &str, answer: impl Fn(&Seen) -> Script + Send + Sync + 'static) {
+    /// Sets a function that builds the responses for `path`.
+    pub fn script_fn(&self, path: &str, answer: impl Fn(&ReceivedRequest) -> Script + Send + Sync + 'static) {
         self.state.scripts.lock().unwrap().insert(path.to_owned(), Arc::new(answer));
     }
 
-    /// Sets the answer for all paths without one.
-    pub fn otherwise(&self, script: Script) {
+    /// Sets the response for all paths that have no script.
+    pub fn script_default(&self, script: Script) {
         self.script("", script);
     }
 
     /// All requests so far.
-    pub fn all(&self) -> Vec<Seen> {
+    pub fn all_requests(&self) -> Vec<ReceivedRequest> {
         self.state.seen.lock().unwrap().clone()
     }
 
     /// All requests for `path` so far.
-    pub fn requests(&self, path: &str) -> Vec<Seen> {
+    pub fn requests(&self, path: &str) -> Vec<ReceivedRequest> {
         let seen = self.state.seen.lock().unwrap();
         seen.iter().filter(|seen| seen.path == path).cloned().collect()
     }
@@ -262,8 +262,8 @@ impl ScriptedOrigin {
 }
 
 fn reserve_address() -> SocketAddr {
-    let socket = port();
-    let address = bound(&socket);
+    let socket = reserve_port();
+    let address = bound_address(&socket);
     let mut reserved = RESERVED_PORTS.lock().unwrap();
     reserved.push_front(socket);
     reserved.truncate(MAX_RESERVED_PORTS);
@@ -291,7 +291,7 @@ async fn answer(
     let (head, body) = request.into_parts();
     let path = head.uri.path_and_query().map_or("*", |path| path.as_str()).to_owned();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    let seen = Seen { method: head.method, path, headers: head.headers, body };
+    let seen = ReceivedRequest { method: head.method, path, headers: head.headers, body };
     let answers = {
         let scripts = state.scripts.lock().unwrap();
         scripts.get(&seen.path).or_else(|| scripts.get("")).cloned()

@@ -6,10 +6,10 @@ use socket2::{Domain, Socket, Type};
 
 /// Reserves a port while the socket lives. It never listens, so a process that binds the port with
 /// `SO_REUSEPORT` gets all connections. The port is free for datagrams, too.
-pub fn port() -> Socket {
+pub fn reserve_port() -> Socket {
     loop {
         let socket = reserved();
-        if UdpSocket::bind(bound(&socket)).is_ok() {
+        if UdpSocket::bind(bound_address(&socket)).is_ok() {
             return socket;
         }
     }
@@ -23,7 +23,7 @@ fn reserved() -> Socket {
     socket
 }
 
-/// Its address.
-pub fn bound(socket: &Socket) -> SocketAddr {
+/// The local address of a reserved port.
+pub fn bound_address(socket: &Socket) -> SocketAddr {
     socket.local_addr().unwrap().as_socket().unwrap()
 }

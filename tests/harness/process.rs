@@ -9,10 +9,10 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, kill_process, setrlimit}
 
 pub use rustix::process::Signal;
 
-use crate::binary::meridian;
-use crate::wait::{PATIENCE, eventually, soon};
+use crate::binary::meridian_binary;
+use crate::wait::{WAIT_TIMEOUT, eventually, poll_blocking};
 
-/// Whether the program runs without what only Linux has: memory files, a sandbox, `/proc`.
+/// Whether the program runs without Linux-only features: memory files, the sandbox, `/proc`.
 pub const IS_PORTABLE: bool = cfg!(any(feature = "portable", not(target_os = "linux")));
 
 /// Time limit for a command that works: a replayed day of requests takes long on a busy machine.
@@ -27,9 +27,9 @@ pub struct Process {
     ended: Option<ExitStatus>,
 }
 
-/// Result of a process.
+/// The exit status and output of a process.
 #[derive(Debug, Clone)]
-pub struct Ended {
+pub struct ProcessOutput {
     /// Its exit status.
     pub status: ExitStatus,
     /// Its complete stdout.
@@ -39,22 +39,22 @@ pub struct Ended {
 }
 
 impl Process {
-    /// Starts `meridian` with `arguments` and writes its output to files in `logs`, which is also its home
-    /// folder. Its stdin stays open during the test.
+    /// Starts `meridian` with `arguments` and writes its output to files in `logs`, which is also
+    /// its home directory. Its stdin stays open during the test.
     pub fn start<A: AsRef<std::ffi::OsStr>>(logs: &Path, arguments: &[A]) -> Self {
         Self::start_with(&[], logs, arguments)
     }
 
-    /// The same with these variables in its environment.
+    /// Like [`Self::start`], with these environment variables.
     pub fn start_with<A: AsRef<std::ffi::OsStr>>(
         variables: &[(&str, &str)],
         logs: &Path,
         arguments: &[A],
     ) -> Self {
-        Self::start_as(&meridian(), logs, arguments, variables)
+        Self::start_as(&meridian_binary(), logs, arguments, variables)
     }
 
-    /// The same by another path of the program.
+    /// Like [`Self::start_with`], with another binary.
     pub fn start_as<A: AsRef<std::ffi::OsStr>>(
         program: &Path,
         logs: &Path,
@@ -85,16 +85,16 @@ impl Process {
         Self { child, stdout, stderr, ended: None }
     }
 
-    /// Runs `meridian` with `arguments` to its end.
-    pub async fn run<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> Ended {
+    /// Runs `meridian` with `arguments` until it exits.
+    pub async fn run<A: AsRef<std::ffi::OsStr>>(arguments: &[A]) -> ProcessOutput {
         Self::run_with(&[], arguments).await
     }
 
-    /// The same with these variables in its environment.
+    /// Like [`Self::run`], with these environment variables.
     pub async fn run_with<A: AsRef<std::ffi::OsStr>>(
         variables: &[(&str, &str)],
         arguments: &[A],
-    ) -> Ended {
+    ) -> ProcessOutput {
         let logs = tempfile::tempdir().unwrap();
         let mut process = Self::start_with(variables, logs.path(), arguments);
         drop(process.child.stdin.take());
@@ -109,26 +109,26 @@ impl Process {
     /// Sends it a signal.
     pub fn signal(&self, signal: Signal) {
         assert!(self.ended.is_none(), "it has ended already");
-        send(self.pid(), signal);
+        send_signal(self.pid(), signal);
     }
 
     /// Whether it is still running.
-    pub fn runs(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().unwrap();
         }
         self.ended.is_none()
     }
 
-    /// Waits for its end.
-    pub async fn end(&mut self) -> Ended {
-        self.end_within(PATIENCE).await
+    /// Waits until it exits.
+    pub async fn wait(&mut self) -> ProcessOutput {
+        self.end_within(WAIT_TIMEOUT).await
     }
 
-    async fn end_within(&mut self, limit: Duration) -> Ended {
+    async fn end_within(&mut self, limit: Duration) -> ProcessOutput {
         let what = format!("process {} has ended", self.pid());
-        eventually(what, limit, async || (!self.runs()).then_some(())).await;
-        Ended { status: self.ended.unwrap(), stdout: self.stdout(), stderr: self.stderr() }
+        eventually(what, limit, async || (!self.is_running()).then_some(())).await;
+        ProcessOutput { status: self.ended.unwrap(), stdout: self.stdout(), stderr: self.stderr() }
     }
 
     /// Its stdout so far.
@@ -147,24 +147,24 @@ impl Drop for Process {
         if std::thread::panicking() {
             eprintln!("--- process {} on stderr:\n{}", self.pid(), self.stderr());
         }
-        if !self.runs() {
+        if !self.is_running() {
             return;
         }
-        send(self.pid(), Signal::TERM);
-        if soon(PATIENCE, || !self.runs()) {
+        send_signal(self.pid(), Signal::TERM);
+        if poll_blocking(WAIT_TIMEOUT, || !self.is_running()) {
             return;
         }
         // The last resort; if this fails, the message below explains more.
         drop(self.child.kill());
         drop(self.child.wait());
         if !std::thread::panicking() {
-            panic!("process {} did not end within {PATIENCE:?} of SIGTERM", self.pid());
+            panic!("process {} did not end within {WAIT_TIMEOUT:?} of SIGTERM", self.pid());
         }
     }
 }
 
 /// Sends a signal to a process of this test, by its id.
-pub fn send(pid: u32, signal: Signal) {
+pub fn send_signal(pid: u32, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
     match kill_process(pid, signal) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => {} // it has ended already
@@ -172,52 +172,52 @@ pub fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// A process that is stopped until this is dropped: its connections stay open, but nothing answers,
-/// like a machine that hangs.
+/// A process that is stopped until this is dropped: its connections stay open, but it does not
+/// respond, like a machine that hangs.
 #[derive(Debug)]
-pub struct Frozen {
+pub struct FrozenProcess {
     pid: u32,
 }
 
-/// Stops a process of this test.
-pub fn freeze(pid: u32) -> Frozen {
-    let frozen = Frozen { pid };
-    send(pid, Signal::STOP);
-    let stopped = soon(PATIENCE, || stat(pid).is_some_and(|stat| stat.stopped));
+/// Stops a process of this test with SIGSTOP.
+pub fn freeze(pid: u32) -> FrozenProcess {
+    let frozen = FrozenProcess { pid };
+    send_signal(pid, Signal::STOP);
+    let stopped = poll_blocking(WAIT_TIMEOUT, || stat(pid).is_some_and(|stat| stat.stopped));
     assert!(stopped, "process {pid} does not stop");
     frozen
 }
 
-impl Drop for Frozen {
+impl Drop for FrozenProcess {
     fn drop(&mut self) {
-        send(self.pid, Signal::CONT);
+        send_signal(self.pid, Signal::CONT);
     }
 }
 
-/// Whether the process with this id runs `meridian`. Zombies and ids reused by other programs do
-/// not count.
-pub fn runs_meridian(pid: u32) -> bool {
+/// Whether the process with this id runs `meridian`. False for zombies, and for ids that other
+/// programs have reused.
+pub fn is_meridian_process(pid: u32) -> bool {
     stat(pid).is_some_and(|stat| stat.name == "meridian" && !stat.ended)
 }
 
-/// Memory of a process in bytes: with `VmRSS` what it has, with `VmHWM` the most that it ever had
+/// Memory of a process in bytes: `VmRSS` for the current size, `VmHWM` for the peak
 /// (proc_pid_status(5)).
-pub fn memory(pid: u32, field: &str) -> u64 {
+pub fn read_proc_memory(pid: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     let size = line.trim_start_matches(':').trim().trim_end_matches(" kB");
     size.parse::<u64>().unwrap() << 10
 }
 
-/// The heap and the memory files of a process, as the kernel reports them. The resident size lacks
-/// the files, and a file whose descriptor is closed is still mapped.
+/// The heap and the memory files of a process, as the kernel reports them. The resident size does
+/// not include the files, and a file whose descriptor is closed is still mapped.
 pub fn measure_memory(pid: u32) -> u64 {
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
     let files = maps.lines().filter(|line| line.contains("memfd:")).map(|line| {
         let mut ends = line.split([' ', '-']).map(|end| u64::from_str_radix(end, 16).unwrap());
         ends.next().unwrap().abs_diff(ends.next().unwrap())
     });
-    files.sum::<u64>() + memory(pid, "RssAnon")
+    files.sum::<u64>() + read_proc_memory(pid, "RssAnon")
 }
 
 /// Lets this process, and those that it starts, open as many files as the system allows.
@@ -228,7 +228,7 @@ pub fn raise_open_files() {
 }
 
 /// The running child processes of `parent`.
-pub fn children(parent: u32) -> Vec<u32> {
+pub fn list_children(parent: u32) -> Vec<u32> {
     list_running().filter_map(|(pid, its_parent)| (its_parent == parent).then_some(pid)).collect()
 }
 
@@ -291,9 +291,9 @@ fn stat(pid: u32) -> Option<Stat> {
     })
 }
 
-/// Waits until all these processes have ended.
-pub async fn all_gone(pids: &[u32]) {
+/// Waits until all these processes have exited.
+pub async fn wait_for_exits(pids: &[u32]) {
     let what = format!("processes {pids:?} are gone");
-    let gone = async || pids.iter().all(|pid| !runs_meridian(*pid)).then_some(());
-    eventually(what, PATIENCE, gone).await;
+    let gone = async || pids.iter().all(|pid| !is_meridian_process(*pid)).then_some(());
+    eventually(what, WAIT_TIMEOUT, gone).await;
 }

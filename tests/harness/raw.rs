@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::tls;
-use crate::wait::{PATIENCE, scaled};
+use crate::wait::{WAIT_TIMEOUT, scaled};
 
 /// Sends `bytes` to the server at `url`, and reads until it closes the connection or `enough`
 /// accepts the received text.
@@ -34,7 +34,7 @@ pub async fn exchange(url: &str, bytes: &[u8], enough: impl Fn(&str) -> bool) ->
         drop(to.flush().await);
     };
     let both = async { tokio::join!(read, write) };
-    timeout(scaled(PATIENCE), both).await.expect("the server answers or closes in time");
+    timeout(scaled(WAIT_TIMEOUT), both).await.expect("the server answers or closes in time");
     String::from_utf8_lossy(&answer).into_owned()
 }
 
@@ -56,8 +56,8 @@ pub async fn origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<()>) {
 }
 
 /// An origin that sends `answer` to the first request of each connection, reads a second one, and
-/// closes the connection without an answer.
-pub async fn fickle_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<()>) {
+/// closes the connection without a response.
+pub async fn closing_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut serving = JoinSet::new();
@@ -81,7 +81,7 @@ pub async fn fickle_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<()>) {
 
 /// An origin that reads one chunked request completely, sends `answer`, and returns the received
 /// text.
-pub async fn hearing_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<String>) {
+pub async fn recording_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut serving = JoinSet::new();
@@ -102,7 +102,7 @@ pub async fn hearing_origin(answer: &'static [u8]) -> (SocketAddr, JoinSet<Strin
     (address, serving)
 }
 
-/// The status of the first answer in `text`.
+/// The status of the first response in `text`.
 pub fn status(text: &str) -> u16 {
     let line = text.lines().next().unwrap_or_default();
     let code = line.split(' ').nth(1).and_then(|code| code.parse().ok());
@@ -112,11 +112,11 @@ pub fn status(text: &str) -> u16 {
 /// Whether a message is complete; without `Content-Length` it has no body.
 fn is_whole_message(text: &str) -> bool {
     let has_length = text.to_ascii_lowercase().contains("\r\ncontent-length:");
-    if has_length { is_whole(text) } else { text.contains("\r\n\r\n") }
+    if has_length { is_complete_response(text) } else { text.contains("\r\n\r\n") }
 }
 
-/// Whether an answer with `Content-Length` is complete.
-pub fn is_whole(text: &str) -> bool {
+/// Whether a response with `Content-Length` is complete.
+pub fn is_complete_response(text: &str) -> bool {
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.lines().find_map(|line| {
         let (name, value) = line.split_once(':')?;

@@ -8,14 +8,14 @@ use tokio::time::timeout;
 
 use crate::raw_origin::{chunks, fields};
 use crate::tls::{self, Stream};
-use crate::wait::{PATIENCE, scaled};
+use crate::wait::{WAIT_TIMEOUT, scaled};
 
 /// After this time without data, the server has nothing more to send.
 const QUIET: Duration = Duration::from_millis(500);
 
-/// An answer as received.
+/// A response as received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RawAnswer {
+pub struct RawResponse {
     /// Its status.
     pub status: u16,
     /// Its head, including the empty line.
@@ -24,9 +24,9 @@ pub struct RawAnswer {
     pub body: Vec<u8>,
 }
 
-impl RawAnswer {
-    /// The first value of a field.
-    pub fn value(&self, name: &str) -> Option<&str> {
+impl RawResponse {
+    /// The first value of a header.
+    pub fn header(&self, name: &str) -> Option<&str> {
         fields(&self.head).find(|field| field.0.eq_ignore_ascii_case(name)).map(|field| field.1)
     }
 
@@ -38,10 +38,10 @@ impl RawAnswer {
 
 /// The next event on a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
-    /// A whole answer.
-    Answer(RawAnswer),
-    /// The end of the connection, after these bytes of an incomplete answer.
+pub enum RawEvent {
+    /// A complete response.
+    Response(RawResponse),
+    /// The end of the connection, after these bytes of an incomplete response.
     End(Vec<u8>),
 }
 
@@ -65,76 +65,76 @@ impl RawClient {
         drop(self.stream.flush().await);
     }
 
-    /// Ends the sending direction.
+    /// Shuts down the sending side.
     pub async fn finish(&mut self) {
         drop(self.stream.shutdown().await);
     }
 
-    /// Waits for the head of an answer, which [`Self::next`] then returns.
-    pub async fn begun(&mut self) {
+    /// Waits for the head of a response, which [`Self::next_event`] then returns.
+    pub async fn wait_for_head(&mut self) {
         let begun = async {
             while !self.received.windows(4).any(|four| four == b"\r\n\r\n") {
                 let read = self.stream.read_buf(&mut self.received).await;
                 assert!(matches!(read, Ok(1..)), "the connection ended before a head");
             }
         };
-        timeout(scaled(PATIENCE), begun).await.expect("the head of an answer");
+        timeout(scaled(WAIT_TIMEOUT), begun).await.expect("the head of an answer");
     }
 
-    /// The next answer, which may have a body, or the end.
-    pub async fn next(&mut self) -> Next {
-        self.next_to("GET").await
+    /// The next response, which may have a body, or the end of the connection.
+    pub async fn next_event(&mut self) -> RawEvent {
+        self.next_event_for("GET").await
     }
 
-    /// The next answer, to a request with `method`.
-    pub async fn next_to(&mut self, method: &str) -> Next {
-        timeout(scaled(PATIENCE), self.read(method)).await.unwrap_or_else(|_elapsed| {
+    /// The next response, to a request with `method`.
+    pub async fn next_event_for(&mut self, method: &str) -> RawEvent {
+        timeout(scaled(WAIT_TIMEOUT), self.read(method)).await.unwrap_or_else(|_elapsed| {
             let so_far = String::from_utf8_lossy(&self.received);
-            panic!("neither an answer nor an end within {PATIENCE:?}; so far: {so_far:?}")
+            panic!("neither an answer nor an end within {WAIT_TIMEOUT:?}; so far: {so_far:?}")
         })
     }
 
-    async fn read(&mut self, method: &str) -> Next {
+    async fn read(&mut self, method: &str) -> RawEvent {
         let mut ended = false;
         loop {
             if let Some((answer, rest)) = whole(&self.received, method, ended) {
                 self.received = rest;
                 if !(100..=199).contains(&answer.status) {
-                    return Next::Answer(answer);
+                    return RawEvent::Response(answer);
                 }
                 continue;
             }
             if ended {
-                return Next::End(std::mem::take(&mut self.received));
+                return RawEvent::End(std::mem::take(&mut self.received));
             }
             ended = !matches!(self.stream.read_buf(&mut self.received).await, Ok(1..));
         }
     }
 
-    /// All complete answers until the connection ends or stays silent: a server that expects more
+    /// All complete responses until the connection ends or goes idle: a server that expects more
     /// bytes waits for them.
-    pub async fn until_quiet(&mut self) -> Vec<RawAnswer> {
+    pub async fn read_until_idle(&mut self) -> Vec<RawResponse> {
         let mut answers = Vec::new();
-        while let Ok(Next::Answer(answer)) = timeout(QUIET, self.read("GET")).await {
+        while let Ok(RawEvent::Response(answer)) = timeout(QUIET, self.read("GET")).await {
             answers.push(answer);
         }
         answers
     }
 
-    /// All answers until the connection ends, and the remaining bytes.
-    pub async fn all(&mut self) -> (Vec<RawAnswer>, Vec<u8>) {
+    /// All responses until the connection ends, and the remaining bytes.
+    pub async fn read_all(&mut self) -> (Vec<RawResponse>, Vec<u8>) {
         let mut answers = Vec::new();
         loop {
-            match self.next().await {
-                Next::Answer(answer) => answers.push(answer),
-                Next::End(rest) => return (answers, rest),
+            match self.next_event().await {
+                RawEvent::Response(answer) => answers.push(answer),
+                RawEvent::End(rest) => return (answers, rest),
             }
         }
     }
 }
 
 /// The first complete answer in `bytes`, and the rest.
-fn whole(bytes: &[u8], method: &str, ended: bool) -> Option<(RawAnswer, Vec<u8>)> {
+fn whole(bytes: &[u8], method: &str, ended: bool) -> Option<(RawResponse, Vec<u8>)> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let (head, after) = bytes.split_at(end + 4);
     let head = String::from_utf8_lossy(head).into_owned();
@@ -154,5 +154,5 @@ fn whole(bytes: &[u8], method: &str, ended: bool) -> Option<(RawAnswer, Vec<u8>)
     } else {
         return None;
     };
-    Some((RawAnswer { status, head: head.clone(), body }, rest.to_vec()))
+    Some((RawResponse { status, head: head.clone(), body }, rest.to_vec()))
 }

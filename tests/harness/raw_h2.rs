@@ -1,7 +1,7 @@
 //! HTTP/2 frames with arbitrary fields, and the fate of their streams.
 //!
 //! Of answers [`RawH2::outcome`] reads only what most tests need: indexed statuses, data and resets.
-//! [`RawH2::answer`] reads all of them, in the form that [`RawClient`](crate::raw_client::RawClient) has.
+//! [`RawH2::read_response`] reads all of them, in the form that [`RawClient`](crate::raw_client::RawClient) has.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
 use tokio::time::timeout;
 
 use crate::hpack;
-use crate::raw_client::{Next, RawAnswer};
+use crate::raw_client::{RawEvent, RawResponse};
 use crate::tls::{self, Stream};
-use crate::wait::{PATIENCE, scaled};
+use crate::wait::{WAIT_TIMEOUT, scaled};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -28,15 +28,15 @@ const ACK: u8 = 1;
 /// `PROTOCOL_ERROR` (RFC 9113 §7).
 const PROTOCOL_ERROR: u32 = 1;
 
-/// The fate of a stream.
+/// How a stream ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum H2Outcome {
     /// Status and body; statuses outside HPACK's static table are 0.
-    Answered(u16, Vec<u8>),
+    Response(u16, Vec<u8>),
     /// It was reset.
     Reset,
     /// The connection ended.
-    Ended,
+    Closed,
 }
 
 /// What came on a stream until its end.
@@ -64,7 +64,7 @@ pub struct Frame {
     pub kind: u8,
     /// Its flags.
     pub flags: u8,
-    /// Its stream.
+    /// Its stream ID.
     pub id: u32,
     /// Its payload.
     pub payload: Vec<u8>,
@@ -82,12 +82,12 @@ impl RawH2 {
         let mut stream = tls::connect(url, &[H2]).await.unwrap();
         stream.write_all(PREFACE).await.unwrap();
         let mut client = Self { stream };
-        client.frame(SETTINGS, 0, 0, settings).await;
+        client.send_frame(SETTINGS, 0, 0, settings).await;
         client
     }
 
     /// Sends a frame; the server may have closed the connection.
-    pub async fn frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
+    pub async fn send_frame(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         let mut bytes = length.get(1..).unwrap().to_vec();
         bytes.extend([kind, flags]);
@@ -107,33 +107,33 @@ impl RawH2 {
         Some(Frame { kind, flags, id: u32::from_be_bytes([w, x, y, z]), payload })
     }
 
-    /// Opens a stream with any fields, which fit into one frame.
-    pub async fn open(&mut self, id: u32, fields: &[(&[u8], &[u8])], ends: bool) {
+    /// Opens a stream with arbitrary headers, which must fit into one frame.
+    pub async fn open_stream(&mut self, id: u32, fields: &[(&[u8], &[u8])], ends: bool) {
         let mut block = Vec::new();
         for (name, value) in fields {
-            hpack::add(&mut block, name, value);
+            hpack::encode_header(&mut block, name, value);
         }
         let flags = if ends { END_HEADERS | END_STREAM } else { END_HEADERS };
-        self.frame(HEADERS, flags, id, &block).await;
+        self.send_frame(HEADERS, flags, id, &block).await;
     }
 
     /// Sends data on a stream.
-    pub async fn data(&mut self, id: u32, bytes: &[u8], ends: bool) {
-        self.frame(DATA, if ends { END_STREAM } else { 0 }, id, bytes).await;
+    pub async fn send_data(&mut self, id: u32, bytes: &[u8], ends: bool) {
+        self.send_frame(DATA, if ends { END_STREAM } else { 0 }, id, bytes).await;
     }
 
     /// Cancels a stream without an error (RFC 9113 §8.1).
     pub async fn reset(&mut self, id: u32) {
-        self.frame(RST_STREAM, 0, id, &[0; 4]).await;
+        self.send_frame(RST_STREAM, 0, id, &[0; 4]).await;
     }
 
     /// Sends a ping (RFC 9113 §6.7).
     pub async fn ping(&mut self) {
-        self.frame(PING, 0, 0, &[0; 8]).await;
+        self.send_frame(PING, 0, 0, &[0; 8]).await;
     }
 
-    /// Sends pings as fast as the server reads them, and returns how many it answers: the first `min`, and those in
-    /// `time` after them.
+    /// Sends pings as fast as the server reads them, and returns how many it acknowledges: the
+    /// first `min`, and those in `time` after them.
     pub async fn ping_for(&mut self, min: usize, time: Duration) -> usize {
         let (mut answers, mut pings) = split(&mut self.stream);
         let ping = [0, 0, 8, PING, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
@@ -141,7 +141,7 @@ impl RawH2 {
         let mut some = vec![0; many.len()];
         let reading = async {
             let mut first = vec![0; min * ping.len()];
-            let read = timeout(scaled(PATIENCE), answers.read_exact(&mut first)).await;
+            let read = timeout(scaled(WAIT_TIMEOUT), answers.read_exact(&mut first)).await;
             answered = read.expect("answers to pings").expect("an open connection");
             let more = async {
                 while let Ok(read @ 1..) = answers.read(&mut some).await {
@@ -158,8 +158,8 @@ impl RawH2 {
         answered / ping.len()
     }
 
-    /// Waits for the start of an answer.
-    pub async fn begun(&mut self, id: u32) {
+    /// Waits for the head of a response.
+    pub async fn wait_for_head(&mut self, id: u32) {
         let begun = async {
             loop {
                 let frame = self.read_frame().await.expect("an open connection");
@@ -168,25 +168,26 @@ impl RawH2 {
                 }
             }
         };
-        timeout(scaled(PATIENCE), begun).await.expect("the head of an answer");
+        timeout(scaled(WAIT_TIMEOUT), begun).await.expect("the head of an answer");
     }
 
     /// Waits for the end of a stream.
-    pub async fn outcome(&mut self, id: u32) -> Outcome {
+    pub async fn outcome(&mut self, id: u32) -> H2Outcome {
         let (came, end) = self.whole(id).await;
         let first = came.heads.last().and_then(|head| head.first()).copied();
         match end {
-            End::Whole => Outcome::Answered(known(first.unwrap_or_default()), came.body),
-            End::Reset(_) => Outcome::Reset,
-            End::Gone(_) => Outcome::Ended,
+            End::Whole => H2Outcome::Response(known(first.unwrap_or_default()), came.body),
+            End::Reset(_) => H2Outcome::Reset,
+            End::Gone(_) => H2Outcome::Closed,
         }
     }
 
-    /// The answer on a stream, from a server that was told [`hpack::NO_TABLE`]. A malformed request is reset, or
-    /// ends the connection (RFC 9113 §8.1.1): that is the 400 of HTTP/1.1.
-    pub async fn answer(&mut self, id: u32) -> Next {
+    /// Reads the response on a stream; the connection must have sent [`hpack::NO_DYNAMIC_TABLE`]. A
+    /// malformed request is reset, or ends the connection (RFC 9113 §8.1.1): that is returned as a
+    /// 400, as in HTTP/1.1.
+    pub async fn read_response(&mut self, id: u32) -> RawEvent {
         let (came, end) = self.whole(id).await;
-        let heads = came.heads.iter().map(|head| hpack::fields(head));
+        let heads = came.heads.iter().map(|head| hpack::decode_headers(head));
         let answered = heads.map(|fields| {
             let (_, status) = fields.first().filter(|field| field.0 == ":status").unwrap();
             let lines = fields.iter().skip(1).map(|(name, value)| format!("{name}: {value}\r\n"));
@@ -196,21 +197,21 @@ impl RawH2 {
         let answered = answered.into_iter().find(|(status, _)| *status >= 200);
         match (answered, end) {
             (Some((status, head)), End::Whole) => {
-                Next::Answer(RawAnswer { status, head, body: came.body })
+                RawEvent::Response(RawResponse { status, head, body: came.body })
             }
             (None, End::Reset(PROTOCOL_ERROR) | End::Gone(Some(PROTOCOL_ERROR))) => {
-                Next::Answer(RawAnswer { status: 400, head: String::new(), body: Vec::new() })
+                RawEvent::Response(RawResponse { status: 400, head: String::new(), body: Vec::new() })
             }
             (answered, _) => {
                 let head = answered.map(|(_, head)| head).unwrap_or_default();
-                Next::End([head.as_bytes(), &came.body].concat())
+                RawEvent::End([head.as_bytes(), &came.body].concat())
             }
         }
     }
 
     async fn whole(&mut self, id: u32) -> (Came, End) {
         let mut came = Came::default();
-        let end = timeout(scaled(PATIENCE), self.read(id, &mut came)).await;
+        let end = timeout(scaled(WAIT_TIMEOUT), self.read(id, &mut came)).await;
         (came, end.expect("an answer, a reset or an end"))
     }
 
@@ -223,7 +224,7 @@ impl RawH2 {
             let code = |from| code(from).map(u32::from_be_bytes);
             let is_own = stream == id;
             match kind {
-                SETTINGS if flags & ACK == 0 => self.frame(SETTINGS, ACK, 0, &[]).await,
+                SETTINGS if flags & ACK == 0 => self.send_frame(SETTINGS, ACK, 0, &[]).await,
                 GOAWAY if code(4) != Some(0) => return End::Gone(code(4)),
                 RST_STREAM if is_own => return End::Reset(code(0).unwrap_or_default()),
                 HEADERS if is_own => came.heads.push(payload),

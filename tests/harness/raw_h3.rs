@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use crate::hpack;
 use crate::http3::connect;
-use crate::wait::{PATIENCE, scaled};
+use crate::wait::{WAIT_TIMEOUT, scaled};
 
 /// More than any answer has that is read here.
 const MAX_RESPONSE: usize = 1 << 20;
@@ -44,11 +44,11 @@ const STATIC_TABLE: &str = "\
     upgrade-insecure-requests=1|user-agent|x-forwarded-for|x-frame-options=deny|\
     x-frame-options=sameorigin";
 
-/// The fate of a request, or of its connection.
+/// How a request or its connection ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum H3Outcome {
     /// Status and body.
-    Answered(u16, Vec<u8>),
+    Response(u16, Vec<u8>),
     /// The stream was reset with this code.
     Reset(u64),
     /// The connection was closed with this code.
@@ -58,24 +58,24 @@ pub enum Fate {
 /// A raw connection over HTTP/3.
 #[derive(Debug)]
 pub struct RawH3 {
-    /// The connection below HTTP.
+    /// The underlying QUIC connection.
     pub quic: Connection,
     _endpoint: Endpoint,
     _control: Option<SendStream>,
 }
 
-/// A number of QUIC (RFC 9000 §16), in four bytes.
-pub fn number(number: u32) -> [u8; 4] {
+/// Encodes a QUIC variable-length integer (RFC 9000 §16) in four bytes.
+pub fn encode_varint(number: u32) -> [u8; 4] {
     (number | 0x8000_0000).to_be_bytes()
 }
 
-/// A frame.
-pub fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
-    [&[kind][..], &number(u32::try_from(payload.len()).unwrap()), payload].concat()
+/// Encodes a frame.
+pub fn encode_h3_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+    [&[kind][..], &encode_varint(u32::try_from(payload.len()).unwrap()), payload].concat()
 }
 
-/// The encoded fields of a head.
-pub fn section(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
+/// Encodes headers as a QPACK field section.
+pub fn encode_section(fields: &[(&[u8], &[u8])]) -> Vec<u8> {
     let mut section = vec![0, 0];
     for (name, value) in fields {
         hpack::add_text(&mut section, 0x20, 3, name);
@@ -120,7 +120,7 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 impl RawH3 {
     /// Connects, and opens the control stream with empty settings.
     pub async fn connect(url: &str, name: &str) -> Self {
-        let mut client = Self::silent(url, name).await;
+        let mut client = Self::connect_quic(url, name).await;
         let mut control = client.quic.open_uni().await.unwrap();
         control.write_all(&[0, 4, 0]).await.unwrap();
         client._control = Some(control);
@@ -128,32 +128,33 @@ impl RawH3 {
     }
 
     /// Connects, and sends nothing.
-    pub async fn silent(url: &str, name: &str) -> Self {
+    pub async fn connect_quic(url: &str, name: &str) -> Self {
         let (endpoint, quic) = connect(url, name).await.unwrap();
         Self { quic, _endpoint: endpoint, _control: None }
     }
 
-    /// Sends a request with any fields, and waits for its fate.
-    pub async fn request(&self, fields: &[(&[u8], &[u8])], data: Option<&[u8]>) -> Fate {
-        let mut bytes = frame(1, &section(fields));
+    /// Sends a request with arbitrary headers, and waits for its outcome.
+    pub async fn request(&self, fields: &[(&[u8], &[u8])], data: Option<&[u8]>) -> H3Outcome {
+        let mut bytes = encode_h3_frame(1, &encode_section(fields));
         if let Some(data) = data {
-            bytes.extend(frame(0, data));
+            bytes.extend(encode_h3_frame(0, data));
         }
         self.exchange(&bytes, true).await
     }
 
-    /// Sends these bytes on a new stream, with its end if it `ends`, and waits for its fate.
-    pub async fn exchange(&self, bytes: &[u8], ends: bool) -> Fate {
+    /// Sends these bytes on a new stream, finishes the stream if `ends` is set, and waits for its
+    /// outcome.
+    pub async fn exchange(&self, bytes: &[u8], ends: bool) -> H3Outcome {
         let (mut to, mut from) = self.quic.open_bi().await.unwrap();
         drop(to.write_all(bytes).await); // the edge may have refused it
         if ends {
             drop(to.finish());
         }
-        self.fate(&mut from).await
+        self.read_outcome(&mut from).await
     }
 
-    /// Waits for the end of an answer.
-    pub async fn fate(&self, from: &mut RecvStream) -> Fate {
+    /// Waits for the end of a response.
+    pub async fn read_outcome(&self, from: &mut RecvStream) -> H3Outcome {
         let mut answer = Vec::new();
         let read = async {
             while let Some(chunk) = from.read_chunk(MAX_RESPONSE, true).await? {
@@ -161,21 +162,21 @@ impl RawH3 {
             }
             Ok(())
         };
-        match timeout(scaled(PATIENCE), read).await.expect("an answer, a reset or an end") {
+        match timeout(scaled(WAIT_TIMEOUT), read).await.expect("an answer, a reset or an end") {
             Ok(()) => answered(&answer),
-            Err(ReadError::Reset(code)) => Fate::Reset(code.into_inner()),
-            Err(_) => self.end().await,
+            Err(ReadError::Reset(code)) => H3Outcome::Reset(code.into_inner()),
+            Err(_) => self.wait_for_close().await,
         }
     }
 
     /// Waits for the end of the connection.
-    pub async fn end(&self) -> Fate {
-        match timeout(scaled(PATIENCE), self.quic.closed())
+    pub async fn wait_for_close(&self) -> H3Outcome {
+        match timeout(scaled(WAIT_TIMEOUT), self.quic.closed())
             .await
             .expect("the end of the connection")
         {
             ConnectionError::ApplicationClosed(close) => {
-                Fate::Closed(VarInt::into_inner(close.error_code))
+                H3Outcome::Closed(VarInt::into_inner(close.error_code))
             }
             other => panic!("not an end as HTTP/3 has it: {other:?}"),
         }
@@ -183,7 +184,7 @@ impl RawH3 {
 }
 
 /// Status and content of an answer.
-fn answered(mut answer: &[u8]) -> Fate {
+fn answered(mut answer: &[u8]) -> H3Outcome {
     let (mut status, mut body) = (0, Vec::new());
     while !answer.is_empty() {
         let (kind, payload, rest) = split_frame(answer).expect("a whole frame");
@@ -196,5 +197,5 @@ fn answered(mut answer: &[u8]) -> Fate {
         }
         answer = rest;
     }
-    Fate::Answered(status, body)
+    H3Outcome::Response(status, body)
 }

@@ -34,35 +34,35 @@ impl RawRequest {
         self.head.split(' ').nth(1).unwrap_or_default()
     }
 
-    /// The values of a field, in order.
-    pub fn values(&self, name: &str) -> Vec<&str> {
+    /// The values of a header, in order.
+    pub fn header_values(&self, name: &str) -> Vec<&str> {
         fields(&self.head).filter(|field| field.0.eq_ignore_ascii_case(name)).map(|f| f.1).collect()
     }
 }
 
 /// What the origin does after reading a request.
 #[derive(Debug, Clone)]
-pub struct Bytes {
+pub struct RawScript {
     bytes: Vec<u8>,
     closes: bool,
 }
 
 /// Sends these bytes and keeps the connection open.
-pub fn keep(bytes: impl Into<Vec<u8>>) -> Bytes {
-    Bytes { bytes: bytes.into(), closes: false }
+pub fn send_and_keep_open(bytes: impl Into<Vec<u8>>) -> RawScript {
+    RawScript { bytes: bytes.into(), closes: false }
 }
 
 /// Sends these bytes and closes the connection.
-pub fn close(bytes: impl Into<Vec<u8>>) -> Bytes {
-    Bytes { bytes: bytes.into(), closes: true }
+pub fn send_and_close(bytes: impl Into<Vec<u8>>) -> RawScript {
+    RawScript { bytes: bytes.into(), closes: true }
 }
 
-/// Answers 200 with `body`, its length, and `fields`, each with its CRLF.
-pub fn plain(fields: &str, body: &str) -> Bytes {
-    keep(format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{body}", body.len()))
+/// Responds with 200, `body` and its length, and the header lines in `fields`, each with its CRLF.
+pub fn ok_response(fields: &str, body: &str) -> RawScript {
+    send_and_keep_open(format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{body}", body.len()))
 }
 
-type Answers = Arc<dyn Fn(&RawRequest) -> Bytes + Send + Sync>;
+type Answers = Arc<dyn Fn(&RawRequest) -> RawScript + Send + Sync>;
 
 #[derive(Debug, Default)]
 struct Log {
@@ -80,8 +80,8 @@ pub struct RawOrigin {
 }
 
 impl RawOrigin {
-    /// Starts an origin that answers with `answer`.
-    pub async fn start(answer: impl Fn(&RawRequest) -> Bytes + Send + Sync + 'static) -> Self {
+    /// Starts an origin that builds its responses with `answer`.
+    pub async fn start(answer: impl Fn(&RawRequest) -> RawScript + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let log = Arc::new(Mutex::new(Log::default()));
@@ -105,7 +105,7 @@ impl RawOrigin {
         self.requests().into_iter().filter(|request| request.target().starts_with(start)).collect()
     }
 
-    /// Everything that was invalid.
+    /// The malformed requests, each with the reason.
     pub fn malformed(&self) -> Vec<String> {
         self.log.lock().unwrap().malformed.clone()
     }

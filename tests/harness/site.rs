@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-/// A temporary folder with files.
+/// A temporary directory with files.
 #[derive(Debug)]
 pub struct Site {
     folder: TempDir,
@@ -13,13 +13,13 @@ pub struct Site {
 }
 
 impl Site {
-    /// A small site: pages, a style sheet, an image with all byte values, an empty file, a deep
-    /// folder, a name with a space, and a file of 1 MiB.
+    /// A small site: pages, a style sheet, an image with all byte values, an empty file, a nested
+    /// directory, a name with a space, and a file of 1 MiB.
     pub fn small() -> Self {
         let page = |title: &str| format!("<!doctype html><title>{title}</title>\n").into_bytes();
         let large =
             (0_u32..262_144).flat_map(|word| word.wrapping_mul(2_654_435_761).to_le_bytes());
-        Self::of([
+        Self::from_files([
             ("/index.html", page("start")),
             ("/about/index.html", page("about")),
             ("/style.css", b"body { margin: 0 }\n".to_vec()),
@@ -32,7 +32,7 @@ impl Site {
     }
 
     /// A site of these paths and bodies. Paths are as in a URL.
-    pub fn of<const N: usize>(files: [(&str, Vec<u8>); N]) -> Self {
+    pub fn from_files<const N: usize>(files: [(&str, Vec<u8>); N]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut all = BTreeMap::new();
         for (path, body) in files {
@@ -44,12 +44,12 @@ impl Site {
         Self { folder, files: all }
     }
 
-    /// The folder.
-    pub fn folder(&self) -> &Path {
+    /// The directory.
+    pub fn dir(&self) -> &Path {
         self.folder.path()
     }
 
-    /// The folder as an argument.
+    /// The directory as a command-line argument.
     pub fn argument(&self) -> &str {
         self.folder.path().to_str().unwrap()
     }

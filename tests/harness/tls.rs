@@ -31,17 +31,17 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
 }
 
-/// A certificate for these names, valid for some days.
-pub fn identity(names: &[&str], days: u32) -> Identity {
+/// Issues a certificate for these names, valid for `days`.
+pub fn issue_identity(names: &[&str], days: u32) -> Identity {
     AUTHORITY.issue(names, Duration::from_secs(86_400) * days, now()).unwrap()
 }
 
 /// Saves a new certificate for `names` as `NAME.pem` and `NAME.key`.
-pub fn save(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf) {
-    write_files(folder, name, identity(names, 30))
+pub fn save_certificate(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf) {
+    write_files(folder, name, issue_identity(names, 30))
 }
 
-/// The same with an RSA key, and valid for longer.
+/// Like [`save_certificate`], with an RSA key and a longer validity.
 pub fn save_rsa(folder: &Path, name: &str, names: &[&str]) -> (PathBuf, PathBuf) {
     let key = KeyPair::generate_for(&PKCS_RSA_SHA256).unwrap();
     let lifetime = Duration::from_secs(90 * 86_400);
@@ -57,21 +57,21 @@ pub fn write_files(folder: &Path, name: &str, identity: Identity) -> (PathBuf, P
     (chain, key)
 }
 
-/// The certificate of the authority in PEM.
-pub fn root() -> &'static str {
+/// The CA certificate in PEM.
+pub fn root_pem() -> &'static str {
     &AUTHORITY.certificate
 }
 
-/// The settings of a client that trusts the authority and offers these protocols.
-pub fn settings(protocols: &[&[u8]]) -> ClientConfig {
-    let roots = roots::from_pem(root().as_bytes()).unwrap();
+/// The configuration of a client that trusts the test CA and offers these ALPN protocols.
+pub fn client_config(protocols: &[&[u8]]) -> ClientConfig {
+    let roots = roots::from_pem(root_pem().as_bytes()).unwrap();
     let mut settings = for_origins(roots, None, false).unwrap();
     settings.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     settings
 }
 
-/// Makes a handshake with the server of `name`, a host or an address.
-pub async fn secured<S: Stream>(
+/// Performs a TLS handshake with the server `name`, a host name or an IP address.
+pub async fn tls_handshake<S: Stream>(
     stream: S,
     name: &str,
     settings: impl Into<Arc<ClientConfig>>,
@@ -89,5 +89,5 @@ pub async fn connect(url: &str, protocols: &[&[u8]]) -> io::Result<Box<dyn Strea
         return Ok(Box::new(stream));
     }
     let name = authority.rsplit_once(':').map_or(authority, |(host, _port)| host);
-    Ok(Box::new(secured(stream, name, settings(protocols)).await?))
+    Ok(Box::new(tls_handshake(stream, name, client_config(protocols)).await?))
 }

@@ -36,7 +36,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// Lifetime of certificates.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// An authority, with a folder for its files.
+/// A CA, with a directory for its files.
 #[derive(Debug)]
 pub struct TestAuthority {
     authority: Authority,
@@ -44,7 +44,7 @@ pub struct TestAuthority {
 }
 
 impl TestAuthority {
-    /// A new one.
+    /// Creates a CA with a unique name.
     pub fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let name = home.path().display().to_string(); // one of its own
@@ -53,13 +53,14 @@ impl TestAuthority {
         Self { authority, home }
     }
 
-    /// The settings of an edge that trusts only this authority.
-    pub fn trusted(&self) -> OriginTls {
+    /// The origin TLS settings of an edge that trusts only this CA.
+    pub fn origin_tls(&self) -> OriginTls {
         OriginTls { roots: self.home.path().join("ca.pem"), ..OriginTls::default() }
     }
 
-    /// A certificate for `name`, in the files `NAME.pem` and `NAME.key`. Returns their path without ending.
-    pub fn identity(&self, name: &str) -> PathBuf {
+    /// Writes a certificate for `name` to the files `NAME.pem` and `NAME.key`. Returns their path
+    /// without the extension.
+    pub fn save_identity(&self, name: &str) -> PathBuf {
         let made = self.authority.issue(&[name], DAY, now()).unwrap();
         let base = self.home.path().join(name);
         std::fs::write(base.with_extension("pem"), made.chain).unwrap();
@@ -79,8 +80,8 @@ impl TestAuthority {
         shown(&self.authority.issue(&[name], DAY, now() - 9 * DAY).unwrap())
     }
 
-    /// A server that asks for a certificate of this authority.
-    pub fn asking_server(&self, name: &str) -> ServerConfig {
+    /// A server that requires a client certificate from this CA.
+    pub fn mtls_server(&self, name: &str) -> ServerConfig {
         let own = self.authority.issue(&[name], DAY, now()).unwrap();
         node_server_config(&read(&own), roots::from_pem(self.authority.certificate.as_bytes()).unwrap()).unwrap()
     }
@@ -110,16 +111,16 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
 }
 
-/// How the relay ends a connection that its server has closed.
+/// How the relay closes a connection that its server has closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
-    /// As TLS demands: with `close_notify`.
-    Whole,
-    /// With the TCP connection alone, as after a cut.
-    Cut,
+pub enum CloseMode {
+    /// With `close_notify`, as TLS requires.
+    Clean,
+    /// Closes only the TCP connection, without `close_notify`.
+    Abrupt,
 }
 
-/// A relay on a free local port; it stops when dropped.
+/// A TLS-terminating relay on a free local port; it stops when dropped.
 #[derive(Debug)]
 pub struct TlsRelay {
     address: SocketAddr,
@@ -128,8 +129,8 @@ pub struct TlsRelay {
 }
 
 impl TlsRelay {
-    /// Before the server at `target`, `host:port`.
-    pub async fn before(target: &str, config: ServerConfig, ending: Ending) -> Self {
+    /// Starts a relay in front of the server at `target` (`host:port`).
+    pub async fn in_front_of(target: &str, config: ServerConfig, ending: CloseMode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let handshakes = Arc::<[AtomicUsize; 2]>::default();
@@ -187,7 +188,7 @@ async fn relay(
     stream: TcpStream,
     acceptor: TlsAcceptor,
     target: String,
-    ending: Ending,
+    ending: CloseMode,
     counts: Arc<[AtomicUsize; 2]>,
 ) {
     stream.set_nodelay(true).unwrap();
@@ -205,7 +206,7 @@ async fn relay(
     let Ok(mut far) = TcpStream::connect(&target).await else { return };
     far.set_nodelay(true).unwrap();
     // Either side may break a connection on purpose.
-    if ending == Ending::Whole {
+    if ending == CloseMode::Clean {
         drop(copy_bidirectional(&mut near, &mut far).await);
         return;
     }

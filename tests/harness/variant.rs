@@ -8,7 +8,7 @@ use std::env::var_os;
 
 use crate::origin::ScriptedOrigin;
 
-/// If set, clients of tests that name no [`crate::edge::Way`] use HTTPS.
+/// If set, clients of tests that name no [`crate::edge::ClientProtocol`] use HTTPS.
 const CLIENTS: &str = "MERIDIAN_TEST_HTTPS";
 
 /// If set, edges reach their origins through a TLS relay; if it is `h2`, over HTTP/2.

@@ -12,7 +12,7 @@ use meridian_config::units::HumanDuration;
 use tokio::time::interval;
 
 /// Default deadline, before scaling. It only ends a test that hangs, so it is generous.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How many times slower than usual this machine is. `tests/run` measures it.
 static TIME_SCALE: LazyLock<u32> = LazyLock::new(|| {
@@ -55,8 +55,9 @@ pub async fn eventually<T>(
     }
 }
 
-/// The same without a runtime, for destructors. Returns whether the condition became true.
-pub fn soon(deadline: Duration, mut condition: impl FnMut() -> bool) -> bool {
+/// Like [`eventually`], but blocks without a runtime, for destructors. Returns whether the
+/// condition became true.
+pub fn poll_blocking(deadline: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
     while !condition() {
         if start.elapsed() >= scaled(deadline) {

@@ -9,13 +9,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::Control;
-use crate::wait::{PATIENCE, eventually};
+use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// Tasks that send purges sequentially, each with its own key and repeated until accepted, to
 /// changing replicas.
 #[derive(Debug)]
 pub struct Writers {
-    tasks: JoinSet<Vec<Accepted>>,
+    tasks: JoinSet<Vec<AcceptedPurge>>,
     enough: CancellationToken,
     /// Purges accepted so far.
     count: Rc<Cell<usize>>,
@@ -23,7 +23,7 @@ pub struct Writers {
 
 /// An accepted purge.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Accepted {
+pub struct AcceptedPurge {
     /// Its unique tag, also used as its key.
     pub tag: String,
     /// Its id.
@@ -44,14 +44,14 @@ impl Writers {
     /// Waits until `more` further purges are accepted, so that a slow machine does not test less.
     pub async fn wait_for_more(&self, more: usize) {
         let wanted = self.count.get() + more;
-        eventually(format!("{wanted} purges are accepted"), PATIENCE, async || {
+        eventually(format!("{wanted} purges are accepted"), WAIT_TIMEOUT, async || {
             (self.count.get() >= wanted).then_some(())
         })
         .await;
     }
 
     /// Waits until all current purges are accepted, and returns them.
-    pub async fn stop(self) -> Vec<Accepted> {
+    pub async fn stop(self) -> Vec<AcceptedPurge> {
         self.enough.cancel();
         self.tasks.join_all().await.into_iter().flatten().collect()
     }
@@ -62,12 +62,12 @@ async fn write(
     writer: usize,
     enough: CancellationToken,
     count: Rc<Cell<usize>>,
-) -> Vec<Accepted> {
+) -> Vec<AcceptedPurge> {
     let mut accepted = Vec::new();
     let mut replicas = controls.iter().cycle().skip(writer);
     while !enough.is_cancelled() {
         let tag = format!("{writer}-{}", accepted.len());
-        let id = eventually(format!("{tag} is accepted"), PATIENCE, async || {
+        let id = eventually(format!("{tag} is accepted"), WAIT_TIMEOUT, async || {
             let control = replicas.next()?;
             let reply = control.try_purge(&json!({"tag": tag}), "", Some(&tag)).await.ok()?;
             match reply.status.as_u16() {
@@ -77,7 +77,7 @@ async fn write(
             }
         })
         .await;
-        accepted.push(Accepted { tag, id });
+        accepted.push(AcceptedPurge { tag, id });
         count.set(count.get() + 1);
     }
     accepted
@@ -85,7 +85,7 @@ async fn write(
 
 /// Checks that the history has each accepted purge once, with its id and in the order of positions,
 /// and no others of these writers.
-pub fn holds_each_once(history: &[Value], accepted: &[Accepted]) {
+pub fn assert_each_once(history: &[Value], accepted: &[AcceptedPurge]) {
     let mut tags: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for purge in history {
         let tag = purge.pointer("/selectors/0/tag").unwrap().as_str().unwrap();
@@ -93,7 +93,7 @@ pub fn holds_each_once(history: &[Value], accepted: &[Accepted]) {
     }
     assert_eq!(tags.len(), history.len(), "something was purged twice");
     assert_eq!(accepted.len(), history.len(), "every order was answered in the end");
-    for Accepted { tag, id } in accepted {
+    for AcceptedPurge { tag, id } in accepted {
         assert_eq!(tags.get(tag.as_str()), Some(&vec![id.as_str()]), "{tag}");
     }
     let positions: Vec<_> =

@@ -7,9 +7,9 @@
 //! one plain length to clients, and closes a connection after an answer with both a length and a
 //! coding.
 
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::raw_client::{Next, RawAnswer};
-use meridian_tests::raw_origin::{Bytes, RawOrigin, close, keep, plain};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::raw_client::{RawEvent, RawResponse};
+use meridian_tests::raw_origin::{RawScript, RawOrigin, send_and_close, send_and_keep_open, ok_response};
 
 use crate::hostile::client::Client;
 
@@ -225,36 +225,36 @@ const HEADS: &[Row] = &[
 ];
 
 /// The bytes of a row; `storable` replaces `@`.
-fn bytes(row: &Row, storable: bool) -> Bytes {
+fn bytes(row: &Row, storable: bool) -> RawScript {
     let lifetime = if storable { "Cache-Control: max-age=60\r\n" } else { "" };
     let text = row.1.replace('@', lifetime);
-    if row.2 { close(text) } else { keep(text) }
+    if row.2 { send_and_close(text) } else { send_and_keep_open(text) }
 }
 
 /// An edge without retries or breakers, so that each answer shows its effect.
-async fn edge_before(way: Way, origin: &RawOrigin) -> EdgeProcess {
-    EdgeProcess::reached(way, &origin.address(), |edge| edge.site[0].resilience = Some(false)).await
+async fn edge_before(way: ClientProtocol, origin: &RawOrigin) -> EdgeProcess {
+    EdgeProcess::with_protocol(way, &origin.address(), |edge| edge.site[0].resilience = Some(false)).await
 }
 
 fn get(path: &str) -> Vec<u8> {
     format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n").into_bytes()
 }
 
-fn is_wanted(want: Want, next: &Next) -> bool {
+fn is_wanted(want: Want, next: &RawEvent) -> bool {
     match (want, next) {
-        (Refused, Next::Answer(answer)) => answer.status == 502 && !answer.text().contains("evil"),
-        (Used(status, body), Next::Answer(answer)) => {
+        (Refused, RawEvent::Response(answer)) => answer.status == 502 && !answer.text().contains("evil"),
+        (Used(status, body), RawEvent::Response(answer)) => {
             let lengths = answer.head.to_ascii_lowercase().matches("content-length").count();
-            let length = answer.value("content-length").is_none_or(|l| l == body.len().to_string());
+            let length = answer.header("content-length").is_none_or(|l| l == body.len().to_string());
             answer.status == status && answer.text() == body && lengths <= 1 && length
         }
-        (BreaksOff, Next::End(rest)) => {
+        (BreaksOff, RawEvent::End(rest)) => {
             let text = String::from_utf8_lossy(rest);
             !text.contains("evil") && !text.ends_with("\r\n0\r\n\r\n")
         }
         // Before the head was sent, a broken answer is a normal error.
-        (BreaksOff, Next::Answer(answer)) => answer.status == 502,
-        (Refused | Used(..), Next::End(_)) => false,
+        (BreaksOff, RawEvent::Response(answer)) => answer.status == 502,
+        (Refused | Used(..), RawEvent::End(_)) => false,
     }
 }
 
@@ -262,18 +262,18 @@ fn is_wanted(want: Want, next: &Next) -> bool {
 async fn sound(client: &mut Client, path: &str) -> Option<String> {
     client.send(&get(path)).await;
     match client.next().await {
-        Next::Answer(RawAnswer { status: 200, body, .. }) if body == path.as_bytes() => None,
+        RawEvent::Response(RawResponse { status: 200, body, .. }) if body == path.as_bytes() => None,
         other => Some(format!("{path}: {other:?}")),
     }
 }
 
-async fn table(way: Way, rows: &'static [Row]) {
+async fn table(way: ClientProtocol, rows: &'static [Row]) {
     let origin = RawOrigin::start(move |request| {
         let target = request.target().to_owned();
         let row = target.strip_prefix("/row/").and_then(|rest| rest.split('/').next());
         match row.and_then(|number| rows.get(number.parse::<usize>().ok()?)) {
             Some(row) => bytes(row, target.ends_with("/stored")),
-            None => plain("", &target),
+            None => ok_response("", &target),
         }
     })
     .await;
@@ -289,7 +289,7 @@ async fn table(way: Way, rows: &'static [Row]) {
             if !is_wanted(row.3, &next) {
                 wrong.push(format!("{place}: wants {:?}, got {next:?}", row.3));
             }
-            if matches!(next, Next::Answer(_)) {
+            if matches!(next, RawEvent::Response(_)) {
                 let own = format!("/own/{number}{storable}/{round}");
                 wrong.extend(sound(&mut client, &own).await.map(|what| format!("{place}: {what}")));
             }
@@ -308,29 +308,29 @@ async fn table(way: Way, rows: &'static [Row]) {
     }
     wrong.extend(origin.malformed());
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(edge.process().runs() && !edge.process().stderr().contains("panicked"));
+    assert!(edge.process().is_running() && !edge.process().stderr().contains("panicked"));
 }
 
-async fn answers_end_at_their_stated_length(way: Way) {
+async fn answers_end_at_their_stated_length(way: ClientProtocol) {
     table(way, FRAMING).await;
 }
 
-async fn malformed_heads_reach_no_client(way: Way) {
+async fn malformed_heads_reach_no_client(way: ClientProtocol) {
     table(way, HEADS).await;
 }
 
-async fn bodies_after_head_requests_reach_no_client(way: Way) {
+async fn bodies_after_head_requests_reach_no_client(way: ClientProtocol) {
     let evil = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nevil";
     let origin = RawOrigin::start(move |request| match request.method() {
-        "HEAD" => plain("", evil),
-        _ => plain("", request.target()),
+        "HEAD" => ok_response("", evil),
+        _ => ok_response("", request.target()),
     })
     .await;
     let edge = edge_before(way, &origin).await;
     for round in 0..50 {
         let mut client = Client::of(&edge).await;
         client.send(format!("HEAD /{round} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes()).await;
-        let Next::Answer(answer) = client.next_to("HEAD").await else { panic!("no answer") };
+        let RawEvent::Response(answer) = client.next_to("HEAD").await else { panic!("no answer") };
         assert_eq!(answer.status, 200);
         for n in 0..3 {
             assert_eq!(sound(&mut client, &format!("/own/{round}/{n}")).await, None);
@@ -338,11 +338,11 @@ async fn bodies_after_head_requests_reach_no_client(way: Way) {
     }
 }
 
-async fn ambiguous_framing_ends_the_connection(way: Way) {
+async fn ambiguous_framing_ends_the_connection(way: ClientProtocol) {
     let both = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n0\r\n\r\n";
     let origin = RawOrigin::start(move |request| match request.target() {
-        "/both" => keep(both),
-        target => plain("", target),
+        "/both" => send_and_keep_open(both),
+        target => ok_response("", target),
     })
     .await;
     let edge = edge_before(way, &origin).await;
@@ -357,12 +357,12 @@ async fn ambiguous_framing_ends_the_connection(way: Way) {
     assert_eq!(used, [0, 0, 0, 1], "a sound connection is kept, this one is not");
 }
 
-async fn interim_answers_are_not_final_ones(way: Way) {
+async fn interim_answers_are_not_final_ones(way: ClientProtocol) {
     let flood = "HTTP/1.1 103 Early Hints\r\nLink: </evil>\r\n\r\n".repeat(2_000);
     let origin = RawOrigin::start(move |request| match request.target() {
-        "/flood" => keep(format!("{flood}HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody")),
-        "/endless" => close(flood.clone()),
-        target => plain("", target),
+        "/flood" => send_and_keep_open(format!("{flood}HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody")),
+        "/endless" => send_and_close(flood.clone()),
+        target => ok_response("", target),
     })
     .await;
     let edge = edge_before(way, &origin).await;
@@ -376,11 +376,11 @@ async fn interim_answers_are_not_final_ones(way: Way) {
     }
 }
 
-async fn refuses_oversized_heads_within_limited_memory(way: Way) {
+async fn refuses_oversized_heads_within_limited_memory(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| match request.target() {
-        "/large" => close(format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(8 << 20))),
-        "/many" => close(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(10_000))),
-        target => plain("", target),
+        "/large" => send_and_close(format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(8 << 20))),
+        "/many" => send_and_close(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(10_000))),
+        target => ok_response("", target),
     })
     .await;
     let edge = edge_before(way, &origin).await;

@@ -1,9 +1,9 @@
 //! A client for all protocols of the tables. Their requests are written as HTTP/1.1; over HTTP/2 the same is said in
 //! its own words, if it has them.
 
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::hpack::NO_TABLE;
-use meridian_tests::raw_client::{Next, RawClient};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::hpack::NO_DYNAMIC_TABLE;
+use meridian_tests::raw_client::{RawEvent, RawClient};
 use meridian_tests::raw_h2::RawH2;
 
 /// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::hostile::downgrade`] says it all the same.
@@ -27,9 +27,9 @@ pub(crate) struct Said<'b> {
 impl Client {
     /// Connects the way for which the edge was started.
     pub(crate) async fn of(edge: &EdgeProcess) -> Self {
-        match edge.way() {
-            Way::ClearText | Way::Tls => Self::Http1(RawClient::connect(edge.url()).await),
-            Way::Http2 => Self::Http2(RawH2::connect(edge.url(), NO_TABLE).await, 1),
+        match edge.client_protocol() {
+            ClientProtocol::ClearText | ClientProtocol::Tls => Self::Http1(RawClient::connect(edge.url()).await),
+            ClientProtocol::Http2 => Self::Http2(RawH2::connect(edge.url(), NO_DYNAMIC_TABLE).await, 1),
         }
     }
 
@@ -41,26 +41,26 @@ impl Client {
                 let said = said(bytes).unwrap_or_else(|| panic!("not in HTTP/2: {bytes:?}"));
                 let fields: Vec<_> =
                     said.fields.iter().map(|(name, value)| (&name[..], *value)).collect();
-                client.open(*id, &fields, said.body.is_empty()).await;
+                client.open_stream(*id, &fields, said.body.is_empty()).await;
                 if !said.body.is_empty() {
-                    client.data(*id, said.body, true).await;
+                    client.send_data(*id, said.body, true).await;
                 }
             }
         }
     }
 
     /// The answer to the last request.
-    pub(crate) async fn next(&mut self) -> Next {
+    pub(crate) async fn next(&mut self) -> RawEvent {
         self.next_to("GET").await
     }
 
     /// The same for a request with `method`.
-    pub(crate) async fn next_to(&mut self, method: &str) -> Next {
+    pub(crate) async fn next_to(&mut self, method: &str) -> RawEvent {
         match self {
-            Self::Http1(client) => client.next_to(method).await,
+            Self::Http1(client) => client.next_event_for(method).await,
             Self::Http2(client, id) => {
                 *id += 2;
-                client.answer(*id - 2).await
+                client.read_response(*id - 2).await
             }
         }
     }
@@ -68,7 +68,7 @@ impl Client {
 
 /// Whether a request of a table can be sent the way for which the edge was started.
 pub(crate) fn is_sayable(edge: &EdgeProcess, bytes: &[u8]) -> bool {
-    edge.way() != Way::Http2 || said(bytes).is_some()
+    edge.client_protocol() != ClientProtocol::Http2 || said(bytes).is_some()
 }
 
 /// One request of HTTP/1.1 in HTTP/2. `None`: there are no words for it there.

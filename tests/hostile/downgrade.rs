@@ -5,10 +5,10 @@
 //! or NUL, connection-specific fields, repeated or misplaced pseudo-fields, and wrong lengths. The
 //! edge also requires `Host` to equal `:authority` (`edge/src/request/ambiguous_request.rs`).
 
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::raw_h2::{Outcome, RawH2};
-use meridian_tests::raw_origin::{RawOrigin, plain};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_h2::{H2Outcome, RawH2};
+use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
 pub(crate) type Field = (&'static [u8], &'static [u8]);
 
@@ -94,32 +94,32 @@ pub(crate) fn fields(row: &Row) -> Vec<Field> {
 
 pub(crate) async fn echo() -> RawOrigin {
     RawOrigin::start(|request| {
-        plain("", &format!("{} {}", request.target(), String::from_utf8_lossy(&request.body)))
+        ok_response("", &format!("{} {}", request.target(), String::from_utf8_lossy(&request.body)))
     })
     .await
 }
 
-async fn malformed_http2_requests_reach_no_origin(way: Way) {
+async fn malformed_http2_requests_reach_no_origin(way: ClientProtocol) {
     let origin = echo().await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let mut wrong = Vec::new();
     for row in MALFORMED {
         let before = origin.requests().len();
         let mut client = RawH2::connect(edge.url(), &[]).await;
-        client.open(1, &fields(row), row.2.is_none()).await;
+        client.open_stream(1, &fields(row), row.2.is_none()).await;
         if let Some(data) = row.2 {
-            client.data(1, data, true).await;
+            client.send_data(1, data, true).await;
         }
         let outcome = client.outcome(1).await;
-        let is_refused = !matches!(outcome, Outcome::Answered(200, _));
+        let is_refused = !matches!(outcome, H2Outcome::Response(200, _));
         let whole = origin.requests().len() - before;
         if !is_refused || whole > 0 {
             wrong.push(format!("{}: {outcome:?}, {:?}", row.0, origin.requests().last()));
         }
         let mut other = RawClient::connect(edge.url()).await;
         other.send(b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n").await;
-        match other.next().await {
-            Next::Answer(answer) if answer.text() == "/next " => {}
+        match other.next_event().await {
+            RawEvent::Response(answer) if answer.text() == "/next " => {}
             next => wrong.push(format!("after {}: {next:?}", row.0)),
         }
     }
@@ -127,21 +127,21 @@ async fn malformed_http2_requests_reach_no_origin(way: Way) {
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-async fn http2_bodies_stay_bodies(way: Way) {
+async fn http2_bodies_stay_bodies(way: ClientProtocol) {
     let origin = echo().await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let body: &[u8] = b"0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: h\r\n\r\n";
     let rows: [&[Field]; 4] =
         [&[], &[(b"content-length", b"40")], &[(b"te", b"trailers")], &[(b"host", b"h")]];
     for more in rows {
         let mut client = RawH2::connect(edge.url(), &[]).await;
         for id in [1, 3] {
-            client.open(id, &fields(&("", more, None)), false).await;
+            client.open_stream(id, &fields(&("", more, None)), false).await;
             let (first, last) = body.split_at(7);
-            client.data(id, first, false).await;
-            client.data(id, last, true).await;
+            client.send_data(id, first, false).await;
+            client.send_data(id, last, true).await;
             let want = [b"/row ", body].concat();
-            assert_eq!(client.outcome(id).await, Outcome::Answered(200, want), "{more:?}");
+            assert_eq!(client.outcome(id).await, H2Outcome::Response(200, want), "{more:?}");
         }
     }
     assert_eq!(origin.malformed(), Vec::<String>::new());

@@ -10,10 +10,10 @@
 
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::process::memory;
-use meridian_tests::raw_client::{Next, RawAnswer, RawClient};
-use meridian_tests::raw_origin::{Bytes, RawOrigin, RawRequest, close, keep};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::process::read_proc_memory;
+use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
+use meridian_tests::raw_origin::{RawScript, RawOrigin, RawRequest, send_and_close, send_and_keep_open};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -152,8 +152,8 @@ fn conversation(rng: &mut StdRng, case: u64) -> Conversation {
 }
 
 /// The target in an answer; `None` for answers of the edge itself.
-fn answers(answer: &RawAnswer) -> Option<&str> {
-    answer.value("x-answers")
+fn answers(answer: &RawResponse) -> Option<&str> {
+    answer.header("x-answers")
 }
 
 /// Escapes what clients leave unescaped, and normalises percent-encodings and `/./`, like the edge (RFC 3986 §6.2.2).
@@ -189,14 +189,14 @@ fn accepts_an_escaped_target_only_if_it_was_sent() {
     let said = Conversation { bytes: b"GET /`a?` HTTP/1.1".to_vec(), sound: Vec::new() };
     let check = |target: &str| {
         let head = format!("HTTP/1.1 200 OK\r\nx-answers: {target}\r\n\r\n");
-        wrong(&said, &[RawAnswer { status: 200, head, body: Vec::new() }])
+        wrong(&said, &[RawResponse { status: 200, head, body: Vec::new() }])
     };
     assert_eq!(check("/%60a?`"), None);
     assert!(check("/%60b?`").is_some());
 }
 
 /// The first error in the answers to `said`.
-fn wrong(said: &Conversation, answered: &[RawAnswer]) -> Option<String> {
+fn wrong(said: &Conversation, answered: &[RawResponse]) -> Option<String> {
     let reported: Vec<Option<&str>> = answered.iter().map(answers).collect();
     for (target, reported) in said.sound.iter().zip(&reported) {
         // The edge may refuse a request with 503, but not give another answer.
@@ -219,7 +219,7 @@ fn wrong(said: &Conversation, answered: &[RawAnswer]) -> Option<String> {
 }
 
 /// Sends the bytes in random parts, possibly leaves early, and returns the answers.
-async fn converse(url: &str, rng: &mut StdRng, said: &Conversation) -> Vec<RawAnswer> {
+async fn converse(url: &str, rng: &mut StdRng, said: &Conversation) -> Vec<RawResponse> {
     let mut client = RawClient::connect(url).await;
     let leaves = rng.random_range(0..12) == 0;
     let mut left = &said.bytes[..];
@@ -232,7 +232,7 @@ async fn converse(url: &str, rng: &mut StdRng, said: &Conversation) -> Vec<RawAn
             return Vec::new();
         }
     }
-    client.until_quiet().await
+    client.read_until_idle().await
 }
 
 /// Runs all conversations, and returns the number of answers from the origin.
@@ -260,7 +260,7 @@ async fn live(edge: &EdgeProcess, seed: u64, cases: u64) -> usize {
     tasks.join_all().await.into_iter().sum()
 }
 
-fn reported(request: &RawRequest) -> Bytes {
+fn reported(request: &RawRequest) -> RawScript {
     let (target, body) = (request.target(), &request.body.len());
     let lifetime = if target.starts_with("/shared/") { "Cache-Control: max-age=1\r\n" } else { "" };
     let text = format!("{target} {body}");
@@ -269,25 +269,25 @@ fn reported(request: &RawRequest) -> Bytes {
     let answers =
         if target.is_ascii() { format!("X-Answers: {target}\r\n") } else { String::new() };
     let head = format!("HTTP/1.1 200 OK\r\n{answers}{lifetime}Content-Length: {length}\r\n\r\n");
-    if request.method() == "HEAD" { keep(head) } else { keep(head + &text) }
+    if request.method() == "HEAD" { send_and_keep_open(head) } else { send_and_keep_open(head + &text) }
 }
 
 async fn is_well(edge: &mut EdgeProcess, seed: u64) {
-    assert!(edge.process().runs(), "MERIDIAN_FUZZ_SEED={seed}: the edge has ended");
+    assert!(edge.process().is_running(), "MERIDIAN_FUZZ_SEED={seed}: the edge has ended");
     let log = edge.process().stderr();
     assert!(!log.contains("panicked"), "MERIDIAN_FUZZ_SEED={seed}: {log}");
-    let resident = memory(edge.process().pid(), "VmRSS");
+    let resident = read_proc_memory(edge.process().pid(), "VmRSS");
     assert!(resident < MEMORY, "MERIDIAN_FUZZ_SEED={seed}: {resident} bytes resident");
     let mut client = RawClient::connect(edge.url()).await;
     client.send(b"GET /case/last. HTTP/1.1\r\nHost: h\r\n\r\n").await;
-    let Next::Answer(answer) = client.next().await else { panic!("no answer") };
+    let RawEvent::Response(answer) = client.next_event().await else { panic!("no answer") };
     assert_eq!(answers(&answer), Some("/case/last."), "MERIDIAN_FUZZ_SEED={seed}");
 }
 
-async fn random_clients_get_only_their_own_answers(way: Way) {
+async fn random_clients_get_only_their_own_answers(way: ClientProtocol) {
     let (seed, cases) = (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES));
     let origin = RawOrigin::start(reported).await;
-    let mut edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let mut edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let received = live(&edge, seed, cases).await;
     let least = usize::try_from(cases).unwrap();
     assert!(received > least, "only {received} answers were there to look at");
@@ -310,7 +310,7 @@ fn names(text: &str) -> impl Iterator<Item = u64> {
 }
 
 /// A damaged answer, or random bytes, always with the target of its request.
-fn mangled(seed: u64, request: &RawRequest) -> Bytes {
+fn mangled(seed: u64, request: &RawRequest) -> RawScript {
     let target = request.target();
     if target.starts_with("/case/last") {
         return reported(request);
@@ -336,13 +336,13 @@ fn mangled(seed: u64, request: &RawRequest) -> Bytes {
             b"HTTP/1.1 200 OK\r\nX-Answers: /evil\r\nContent-Length: 4\r\n\r\nevil",
         );
     }
-    if rng.random_range(0..2) == 0 { close(bytes) } else { keep(bytes) }
+    if rng.random_range(0..2) == 0 { send_and_close(bytes) } else { send_and_keep_open(bytes) }
 }
 
-async fn random_origins_never_mix_up_answers(way: Way) {
+async fn random_origins_never_mix_up_answers(way: ClientProtocol) {
     let (seed, cases) = (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES / 5));
     let origin = RawOrigin::start(move |request| mangled(seed, request)).await;
-    let mut edge = EdgeProcess::reached(way, &origin.address(), |edge| {
+    let mut edge = EdgeProcess::with_protocol(way, &origin.address(), |edge| {
         edge.site[0].resilience = Some(false); // each request shows the effect of its own answer
         edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(500)));
         edge.origin[0].between_bytes_timeout = HumanDuration::millis(500);
@@ -357,9 +357,9 @@ async fn random_origins_never_mix_up_answers(way: Way) {
                 let target = named(case);
                 let mut client = RawClient::connect(&url).await;
                 client.send(format!("GET {target} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes()).await;
-                let shown = match client.next().await {
-                    Next::Answer(answer) => format!("{}{}", answer.head, answer.text()),
-                    Next::End(rest) => String::from_utf8_lossy(&rest).into_owned(),
+                let shown = match client.next_event().await {
+                    RawEvent::Response(answer) => format!("{}{}", answer.head, answer.text()),
+                    RawEvent::End(rest) => String::from_utf8_lossy(&rest).into_owned(),
                 };
                 let strange = shown.contains("/evil") || names(&shown).any(|named| named != case);
                 assert!(!strange, "MERIDIAN_FUZZ_SEED={seed}: {target} was asked for: {shown:?}");
@@ -374,7 +374,7 @@ async fn random_origins_never_mix_up_answers(way: Way) {
 #[tokio::test]
 async fn detects_swapped_answers() {
     let origin = RawOrigin::start(reported).await;
-    let edge = EdgeProcess::before(&origin.address(), |_| {}).await;
+    let edge = EdgeProcess::in_front_of(&origin.address(), |_| {}).await;
     let mut rng = StdRng::seed_from_u64(1);
     let mut talk = |case: u64| {
         let sound: Vec<String> = (0..2).map(|n| format!("/case/{case}/{n}.")).collect();
@@ -388,10 +388,10 @@ async fn detects_swapped_answers() {
         client.send(&said.bytes).await;
         let mut both = Vec::new();
         for _ in 0..2 {
-            let Next::Answer(answer) = client.next().await else { panic!("no answer") };
+            let RawEvent::Response(answer) = client.next_event().await else { panic!("no answer") };
             both.push(answer);
         }
-        both.extend(client.until_quiet().await);
+        both.extend(client.read_until_idle().await);
         answered.push(both);
         assert_eq!(
             (answered.last().unwrap().len(), wrong(said, answered.last().unwrap())),

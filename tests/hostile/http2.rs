@@ -1,8 +1,8 @@
 //! The tables of [`smuggling`](crate::hostile::smuggling) over HTTP/2, as far as that has words for their rows: the same
 //! requests reach the origin, and the same are refused. A refusal concerns its own stream, or ends the connection.
 
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::raw_client::Next;
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::raw_client::RawEvent;
 use meridian_tests::raw_origin::RawOrigin;
 
 use crate::hostile::client::{Client, said};
@@ -12,19 +12,19 @@ use crate::hostile::smuggling::{echo, placed, reported};
 /// A request as the origin has seen it: the rest of its target, and its body.
 type Seen = (String, String);
 
-fn status(next: &Next) -> Option<u16> {
+fn status(next: &RawEvent) -> Option<u16> {
     match next {
-        Next::Answer(answer) => Some(answer.status),
-        Next::End(_) => None,
+        RawEvent::Response(answer) => Some(answer.status),
+        RawEvent::End(_) => None,
     }
 }
 
 /// Whether the answers to a row and to the request after it are those of HTTP/1.1, and what the origin has seen.
-fn is_same(want: Want, path: &str, answers: &[Next; 2], seen: &[Seen]) -> bool {
+fn is_same(want: Want, path: &str, answers: &[RawEvent; 2], seen: &[Seen]) -> bool {
     let [own, follower] = answers;
-    let answers = |next: &Next, rest: &str, body: &str| {
+    let answers = |next: &RawEvent, rest: &str, body: &str| {
         let text = reported(&format!("{path}{rest}"), body.as_bytes());
-        matches!(next, Next::Answer(answer) if answer.status == 200 && answer.text() == text)
+        matches!(next, RawEvent::Response(answer) if answer.status == 200 && answer.text() == text)
     };
     let is_followed = answers(follower, "/follower", "");
     let follower = ("/follower".to_owned(), String::new());
@@ -69,7 +69,7 @@ async fn wrong_with(
 #[tokio::test]
 async fn requests_are_as_unambiguous_as_over_http1() {
     let origin = echo().await;
-    let mut edge = EdgeProcess::reached(Way::Http2, &origin.address(), |_| {}).await;
+    let mut edge = EdgeProcess::with_protocol(ClientProtocol::Http2, &origin.address(), |_| {}).await;
     let (mut wrong, mut asked) = (Vec::new(), Vec::new());
     for (table, shapes) in [LENGTHS, CODINGS, CHUNKS, LINES, PLACES].into_iter().enumerate() {
         asked.push(0);
@@ -90,5 +90,5 @@ async fn requests_are_as_unambiguous_as_over_http1() {
     wrong.extend(origin.malformed());
     assert!(wrong.is_empty(), "{} of {asked:?}:\n{}", wrong.len(), wrong.join("\n\n"));
     assert!(asked.iter().sum::<usize>() > 40, "{asked:?}");
-    assert!(edge.process().runs() && !edge.process().stderr().contains("panicked"));
+    assert!(edge.process().is_running() && !edge.process().stderr().contains("panicked"));
 }

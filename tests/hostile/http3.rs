@@ -13,11 +13,11 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::{Http3, endpoint};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::memory;
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::raw_h3::{Fate, RawH3, frame, number, section};
+use meridian_tests::process::read_proc_memory;
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_h3::{H3Outcome, RawH3, encode_h3_frame, encode_varint, encode_section};
 use meridian_tests::raw_origin::RawOrigin;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::time::timeout;
 
 use crate::hostile::downgrade::{Field, MALFORMED, echo, fields};
@@ -30,7 +30,7 @@ const FIRST: usize = 1_200;
 const QUIET: Duration = Duration::from_millis(100);
 
 async fn edge(origin: &str, change: impl FnOnce(&mut Edge)) -> EdgeProcess {
-    EdgeProcess::over_http3(origin, &[&[NAME]], change).await
+    EdgeProcess::with_http3(origin, &[&[NAME]], change).await
 }
 
 #[tokio::test]
@@ -43,13 +43,13 @@ async fn malformed_http3_requests_reach_no_origin() {
         let client = RawH3::connect(edge.https(), NAME).await;
         let fate = client.request(&fields(row), row.2).await;
         let whole = origin.requests().len() - before;
-        if matches!(fate, Fate::Answered(200, _)) || whole > 0 {
+        if matches!(fate, H3Outcome::Response(200, _)) || whole > 0 {
             wrong.push(format!("{}: {fate:?}, {:?}", row.0, origin.requests().last()));
         }
         let mut other = RawClient::connect(edge.url()).await;
         other.send(b"GET /next HTTP/1.1\r\nHost: h\r\n\r\n").await;
-        match other.next().await {
-            Next::Answer(answer) if answer.text() == "/next " => {}
+        match other.next_event().await {
+            RawEvent::Response(answer) if answer.text() == "/next " => {}
             next => wrong.push(format!("after {}: {next:?}", row.0)),
         }
     }
@@ -69,7 +69,7 @@ async fn http3_bodies_stay_bodies() {
         for _ in 0..2 {
             let want = [b"/row ", body].concat();
             let fate = client.request(&fields(&("", more, None)), Some(body)).await;
-            assert_eq!(fate, Fate::Answered(200, want), "{more:?}");
+            assert_eq!(fate, H3Outcome::Response(200, want), "{more:?}");
         }
     }
     assert_eq!(origin.malformed(), Vec::<String>::new());
@@ -78,11 +78,11 @@ async fn http3_bodies_stay_bodies() {
 
 /// A GET that is answered.
 fn head() -> Vec<u8> {
-    frame(1, &section(&fields(&("", &[(b":method", b"GET")], None))))
+    encode_h3_frame(1, &encode_section(&fields(&("", &[(b":method", b"GET")], None))))
 }
 
 /// The fate of a request with these bytes: with and without the end of its stream, if that makes no difference.
-async fn fate_of(edge: &EdgeProcess, bytes: &[u8], ends: &[bool]) -> Vec<Fate> {
+async fn fate_of(edge: &EdgeProcess, bytes: &[u8], ends: &[bool]) -> Vec<H3Outcome> {
     let mut fates = Vec::new();
     for ends in ends {
         let client = RawH3::connect(edge.https(), NAME).await;
@@ -96,45 +96,45 @@ async fn bad_frames_end_as_http3_says() {
     let origin = echo().await;
     let edge = edge(&origin.address(), |_| {}).await;
     let (head, both) = (head(), &[false, true][..]);
-    let long = |kind: u8| [&[kind][..], &number(48 << 20)].concat();
+    let long = |kind: u8| [&[kind][..], &encode_varint(48 << 20)].concat();
     let mut rows = vec![
         (
             "a head that never ends",
             [long(1), vec![0; 9_000]].concat(),
             both,
-            Fate::Answered(431, vec![]),
+            H3Outcome::Response(431, vec![]),
         ),
-        ("content before a head", frame(0, b"a"), both, Fate::Closed(0x105)),
-        ("a cut head", head[..9].to_vec(), &[true][..], Fate::Closed(0x106)),
-        ("no head", vec![], &[true], Fate::Reset(0x10d)),
-        ("cut content", [&head[..], &[0, 9, 1]].concat(), &[true], Fate::Closed(0x106)),
-        ("fields that nothing decodes", frame(1, &[0, 0, 0x80]), both, Fate::Closed(0x200)),
-        ("an empty head", frame(1, &[]), both, Fate::Closed(0x200)),
+        ("content before a head", encode_h3_frame(0, b"a"), both, H3Outcome::Closed(0x105)),
+        ("a cut head", head[..9].to_vec(), &[true][..], H3Outcome::Closed(0x106)),
+        ("no head", vec![], &[true], H3Outcome::Reset(0x10d)),
+        ("cut content", [&head[..], &[0, 9, 1]].concat(), &[true], H3Outcome::Closed(0x106)),
+        ("fields that nothing decodes", encode_h3_frame(1, &[0, 0, 0x80]), both, H3Outcome::Closed(0x200)),
+        ("an empty head", encode_h3_frame(1, &[]), both, H3Outcome::Closed(0x200)),
         (
             "an unknown frame that never ends",
             [&head[..], &long(0x21)].concat(),
             both,
-            Fate::Closed(0x107),
+            H3Outcome::Closed(0x107),
         ),
         (
             "an unknown frame",
-            [&frame(0x21, b"abc")[..], &head].concat(),
+            [&encode_h3_frame(0x21, b"abc")[..], &head].concat(),
             &[true],
-            Fate::Answered(200, b"/row ".to_vec()),
+            H3Outcome::Response(200, b"/row ".to_vec()),
         ),
         (
             "an empty frame of content",
             [&head[..], &[0, 0]].concat(),
             &[true],
-            Fate::Answered(200, b"/row ".to_vec()),
+            H3Outcome::Response(200, b"/row ".to_vec()),
         ),
     ];
     for kind in [2, 3, 4, 5, 6, 7, 8, 9, 0xd] {
         rows.push((
             "a frame of another place",
-            [&frame(kind, &[0])[..], &head].concat(),
+            [&encode_h3_frame(kind, &[0])[..], &head].concat(),
             both,
-            Fate::Closed(0x105),
+            H3Outcome::Closed(0x105),
         ));
     }
     let mut wrong = Vec::new();
@@ -165,7 +165,7 @@ async fn bad_control_streams_end_the_connection() {
         ("the same after a long type", &[&[0x40, 0, 4, 0x82, 0, 0, 0]], false, 0x107),
     ];
     for (what, streams, ends, code) in rows {
-        let client = RawH3::silent(edge.https(), NAME).await;
+        let client = RawH3::connect_quic(edge.https(), NAME).await;
         let mut open = Vec::new();
         for bytes in streams {
             let mut stream = client.quic.open_uni().await.unwrap();
@@ -175,11 +175,11 @@ async fn bad_control_streams_end_the_connection() {
             }
             open.push(stream);
         }
-        assert_eq!(client.end().await, Fate::Closed(code), "{what}");
+        assert_eq!(client.wait_for_close().await, H3Outcome::Closed(code), "{what}");
     }
-    let mut sound = Http3::to(edge.https(), NAME).await.unwrap();
+    let mut sound = Http3::connect(edge.https(), NAME).await.unwrap();
     assert_eq!(sound.send(get("/a")).await.unwrap().text(), "/a ");
-    assert!(edge.process().runs() && !edge.process().stderr().contains("panicked"));
+    assert!(edge.process().is_running() && !edge.process().stderr().contains("panicked"));
 }
 
 /// What so many clients send first, each in one or more datagrams, when the server does not answer.
@@ -190,7 +190,7 @@ async fn greetings(count: usize) -> Vec<Vec<Vec<u8>>> {
         let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let client = endpoint();
         let _connecting = client.connect(server.local_addr().unwrap(), NAME).unwrap();
-        let (mut greeting, mut wait) = (Vec::new(), scaled(PATIENCE));
+        let (mut greeting, mut wait) = (Vec::new(), scaled(WAIT_TIMEOUT));
         while let Ok(length) = timeout(wait, server.recv(&mut room)).await {
             greeting.push(room[..length.unwrap()].to_vec());
             wait = QUIET;
@@ -233,14 +233,14 @@ async fn half_handshakes_amplify_nothing_and_hold_up_no_client() {
         sockets.push((socket, sent));
     }
     let unproven = "edge_http3_handshakes_total{result=\"address_unproven\"}";
-    eventually("further clients have to prove their address", PATIENCE, async || {
+    eventually("further clients have to prove their address", WAIT_TIMEOUT, async || {
         (edge.metric(unproven).await >= 16.0).then_some(())
     })
     .await;
-    let mut client = Http3::to(edge.https(), NAME).await.unwrap();
+    let mut client = Http3::connect(edge.https(), NAME).await.unwrap();
     assert_eq!(client.send(get("/a")).await.unwrap().text(), "a");
     let late = "edge_http3_handshakes_total{result=\"handshake_timeout\"}";
-    eventually("the edge gives up", PATIENCE, async || {
+    eventually("the edge gives up", WAIT_TIMEOUT, async || {
         (edge.metric(late).await == 4.0).then_some(())
     })
     .await;
@@ -264,16 +264,16 @@ async fn endless_heads_take_no_memory() {
     })
     .await;
     let client = RawH3::connect(edge.https(), NAME).await;
-    let before = memory(edge.process().pid(), "VmRSS");
+    let before = read_proc_memory(edge.process().pid(), "VmRSS");
     let mut streams = Vec::new();
     for _ in 0..100 {
         let (mut to, from) = client.quic.open_bi().await.unwrap();
         // Within the limit, but it never ends. What comes after it is not read.
-        to.write_all(&[&[1][..], &number(32 << 10), &[0; 2_000]].concat()).await.unwrap();
+        to.write_all(&[&[1][..], &encode_varint(32 << 10), &[0; 2_000]].concat()).await.unwrap();
         streams.push((to, from));
     }
     let mut endless = client.quic.open_bi().await.unwrap();
-    endless.0.write_all(&[&[1][..], &number(1 << 29)].concat()).await.unwrap();
+    endless.0.write_all(&[&[1][..], &encode_varint(1 << 29)].concat()).await.unwrap();
     let part = vec![0; 64 << 10];
     let sent = async {
         let mut sent = 0;
@@ -282,8 +282,8 @@ async fn endless_heads_take_no_memory() {
         }
         sent
     };
-    let sent = timeout(scaled(PATIENCE), sent).await.unwrap();
+    let sent = timeout(scaled(WAIT_TIMEOUT), sent).await.unwrap();
     assert!(sent < 8 << 20, "{sent} bytes until the edge refuses the rest");
-    let more = memory(edge.process().pid(), "VmRSS").saturating_sub(before);
+    let more = read_proc_memory(edge.process().pid(), "VmRSS").saturating_sub(before);
     assert!(more < 16 << 20, "{more} bytes for 100 unfinished heads");
 }

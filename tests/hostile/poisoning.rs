@@ -8,11 +8,11 @@
 use meridian_config::edge::Profile;
 use meridian_tests::client;
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, Way};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::raw_client::{Next, RawAnswer};
-use meridian_tests::raw_origin::{RawOrigin, keep, plain};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::raw_client::{RawEvent, RawResponse};
+use meridian_tests::raw_origin::{RawOrigin, send_and_keep_open, ok_response};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::hostile::client::{Client, is_sayable};
 
@@ -114,21 +114,21 @@ fn get(target: &str, rest: &str) -> Vec<u8> {
     format!("GET {target} HTTP/1.1\r\nHost: {host}{rest}").into_bytes()
 }
 
-async fn ask(client: &mut Client, target: &str, rest: &str) -> Next {
+async fn ask(client: &mut Client, target: &str, rest: &str) -> RawEvent {
     client.send(&get(target, rest)).await;
     client.next().await
 }
 
-fn is_clean(answer: &RawAnswer) -> bool {
+fn is_clean(answer: &RawResponse) -> bool {
     let all = format!("{}{}", answer.head, answer.text()).to_ascii_lowercase();
     answer.status == 200 && !all.contains("evil")
 }
 
 /// Whether an attack was handled as expected.
-fn came_to(verdict: Verdict, attacker: &Next, victim: &Next, received: usize) -> bool {
-    let (Next::Answer(attacker), Next::Answer(victim)) = (attacker, victim) else { return false };
+fn came_to(verdict: Verdict, attacker: &RawEvent, victim: &RawEvent, received: usize) -> bool {
+    let (RawEvent::Response(attacker), RawEvent::Response(victim)) = (attacker, victim) else { return false };
     let is_stored =
-        attacker.value("cache-status").is_some_and(|status| status.contains("; stored"));
+        attacker.header("cache-status").is_some_and(|status| status.contains("; stored"));
     let is_as_told = match verdict {
         Refused(status) => attacker.status == status && received == 0,
         Dropped => is_clean(attacker) && is_stored,
@@ -138,13 +138,13 @@ fn came_to(verdict: Verdict, attacker: &Next, victim: &Next, received: usize) ->
     is_as_told && is_clean(victim)
 }
 
-async fn table(way: Way, attacks: &[Attack]) {
+async fn table(way: ClientProtocol, attacks: &[Attack]) {
     let origin = RawOrigin::start(|request| {
         let shown = format!("{}{}", request.head, String::from_utf8_lossy(&request.body));
-        plain("Cache-Control: max-age=60\r\n", &shown)
+        ok_response("Cache-Control: max-age=60\r\n", &shown)
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |edge| {
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |edge| {
         edge.site[0].query.drop = vec!["utm_*".to_owned()];
     })
     .await;
@@ -170,22 +170,22 @@ async fn table(way: Way, attacks: &[Attack]) {
     assert!(attacks.len() - said < 5, "HTTP/2 has words for nearly all of them, not for {said}");
 }
 
-async fn unkeyed_fields_reach_no_other_client(way: Way) {
+async fn unkeyed_fields_reach_no_other_client(way: ClientProtocol) {
     table(way, FIELDS).await;
 }
 
-async fn targets_are_keyed_or_not_stored(way: Way) {
+async fn targets_are_keyed_or_not_stored(way: ClientProtocol) {
     table(way, TARGETS).await;
 }
 
 /// With credentials an attack may reach the origin unchanged, but its answer is not shared.
-async fn attacks_with_credentials_reach_no_other_client(way: Way) {
+async fn attacks_with_credentials_reach_no_other_client(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| {
         let shown = format!("{}{}", request.head, String::from_utf8_lossy(&request.body));
-        plain("Cache-Control: public, max-age=60\r\n", &shown)
+        ok_response("Cache-Control: public, max-age=60\r\n", &shown)
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |edge| {
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |edge| {
         edge.site[0].query.drop = vec!["utm_*".to_owned()];
     })
     .await;
@@ -206,8 +206,8 @@ async fn attacks_with_credentials_reach_no_other_client(way: Way) {
             let attacker = ask(&mut client, &target, &rest).await;
             let mut client = Client::of(&edge).await;
             let victim = ask(&mut client, &path, HEAD).await;
-            let is_clean = matches!(&victim, Next::Answer(answer) if is_clean(answer));
-            let is_refused = matches!(&attacker, Next::Answer(answer) if answer.status >= 400);
+            let is_clean = matches!(&victim, RawEvent::Response(answer) if is_clean(answer));
+            let is_refused = matches!(&attacker, RawEvent::Response(answer) if answer.status >= 400);
             if !is_clean || is_refused != matches!(verdict, Refused(_)) {
                 wrong.push(format!("{what}, {credentials}: {attacker:?}\n{victim:?}"));
             }
@@ -217,22 +217,22 @@ async fn attacks_with_credentials_reach_no_other_client(way: Way) {
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n\n"));
 }
 
-async fn requests_with_unkeyed_input_are_not_collapsed(way: Way) {
+async fn requests_with_unkeyed_input_are_not_collapsed(way: ClientProtocol) {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
     let gate_ = gate.clone();
     origin.script_fn("/a", move |seen| {
         let public = |body: &'static str| ok(body).header("cache-control", "public, max-age=60");
         match seen.header("x-original-url") {
-            Some(_) => public("evil").behind(&gate_),
+            Some(_) => public("evil").wait_for(&gate_),
             None => public("sound"),
         }
     });
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let url = format!("{}/a", edge.url());
     let attack = [("authorization", "Basic eDp5"), ("x-original-url", "/evil")];
     let attacker = client::Client::get_with(&url, &attack);
     let victims = async {
-        eventually("the attack has reached the origin", PATIENCE, async || {
+        eventually("the attack has reached the origin", WAIT_TIMEOUT, async || {
             (origin.count("/a") == 1).then_some(())
         })
         .await;
@@ -245,7 +245,7 @@ async fn requests_with_unkeyed_input_are_not_collapsed(way: Way) {
     assert_eq!(edge.get("/a").await.text(), "sound");
 }
 
-async fn unkeyed_input_in_post_and_head_affects_no_other_client(way: Way) {
+async fn unkeyed_input_in_post_and_head_affects_no_other_client(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| {
         let shown = request.head.replace("\r\n", " ");
         let lifetime = if request.method() == "GET" { 0 } else { 60 };
@@ -255,12 +255,12 @@ async fn unkeyed_input_in_post_and_head_affects_no_other_client(way: Way) {
              X-Shown: {shown}\r\n"
         );
         match request.method() {
-            "HEAD" => keep(format!("HTTP/1.1 200 OK\r\n{fields}\r\n")),
-            _ => plain(&fields, &shown),
+            "HEAD" => send_and_keep_open(format!("HTTP/1.1 200 OK\r\n{fields}\r\n")),
+            _ => ok_response(&fields, &shown),
         }
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |edge| {
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |edge| {
         edge.site[0].profile = Profile::Rfc;
         edge.site[0].query.drop = vec!["utm_*".to_owned()];
     })
@@ -283,12 +283,12 @@ async fn unkeyed_input_in_post_and_head_affects_no_other_client(way: Way) {
             let head = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n", address(edge.url()));
             client.send(format!("{head}{length}{fields}\r\n").as_bytes()).await;
             client.next_to(method).await;
-            let Next::Answer(victim) = ask(&mut client, &path, HEAD).await else {
+            let RawEvent::Response(victim) = ask(&mut client, &path, HEAD).await else {
                 panic!("{path}")
             };
             assert!(is_clean(&victim), "{method} {fields}: {victim:?}");
             let is_hit =
-                victim.value("cache-status").is_some_and(|status| status.contains("; hit"));
+                victim.header("cache-status").is_some_and(|status| status.contains("; hit"));
             assert_eq!(is_hit, *is_used, "{method} {target} {fields}: {victim:?}");
         }
     }
@@ -298,7 +298,7 @@ async fn unkeyed_input_in_post_and_head_affects_no_other_client(way: Way) {
 fn detects_poisoned_answers() {
     let answer = |text: &str| {
         let head = "HTTP/1.1 200 OK\r\ncache-status: e; fwd=uri-miss; stored\r\n\r\n".to_owned();
-        Next::Answer(RawAnswer { status: 200, head, body: text.into() })
+        RawEvent::Response(RawResponse { status: 200, head, body: text.into() })
     };
     assert!(came_to(Keyed, &answer("Evil"), &answer("sound"), 1));
     assert!(!came_to(Keyed, &answer("Evil"), &answer("Evil"), 1));
@@ -315,15 +315,15 @@ const PRIVATE: [&str; 5] = [
     "",
 ];
 
-async fn private_answers_are_never_stored(way: Way) {
+async fn private_answers_are_never_stored(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| {
         let number =
             request.target().split(['/', '?']).nth(2).and_then(|n| n.parse::<usize>().ok());
         let fields = number.and_then(|number| PRIVATE.get(number)).copied().unwrap_or_default();
-        plain(fields, &format!("for {}", request.values("cookie").join(",")))
+        ok_response(fields, &format!("for {}", request.header_values("cookie").join(",")))
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let tails = [
         "",
         "/x.css",
@@ -345,30 +345,30 @@ async fn private_answers_are_never_stored(way: Way) {
             let target = format!("/account/{number}{tail}");
             let mut victim = Client::of(&edge).await;
             let next = ask(&mut victim, &target, "Cookie: secret\r\n\r\n").await;
-            let Next::Answer(answer) = next else { panic!("{target}: {next:?}") };
+            let RawEvent::Response(answer) = next else { panic!("{target}: {next:?}") };
             assert_eq!(answer.text(), "for secret", "{target}: {}", answer.head);
             let mut attacker = Client::of(&edge).await;
             let next = ask(&mut attacker, &target, HEAD).await;
-            let Next::Answer(answer) = next else { panic!("{target}: {next:?}") };
+            let RawEvent::Response(answer) = next else { panic!("{target}: {next:?}") };
             assert_eq!(answer.text(), "for ", "{target}: {}", answer.head);
         }
     }
 }
 
-async fn errors_caused_by_one_client_are_not_shared(way: Way) {
+async fn errors_caused_by_one_client_are_not_shared(way: ClientProtocol) {
     // An origin with lower limits than the edge, whose errors are cacheable.
     let origin = RawOrigin::start(|request| {
-        let status = request.values("x-provoke").first().map(|status| (*status).to_owned());
+        let status = request.header_values("x-provoke").first().map(|status| (*status).to_owned());
         let too_large = (request.head.len() > 8192).then(|| "431".to_owned());
         match status.or(too_large) {
-            Some(status) => keep(format!(
+            Some(status) => send_and_keep_open(format!(
                 "HTTP/1.1 {status} No\r\nCache-Control: max-age=60\r\nContent-Length: 4\r\n\r\nevil"
             )),
-            None => plain("Cache-Control: max-age=60\r\n", "sound"),
+            None => ok_response("Cache-Control: max-age=60\r\n", "sound"),
         }
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let provoking =
         ["400", "408", "411", "413", "415", "416", "417", "421", "426", "428", "429", "431"];
     let large = format!("X-Large: {}\r\n\r\n", "y".repeat(10_000));
@@ -377,25 +377,25 @@ async fn errors_caused_by_one_client_are_not_shared(way: Way) {
         let mut attacker = Client::of(&edge).await;
         let path = format!("/{number}");
         let next = ask(&mut attacker, &path, fields).await;
-        let Next::Answer(answer) = next else { panic!("{next:?}") };
+        let RawEvent::Response(answer) = next else { panic!("{next:?}") };
         assert_eq!(answer.text(), "evil", "the attacker gets what it provoked");
         let mut victim = Client::of(&edge).await;
         let next = ask(&mut victim, &path, HEAD).await;
-        let Next::Answer(answer) = next else { panic!("{next:?}") };
+        let RawEvent::Response(answer) = next else { panic!("{next:?}") };
         assert_eq!((answer.status, answer.text().as_str()), (200, "sound"), "{fields:.40}");
     }
 }
 
-async fn answers_for_one_origin_are_not_shared(way: Way) {
+async fn answers_for_one_origin_are_not_shared(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| {
-        let asked = request.values("origin").first().map(|origin| (*origin).to_owned());
+        let asked = request.header_values("origin").first().map(|origin| (*origin).to_owned());
         let allowed = asked.unwrap_or_else(|| "none".to_owned());
         let fields =
             format!("Cache-Control: max-age=60\r\nAccess-Control-Allow-Origin: {allowed}\r\n");
-        plain(&fields, "font")
+        ok_response(&fields, "font")
     })
     .await;
-    let edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     for (fields, allowed) in [
         ("Origin: http://evil\r\n\r\n", "http://evil"),
         ("Origin: http://shop\r\n\r\n", "http://shop"),
@@ -405,8 +405,8 @@ async fn answers_for_one_origin_are_not_shared(way: Way) {
     ] {
         let mut client = Client::of(&edge).await;
         let next = ask(&mut client, "/font", fields).await;
-        let Next::Answer(answer) = next else { panic!("{next:?}") };
-        assert_eq!(answer.value("access-control-allow-origin"), Some(allowed), "{}", answer.head);
+        let RawEvent::Response(answer) = next else { panic!("{next:?}") };
+        assert_eq!(answer.header("access-control-allow-origin"), Some(allowed), "{}", answer.head);
     }
     assert_eq!(origin.requests().len(), 3, "each origin has a variant of its own");
 }

@@ -20,9 +20,9 @@
 //! The edge writes upstream requests anew from the parsed request, so an ambiguity in the client's
 //! bytes does not reach the origin.
 
-use meridian_tests::edge::{EdgeProcess, Way};
-use meridian_tests::raw_client::{Next, RawAnswer, RawClient};
-use meridian_tests::raw_origin::{RawOrigin, plain};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
+use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
 use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
 
@@ -35,7 +35,7 @@ enum Followed {
 
 /// An origin that names the request in its answer.
 pub(crate) async fn echo() -> RawOrigin {
-    RawOrigin::start(|request| plain("", &reported(request.target(), &request.body))).await
+    RawOrigin::start(|request| ok_response("", &reported(request.target(), &request.body))).await
 }
 
 pub(crate) fn reported(target: &str, body: &[u8]) -> String {
@@ -68,9 +68,9 @@ async fn wrong_with(
         Want::Refused(_) | Want::Declined(_) | Want::Broken(_) => 1,
     };
     let rest = loop {
-        match client.next().await {
-            Next::Answer(answer) => answers.push(answer),
-            Next::End(rest) => break Some(rest),
+        match client.next_event().await {
+            RawEvent::Response(answer) => answers.push(answer),
+            RawEvent::End(rest) => break Some(rest),
         }
         if answers.len() == expected && followed == Followed::AfterTheAnswer {
             client.send(follower.as_bytes()).await;
@@ -96,7 +96,7 @@ async fn wrong_with(
 fn judge(
     want: &Want,
     path: &str,
-    answers: &[RawAnswer],
+    answers: &[RawResponse],
     end: Option<&[u8]>,
     seen: &[(String, String)],
 ) -> bool {
@@ -124,15 +124,15 @@ fn judge(
             }
             let own =
                 all.iter().map(|(rest, body)| reported(&format!("{path}{rest}"), body.as_bytes()));
-            let reported: Vec<String> = answers.iter().map(RawAnswer::text).collect();
+            let reported: Vec<String> = answers.iter().map(RawResponse::text).collect();
             seen == all && reported == own.collect::<Vec<_>>() && (goes_on || ended)
         }
     }
 }
 
-async fn table(way: Way, name: &str, shapes: &[Shape]) {
+async fn table(way: ClientProtocol, name: &str, shapes: &[Shape]) {
     let origin = echo().await;
-    let mut edge = EdgeProcess::reached(way, &origin.address(), |_| {}).await;
+    let mut edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let mut wrong = Vec::new();
     for (number, shape) in shapes.iter().enumerate() {
         for followed in [Followed::AtOnce, Followed::AfterTheAnswer] {
@@ -144,8 +144,8 @@ async fn table(way: Way, name: &str, shapes: &[Shape]) {
             let next = format!("GET /next{path} HTTP/1.1\r\nHost: h\r\n\r\n");
             let mut client = RawClient::connect(edge.url()).await;
             client.send(next.as_bytes()).await;
-            match client.next().await {
-                Next::Answer(answer) if answer.text() == reported(&format!("/next{path}"), b"") => {
+            match client.next_event().await {
+                RawEvent::Response(answer) if answer.text() == reported(&format!("/next{path}"), b"") => {
                 }
                 other => wrong.push(format!("another client, after {}: {other:?}", shape.0)),
             }
@@ -155,37 +155,37 @@ async fn table(way: Way, name: &str, shapes: &[Shape]) {
     wrong.extend(origin.requests().iter().filter(|r| smuggled(r.target())).map(|r| r.head.clone()));
     wrong.extend(origin.malformed());
     assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), shapes.len(), wrong.join("\n\n"));
-    assert!(edge.process().runs() && !edge.process().stderr().contains("panicked"));
+    assert!(edge.process().is_running() && !edge.process().stderr().contains("panicked"));
 }
 
-async fn lengths_are_unambiguous(way: Way) {
+async fn lengths_are_unambiguous(way: ClientProtocol) {
     table(way, "lengths", LENGTHS).await;
 }
 
-async fn transfer_codings_are_unambiguous(way: Way) {
+async fn transfer_codings_are_unambiguous(way: ClientProtocol) {
     table(way, "codings", CODINGS).await;
 }
 
-async fn chunks_are_complete_or_the_message_is_refused(way: Way) {
+async fn chunks_are_complete_or_the_message_is_refused(way: ClientProtocol) {
     table(way, "chunks", CHUNKS).await;
 }
 
-async fn lines_end_with_crlf_without_control_characters(way: Way) {
+async fn lines_end_with_crlf_without_control_characters(way: ClientProtocol) {
     table(way, "lines", LINES).await;
 }
 
-async fn messages_have_one_host_and_end_before_the_next(way: Way) {
+async fn messages_have_one_host_and_end_before_the_next(way: ClientProtocol) {
     table(way, "places", PLACES).await;
 }
 
 #[test]
 fn detects_smuggled_requests_and_swapped_answers() {
-    let answer = |text: &str| RawAnswer { status: 200, head: String::new(), body: text.into() };
+    let answer = |text: &str| RawResponse { status: 200, head: String::new(), body: text.into() };
     let seen = |rest: &str| (rest.to_owned(), String::new());
     let want = Want::GoesOn(&[("", "")]);
     let sound = [answer("/a "), answer("/a/follower ")];
     let judged =
-        |answers: &[RawAnswer], seen: &[(String, String)]| judge(&want, "/a", answers, None, seen);
+        |answers: &[RawResponse], seen: &[(String, String)]| judge(&want, "/a", answers, None, seen);
     assert!(judged(&sound, &[seen(""), seen("/follower")]));
     assert!(!judged(&sound, &[seen(""), seen("/smuggled"), seen("/follower")]), "smuggled");
     let swapped = [answer("/a/follower "), answer("/a ")];

@@ -6,11 +6,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use meridian_tests::capture::{Capture, Seen};
+use meridian_tests::capture::{Capture, CapturedTraffic};
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::edge::{bound, port};
+use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use socket2::Socket;
 use tempfile::TempDir;
@@ -71,15 +71,15 @@ impl Network {
         }
         let mut listeners = BTreeMap::new();
         for name in LISTENERS {
-            let port = port();
-            let relay = Capture::before(bound(&port)).await;
+            let port = reserve_port();
+            let relay = Capture::in_front_of(bound_address(&port)).await;
             listeners.insert(name, Listener { port, relay });
         }
-        Self { home, listeners, others: [port(), port(), port(), port()] }
+        Self { home, listeners, others: [reserve_port(), reserve_port(), reserve_port(), reserve_port()] }
     }
 
     fn own(&self, name: &str) -> SocketAddr {
-        bound(&self.listeners[name].port)
+        bound_address(&self.listeners[name].port)
     }
 
     /// How others reach a listener.
@@ -141,7 +141,7 @@ impl Network {
     }
 
     fn configuration(&self, node: &str, is_secured: bool) -> String {
-        let [listen, site, admin, operators] = self.others.each_ref().map(bound);
+        let [listen, site, admin, operators] = self.others.each_ref().map(bound_address);
         let text = match node {
             "origin-1" => format!(
                 "name = \"origin-1\"\nregion = \"iad\"\nlisten = \"{}\"\nadmin = \"{operators}\"\n\
@@ -176,8 +176,8 @@ impl Network {
     }
 
     /// Has every pair of nodes speak that does so in a cluster, and returns what passed, by listener.
-    async fn traffic(&self) -> BTreeMap<&'static str, Seen> {
-        let site = format!("http://{}/", bound(&self.others[1]));
+    async fn traffic(&self) -> BTreeMap<&'static str, CapturedTraffic> {
+        let site = format!("http://{}/", bound_address(&self.others[1]));
         // A new URL each time: a response that was cached before the shield was up would stay a hit.
         let count = std::cell::Cell::new(0);
         let ask = async || -> Option<Reply> {
@@ -187,7 +187,7 @@ impl Network {
                 .ok()?;
             (reply.status == 200).then_some(reply)
         };
-        eventually("the site answers at the front door", PATIENCE, ask).await;
+        eventually("the site answers at the front door", WAIT_TIMEOUT, ask).await;
         let control = format!("http://{}", self.own("control-1"));
         let token = fs::read_to_string(self.home.path().join("token")).unwrap();
         let fields = [
@@ -196,7 +196,7 @@ impl Network {
         ];
         let fields = fields.each_ref().map(|(name, value)| (*name, value.as_str()));
         let purge = json!({"url": format!("http://{SITE}/")}).to_string();
-        eventually("a purge is effective at both edges", PATIENCE, async || {
+        eventually("a purge is effective at both edges", WAIT_TIMEOUT, async || {
             let url = format!("{control}/v1/purges?ack=effective");
             let reply =
                 Client::try_request(http::Method::POST, &url, &fields, purge.clone().into())
@@ -208,17 +208,17 @@ impl Network {
         // One edge is enough for the steps so far: the other one may not have registered yet.
         for edge in ["iad-1", "fra-1"] {
             let url = format!("{control}/v1/edges/{edge}/explain?url=http://{SITE}/");
-            eventually(format!("a replica reaches {edge}"), PATIENCE, async || {
+            eventually(format!("a replica reaches {edge}"), WAIT_TIMEOUT, async || {
                 (Client::get(&url).await.status == 200).then_some(())
             })
             .await;
         }
-        eventually("an edge uses its shield", PATIENCE, async || {
+        eventually("an edge uses its shield", WAIT_TIMEOUT, async || {
             ask().await?.header("cache-status")?.contains("iad-1").then_some(())
         })
         .await;
-        eventually("each listener is used", PATIENCE, async || {
-            let all = self.listeners.iter().map(|(name, listener)| (*name, listener.relay.seen()));
+        eventually("each listener is used", WAIT_TIMEOUT, async || {
+            let all = self.listeners.iter().map(|(name, listener)| (*name, listener.relay.captured()));
             let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 all.partition(|(_, seen)| seen.connections() != [0, 0]);
             // Followers need no connection to the replication listener of their first leader.
@@ -248,10 +248,10 @@ const CONTROLS: [(&str, &str); 3] =
 const REPLICAS: &str = "replicas = [\"control-1\", \"control-2\", \"control-3\"]";
 
 /// The secrets and names that passed in clear text.
-fn found(seen: &BTreeMap<&str, Seen>, home: &Path) -> Vec<String> {
+fn found(seen: &BTreeMap<&str, CapturedTraffic>, home: &Path) -> Vec<String> {
     let texts = SECRETS.iter().map(|(file, _)| fs::read_to_string(home.join(file)).unwrap());
     let texts = texts.chain([SITE.to_owned()]);
-    texts.filter(|text| seen.values().any(|seen| seen.has(text))).collect()
+    texts.filter(|text| seen.values().any(|seen| seen.contains(text))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -272,7 +272,7 @@ async fn nodes_with_certificates_say_nothing_in_clear_text() {
 
     network.issue().await;
     for listener in network.listeners.values_mut() {
-        listener.relay = Capture::before(bound(&listener.port)).await;
+        listener.relay = Capture::in_front_of(bound_address(&listener.port)).await;
     }
     let _nodes = network.start(true);
     let seen = network.traffic().await;

@@ -9,12 +9,12 @@ use meridian_control_tls::config::{H3, HTTP10};
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::http3::{Http3, endpoint};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::tls::{root, save, save_rsa, secured, settings};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::tls::{root_pem, save_certificate, save_rsa, tls_handshake, client_config};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
@@ -27,13 +27,13 @@ use crate::https::clients::{LOCAL, open};
 
 /// A client that offers only the signature schemes whose names start with `prefix`.
 fn offer_schemes(prefix: &str, version: &'static SupportedProtocolVersion) -> ClientConfig {
-    let mut provider = CryptoProvider::clone(settings(&[]).crypto_provider());
+    let mut provider = CryptoProvider::clone(client_config(&[]).crypto_provider());
     let mut schemes = provider.signature_verification_algorithms.mapping.to_vec();
     schemes.retain(|(scheme, _)| format!("{scheme:?}").starts_with(prefix));
     provider.signature_verification_algorithms.mapping = schemes.leak();
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    builder.with_root_certificates(roots::from_pem(root().as_bytes()).unwrap()).with_no_client_auth()
+    builder.with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap()).with_no_client_auth()
 }
 
 /// The server at `url` has an ECDSA certificate and the chain `rsa` for `localhost`.
@@ -41,7 +41,7 @@ async fn assert_selects_by_scheme(url: &str, rsa: &[CertificateDer<'static>]) {
     for (prefix, is_rsa) in [("RSA", true), ("ECDSA", false), ("", false)] {
         for version in [&TLS12, &TLS13] {
             let stream = TcpStream::connect(address(url)).await.unwrap();
-            let stream = secured(stream, "localhost", offer_schemes(prefix, version)).await;
+            let stream = tls_handshake(stream, "localhost", offer_schemes(prefix, version)).await;
             let stream = stream.unwrap();
             let chain = stream.get_ref().1.peer_certificates().unwrap();
             assert_eq!(chain == rsa, is_rsa, "{prefix} {version:?}");
@@ -62,7 +62,7 @@ async fn edges_select_the_certificate_by_signature_scheme() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (chain, key) = save_rsa(home.path(), "rsa", LOCAL);
     let rsa = parse_chain(&fs::read(&chain).unwrap()).unwrap();
-    let edge = EdgeProcess::over_http3(&origin.address(), &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_http3(&origin.address(), &[LOCAL], |edge| {
         edge.certificate.insert(0, CertificateFiles { chain, key });
     })
     .await;
@@ -73,9 +73,9 @@ async fn edges_select_the_certificate_by_signature_scheme() {
 async fn front_doors_select_the_certificate_by_signature_scheme() {
     let home = tempfile::tempdir().unwrap();
     let (chain, _key) = save_rsa(home.path(), "rsa", LOCAL);
-    save(home.path(), "ecdsa", LOCAL);
-    let ports = [port(), port(), port(), port()];
-    let [listen, admin, tls, replica] = ports.each_ref().map(bound);
+    save_certificate(home.path(), "ecdsa", LOCAL);
+    let ports = [reserve_port(), reserve_port(), reserve_port(), reserve_port()];
+    let [listen, admin, tls, replica] = ports.each_ref().map(bound_address);
     let config = format!(
         "name = 'front-1'\nlisten = '{listen}'\nadmin = '{admin}'\nreplicas = ['control-1']\n\
          [peers]\ncontrol-1 = '{replica}'\n[tls]\nlisten = '{tls}'\nhttp3 = true\n\
@@ -85,8 +85,8 @@ async fn front_doors_select_the_certificate_by_signature_scheme() {
     let file = home.path().join("front.toml");
     fs::write(&file, config).unwrap();
     let mut front = Process::start(home.path(), &["front", "--config", file.to_str().unwrap()]);
-    eventually("the front door runs", PATIENCE, async || {
-        assert!(front.runs(), "the front door has ended:\n{}", front.stderr());
+    eventually("the front door runs", WAIT_TIMEOUT, async || {
+        assert!(front.is_running(), "the front door has ended:\n{}", front.stderr());
         Client::try_get(&format!("http://{admin}/healthz")).await.ok()
     })
     .await;
@@ -100,7 +100,7 @@ async fn covered_hosts_get_no_421() {
     origin.script("/a", ok("a"));
     let certificates: [&[&str]; 3] =
         [&["a.example", "*.a.example"], &["img.a.example"], &["b.example"]];
-    let edge = EdgeProcess::over_http3(&origin.address(), &certificates, |_| {}).await;
+    let edge = EdgeProcess::with_http3(&origin.address(), &certificates, |_| {}).await;
     let rows = [
         ("a.example", "img.a.example", 200),
         ("www.a.example", "img.a.example", 200),
@@ -108,10 +108,10 @@ async fn covered_hosts_get_no_421() {
         ("a.example", "b.example", 421),
     ];
     for (opened, host, status) in rows {
-        let stream = open(&edge, opened, settings(&[])).await;
+        let stream = open(&edge, opened, client_config(&[])).await;
         let mut client = Client::http1_over("https", host, stream).await.unwrap();
         assert_eq!(client.send(get("/a")).await.unwrap().status, status, "{opened}, {host}");
-        let mut client = Http3::to(edge.https(), opened).await.unwrap();
+        let mut client = Http3::connect(edge.https(), opened).await.unwrap();
         client.requests.authority = host.to_owned();
         assert_eq!(client.send(get("/a")).await.unwrap().status, status, "{opened}, {host}");
     }
@@ -120,17 +120,17 @@ async fn covered_hosts_get_no_421() {
 #[tokio::test]
 async fn serves_a_chain_from_windows_joined_without_a_newline() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         let CertificateFiles { chain, key } = &edge.certificate[0];
         let leaf = fs::read_to_string(chain).unwrap();
-        let joined = format!("\u{feff}{}{}", leaf.trim_end(), root()).replace('\n', "\r\n");
+        let joined = format!("\u{feff}{}{}", leaf.trim_end(), root_pem()).replace('\n', "\r\n");
         fs::write(chain, joined).unwrap();
         let text = format!("\u{feff}{}", fs::read_to_string(key).unwrap());
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         fs::write(key, utf16).unwrap();
     })
     .await;
-    let stream = open(&edge, "localhost", settings(&[])).await;
+    let stream = open(&edge, "localhost", client_config(&[])).await;
     assert_eq!(stream.get_ref().1.peer_certificates().unwrap().len(), 2);
 }
 
@@ -138,8 +138,8 @@ async fn serves_a_chain_from_windows_joined_without_a_newline() {
 async fn clients_may_offer_only_http10() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("page"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
-    let mut stream = open(&edge, "localhost", settings(&[HTTP10])).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
+    let mut stream = open(&edge, "localhost", client_config(&[HTTP10])).await;
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(HTTP10));
     stream.write_all(b"GET /a HTTP/1.0\r\nHost: localhost\r\n\r\n").await.unwrap();
     let mut response = String::new();

@@ -14,10 +14,10 @@ use meridian_control_tls::config::{H2, HTTP11};
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, Way};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{root, secured, settings};
+use meridian_tests::tls::{root_pem, tls_handshake, client_config};
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
@@ -66,7 +66,7 @@ async fn start_edge(
     ca: &Authority,
     change: impl FnOnce(&mut Edge),
 ) -> EdgeProcess {
-    EdgeProcess::over_http3(&origin.address(), &[&[STAFF, PUBLIC]], |edge| {
+    EdgeProcess::with_http3(&origin.address(), &[&[STAFF, PUBLIC]], |edge| {
         add_staff(edge, &ca.certificate);
         change(edge);
     })
@@ -93,9 +93,9 @@ fn configure_client(
     protocol: &[u8],
     identity: Option<&Identity>,
 ) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(Arc::clone(settings(&[]).crypto_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::clone(client_config(&[]).crypto_provider()));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    let builder = builder.with_root_certificates(roots::from_pem(root().as_bytes()).unwrap());
+    let builder = builder.with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap());
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];
     if let Some(Identity { chain, key }) = identity {
@@ -114,7 +114,7 @@ async fn connect(
     config: &Arc<ClientConfig>,
 ) -> Option<Client> {
     let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-    let stream = secured(stream, name, Arc::clone(config)).await.ok()?;
+    let stream = tls_handshake(stream, name, Arc::clone(config)).await.ok()?;
     if config.alpn_protocols == [H2] {
         Client::http2_over("https", host, stream).await.ok()
     } else {
@@ -123,7 +123,7 @@ async fn connect(
 }
 
 async fn request_staff(edge: &EdgeProcess, config: &Arc<ClientConfig>) -> Reply {
-    connect(edge, STAFF, STAFF, config).await.unwrap().path("/a").await
+    connect(edge, STAFF, STAFF, config).await.unwrap().get_path("/a").await
 }
 
 #[track_caller]
@@ -171,15 +171,15 @@ async fn other_connections_are_not_asked_and_do_not_reach_the_site() {
     let (origin, ca) = (start_origin().await, create_ca("staff"));
     let edge = start_edge(&origin, &ca, |_| {}).await;
     for protocol in [HTTP11, H2] {
-        let mut config = settings(&[protocol]);
+        let mut config = client_config(&[protocol]);
         config.client_auth_cert_resolver = Arc::new(Shown(None));
         let config = Arc::new(config);
-        let reply = connect(&edge, PUBLIC, PUBLIC, &config).await.unwrap().path("/a").await;
+        let reply = connect(&edge, PUBLIC, PUBLIC, &config).await.unwrap().get_path("/a").await;
         assert!(reply.status == 200 && reply.header("alt-svc").is_some(), "{reply:?}");
-        let reply = connect(&edge, PUBLIC, STAFF, &config).await.unwrap().path("/a").await;
+        let reply = connect(&edge, PUBLIC, STAFF, &config).await.unwrap().get_path("/a").await;
         assert_refused(&reply, 421, "client certificate");
     }
-    let reply = Http3::to(edge.https(), STAFF).await.unwrap().send(get("/a")).await.unwrap();
+    let reply = Http3::connect(edge.https(), STAFF).await.unwrap().send(get("/a")).await.unwrap();
     assert_refused(&reply, 421, "client certificate");
     let url = format!("{}/a", edge.url());
     assert_refused(&Client::get_with(&url, &[("host", STAFF)]).await, 403, "use HTTPS");
@@ -204,20 +204,20 @@ async fn changes_apply_to_open_connections_and_earlier_sessions() {
     // One configuration, so that each connection offers the session of an earlier one.
     let config = configure_client(&TLS13, H2, Some(&issue(&old)));
     let mut never_asked = connect(&edge, STAFF, STAFF, &config).await.unwrap();
-    assert_eq!(never_asked.path("/a").await.status, 200);
+    assert_eq!(never_asked.get_path("/a").await.status, 200);
     assert_eq!(set_roots(&old.certificate).await.status, 200);
-    assert_refused(&never_asked.path("/a").await, 421, "client certificate");
+    assert_refused(&never_asked.get_path("/a").await, 421, "client certificate");
     let mut open = connect(&edge, STAFF, STAFF, &config).await.unwrap();
-    assert_eq!(open.path("/a").await.status, 200);
+    assert_eq!(open.get_path("/a").await.status, 200);
 
     assert_eq!(set_roots(&new.certificate).await.status, 200);
-    assert_refused(&open.path("/a").await, 403, "not from a CA");
+    assert_refused(&open.get_path("/a").await, 403, "not from a CA");
     assert_refused(&request_staff(&edge, &config).await, 403, "not from a CA");
     let damaged = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
     assert_refused(&set_roots(damaged).await, 422, "client_certificates");
-    assert_refused(&open.path("/a").await, 403, "not from a CA");
+    assert_refused(&open.get_path("/a").await, 403, "not from a CA");
     assert_eq!(set_roots(&format!("{}{}", new.certificate, old.certificate)).await.status, 200);
-    assert_eq!(open.path("/a").await.status, 200);
+    assert_eq!(open.get_path("/a").await.status, 200);
 }
 
 #[tokio::test]
@@ -226,7 +226,7 @@ async fn a_shield_serves_its_children_and_checks_its_own_clients() {
         (start_origin().await, create_ca("staff"), tempfile::tempdir().unwrap());
     let secret = home.path().join("secret");
     fs::write(&secret, "a-secret-of-all-the-nodes").unwrap();
-    let shield = EdgeProcess::reached(Way::ClearText, &origin.address(), |edge| {
+    let shield = EdgeProcess::with_protocol(ClientProtocol::ClearText, &origin.address(), |edge| {
         add_staff(edge, &ca.certificate);
         edge.name = "iad-1".parse().unwrap();
         edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
@@ -262,6 +262,6 @@ async fn only_the_function_of_the_site_itself_reaches_it() {
     .await;
     let config = configure_client(&TLS13, H2, Some(&issue(&ca)));
     assert_eq!(request_staff(&edge, &config).await.text(), "secret");
-    let reply = connect(&edge, STAFF, PUBLIC, &config).await.unwrap().path("/a").await;
+    let reply = connect(&edge, STAFF, PUBLIC, &config).await.unwrap().get_path("/a").await;
     assert_refused(&reply, 403, "function of another site");
 }

@@ -3,7 +3,7 @@
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::tls::{secured, settings};
+use meridian_tests::tls::{tls_handshake, client_config};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -18,12 +18,12 @@ pub(crate) async fn open(
     settings: ClientConfig,
 ) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-    secured(stream, name, settings).await.unwrap()
+    tls_handshake(stream, name, settings).await.unwrap()
 }
 
 /// Asks for `path` of `host` over a connection that was opened for it.
 pub(crate) async fn ask(edge: &EdgeProcess, host: &str, path: &str) -> Reply {
-    let stream = open(edge, host, settings(&[])).await;
+    let stream = open(edge, host, client_config(&[])).await;
     let mut client = Client::http1_over("https", host, stream).await.unwrap();
     client.send(get(path)).await.unwrap()
 }

@@ -5,7 +5,7 @@ use http::Request;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
 
 const CODE: &str = "export default { async fetch(request) {
     if (request.method === 'POST') {
@@ -26,14 +26,14 @@ fn requests() -> [Request<Bytes>; 2] {
 #[tokio::test]
 async fn a_function_is_the_same_over_every_protocol() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         ok(seen.header("x-forwarded-proto").unwrap().to_owned())
             .header("cache-control", "max-age=60")
     });
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("f.js");
     std::fs::write(&file, CODE).unwrap();
-    let edge = EdgeProcess::over_http3(&origin.address(), &[&["127.0.0.1", "localhost"]], |edge| {
+    let edge = EdgeProcess::with_http3(&origin.address(), &[&["127.0.0.1", "localhost"]], |edge| {
         edge.site[0].function = Some(toml::from_str(&format!("file = {file:?}")).unwrap());
     })
     .await;
@@ -57,6 +57,6 @@ async fn a_function_is_the_same_over_every_protocol() {
         }
     }
     let (mut client, [page, shout]) =
-        (Http3::to(edge.https(), "localhost").await.unwrap(), requests());
+        (Http3::connect(edge.https(), "localhost").await.unwrap(), requests());
     check("HTTP/3", "https", [client.send(page).await.unwrap(), client.send(shout).await.unwrap()]);
 }

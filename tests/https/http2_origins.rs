@@ -18,9 +18,9 @@ use meridian_config::edge::origin_tls::OriginTls;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::raw_origin::{RawOrigin, close};
-use meridian_tests::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close};
+use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::{Barrier, Notify};
@@ -31,12 +31,12 @@ const NAME: &str = "shop.example";
 
 /// Offers HTTP/2 to the origin at `address`.
 fn offer(address: String, authority: &TestAuthority) -> impl FnOnce(&mut Edge) {
-    let tls = OriginTls { http2: true, ..authority.trusted() };
+    let tls = OriginTls { http2: true, ..authority.origin_tls() };
     move |edge| {
         edge.peers.insert("origin-1".parse().unwrap(), address.parse().unwrap());
         edge.origin[0].authority = Some(format!("{NAME}:443").parse().unwrap());
         edge.origin[0].tls = Some(tls);
-        edge.origin[0].connect_timeout = PATIENCE.into(); // includes the wait for other handshakes
+        edge.origin[0].connect_timeout = WAIT_TIMEOUT.into(); // includes the wait for other handshakes
     }
 }
 
@@ -45,15 +45,15 @@ async fn one_connection_carries_many_requests() {
     let (authority, origin, gate) =
         (TestAuthority::new(), ScriptedOrigin::start().await, Gate::closed());
     let server = with_http2(authority.server(NAME));
-    let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, offer(relay.address(), &authority)).await;
     let mut asking = JoinSet::new();
     for n in 0..20 {
         let (path, url) = (format!("/{n}"), format!("{}/{n}", edge.url()));
-        origin.script(&path, ok(path.clone()).behind(&gate));
+        origin.script(&path, ok(path.clone()).wait_for(&gate));
         asking.spawn(async move { (path, Client::get(&url).await) });
     }
-    eventually("all requests arrive at once", PATIENCE, async || {
+    eventually("all requests arrive at once", WAIT_TIMEOUT, async || {
         (0..20).all(|n| origin.count(&format!("/{n}")) == 1).then_some(())
     })
     .await;
@@ -69,7 +69,7 @@ async fn one_connection_carries_many_requests() {
 async fn bodies_pass_whole_and_broken_ones_are_not_stored() {
     let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
     let server = with_http2(authority.server(NAME));
-    let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, offer(relay.address(), &authority)).await;
     let large = Bytes::from(vec![7; 3 << 20]);
     origin.script_fn("/upload", |seen| ok(seen.body.len().to_string()));
@@ -77,7 +77,7 @@ async fn bodies_pass_whole_and_broken_ones_are_not_stored() {
     let gate = Gate::closed();
     gate.open();
     let cut =
-        ok("half").header("cache-control", "max-age=60").then_behind(&gate, "more").then_cut();
+        ok("half").header("cache-control", "max-age=60").then_wait_for(&gate, "more").then_abort();
     origin.script("/cut", cut);
 
     let upload = format!("{}/upload", edge.url());
@@ -102,7 +102,7 @@ async fn bodies_pass_whole_and_broken_ones_are_not_stored() {
 async fn an_origin_without_http2_gets_http11() {
     let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
     origin.script("/a", ok("a"));
-    let relay = TlsRelay::before(&origin.address(), authority.server(NAME), Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, offer(relay.address(), &authority)).await;
     for _ in 0..5 {
         assert_eq!(edge.get("/a").await.text(), "a");
@@ -173,7 +173,7 @@ async fn requests_that_were_not_looked_at_are_sent_again() {
     for (most, each, together) in [(1, usize::MAX, 1), (100, 1, 1), (5, usize::MAX, 30)] {
         let authority = TestAuthority::new();
         let (address, served) = server(&authority, most, each, together).await;
-        let edge = EdgeProcess::before("127.0.0.1:1", offer(address.to_string(), &authority)).await;
+        let edge = EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
         let mut asking = JoinSet::new();
         for n in 0..30 {
             let url = format!("{}/{n}", edge.url());
@@ -235,18 +235,18 @@ async fn broken_once(authority: &TestAuthority) -> (SocketAddr, JoinSet<()>) {
 async fn a_broken_answer_fails_no_other_request() {
     let authority = TestAuthority::new();
     let (address, _serving) = broken_once(&authority).await;
-    let edge = EdgeProcess::before("127.0.0.1:1", offer(address.to_string(), &authority)).await;
+    let edge = EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
     let (one, other) = tokio::join!(edge.get("/1"), edge.get("/2"));
     assert_eq!([one.status.as_u16(), other.status.as_u16()], [200; 2], "{one:?} {other:?}");
 }
 
 #[tokio::test]
 async fn a_request_that_the_origin_gives_up_ends_no_connection() {
-    let (authority, origin) = (TestAuthority::new(), RawOrigin::start(|_| close("")).await);
+    let (authority, origin) = (TestAuthority::new(), RawOrigin::start(|_| send_and_close("")).await);
     let server = with_http2(authority.server(NAME));
-    let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let offered = offer(relay.address(), &authority);
-    let edge = EdgeProcess::before("127.0.0.1:1", |edge| {
+    let edge = EdgeProcess::in_front_of("127.0.0.1:1", |edge| {
         offered(edge);
         edge.origin[0].retry.enabled = Some(false);
     })

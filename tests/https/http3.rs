@@ -10,8 +10,8 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::tls::{secured, settings};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::tls::{tls_handshake, client_config};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
@@ -21,13 +21,13 @@ const LOCAL: &[&str] = &["127.0.0.1", "localhost"];
 const CANCELLED: u32 = 0x10c;
 
 async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> EdgeProcess {
-    EdgeProcess::over_http3(&origin.address(), &[LOCAL], change).await
+    EdgeProcess::with_http3(&origin.address(), &[LOCAL], change).await
 }
 
 /// Asks for `path` of `localhost` over TCP.
 async fn over_tcp(edge: &EdgeProcess, path: &str) -> Reply {
     let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-    let stream = secured(stream, "localhost", settings(&[])).await.unwrap();
+    let stream = tls_handshake(stream, "localhost", client_config(&[])).await.unwrap();
     let mut client = Client::http1_over("https", "localhost", stream).await.unwrap();
     client.send(get(path)).await.unwrap()
 }
@@ -49,7 +49,7 @@ async fn a_site_is_the_same_over_http3() {
     .await;
     let port = edge.https().rsplit_once(':').unwrap().1.to_owned();
     let alternative = format!("h3=\":{port}\"; ma=86400");
-    let mut client = Http3::to(edge.https(), "localhost").await.unwrap();
+    let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
     for state in ["fwd=uri-miss", "hit"] {
         let reply = client.send(get("/a")).await.unwrap();
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "a"));
@@ -89,7 +89,7 @@ async fn clients_are_not_led_past_the_edge() {
 async fn http3_is_off_by_default() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     assert_eq!(over_tcp(&edge, "/a").await.header("alt-svc"), None);
     let port = edge.https().rsplit_once(':').unwrap().1;
     std::net::UdpSocket::bind(format!("127.0.0.1:{port}")).unwrap();
@@ -100,15 +100,15 @@ async fn a_connection_carries_only_hosts_of_its_certificate() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let certificates: [&[&str]; 2] = [&["a.example", "www.a.example"], &["b.example"]];
-    let edge = EdgeProcess::over_http3(&origin.address(), &certificates, |_| {}).await;
-    let mut client = Http3::to(edge.https(), "a.example").await.unwrap();
+    let edge = EdgeProcess::with_http3(&origin.address(), &certificates, |_| {}).await;
+    let mut client = Http3::connect(edge.https(), "a.example").await.unwrap();
     for (host, status) in [("a.example", 200), ("www.a.example", 200), ("b.example", 421)] {
         client.requests.authority = host.to_owned();
         assert_eq!(client.send(get("/a")).await.unwrap().status, status, "{host}");
     }
-    Http3::to(edge.https(), "unknown.example").await.unwrap_err();
+    Http3::connect(edge.https(), "unknown.example").await.unwrap_err();
     let refused = "edge_http3_handshakes_total{result=\"no_certificate\"}";
-    eventually("the unknown name is counted", PATIENCE, async || {
+    eventually("the unknown name is counted", WAIT_TIMEOUT, async || {
         (edge.metric(refused).await == 1.0).then_some(())
     })
     .await;
@@ -121,7 +121,7 @@ async fn bodies_of_all_sizes_arrive_complete_in_both_directions() {
         edge.cache.max_body = ByteSize::mib(64);
     })
     .await;
-    let mut client = Http3::to(edge.https(), "localhost").await.unwrap();
+    let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
     for length in [0, 1, 4_000, 70_000, 1 << 20, (20 << 20) + 7] {
         let (path, body) = (format!("/{length}"), content(length));
         origin.script(&path, ok(body.clone()).header("cache-control", "max-age=3600"));
@@ -142,7 +142,7 @@ async fn many_requests_share_a_connection() {
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/n", |seen| ok(seen.header("x-n").unwrap().to_owned()));
     let edge = edge(&origin, |_| {}).await;
-    let client = Http3::to(edge.https(), "localhost").await.unwrap();
+    let client = Http3::connect(edge.https(), "localhost").await.unwrap();
     let mut tasks = JoinSet::new();
     for number in 0..500 {
         let mut requests = client.requests.clone();
@@ -161,9 +161,9 @@ async fn a_client_that_moves_keeps_its_connection() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |edge| edge.cores = Some(4.try_into().unwrap())).await;
-    let mut client = Http3::moving(edge.https(), "localhost").await.unwrap();
+    let mut client = Http3::connect_migrating(edge.https(), "localhost").await.unwrap();
     for number in 0..20 {
-        client.moves();
+        client.migrate();
         let reply = client.send(get("/a")).await;
         assert_eq!(reply.unwrap().text(), "a", "request {number}");
     }
@@ -175,13 +175,13 @@ async fn a_client_that_moves_keeps_its_connection() {
 async fn a_cancelled_request_leaves_the_others_alone() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/slow", ok("slow").behind(&gate));
+    origin.script("/slow", ok("slow").wait_for(&gate));
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |_| {}).await;
-    let mut client = Http3::to(edge.https(), "localhost").await.unwrap();
-    let mut asked = client.requests.ask(Request::get("/slow").body(()).unwrap()).await.unwrap();
+    let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
+    let mut asked = client.requests.send_head(Request::get("/slow").body(()).unwrap()).await.unwrap();
     asked.finish().await.unwrap();
-    eventually("the origin is asked", PATIENCE, async || {
+    eventually("the origin is asked", WAIT_TIMEOUT, async || {
         (origin.count("/slow") == 1).then_some(())
     })
     .await;

@@ -6,11 +6,11 @@ use meridian_config::edge::Edge;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::http3::{Http3, Requests};
+use meridian_tests::http3::{Http3, RequestSender};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::Signal;
-use meridian_tests::raw_h3::{Fate, RawH3, frame, section};
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::raw_h3::{H3Outcome, RawH3, encode_h3_frame, encode_section};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use tokio::task::JoinSet;
 
 /// Names of the certificate.
@@ -21,12 +21,12 @@ const NO_ERROR: u64 = 0x100;
 const INTERNAL_ERROR: u64 = 0x102;
 
 async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Edge)) -> EdgeProcess {
-    EdgeProcess::over_http3(&origin.address(), &[LOCAL], change).await
+    EdgeProcess::with_http3(&origin.address(), &[LOCAL], change).await
 }
 
 async fn exceeded(edge: &EdgeProcess, limit: &str) {
     let name = format!("edge_connections_overdue_total{{limit=\"{limit}\"}}");
-    eventually(format!("{limit} is exceeded"), PATIENCE, async || {
+    eventually(format!("{limit} is exceeded"), WAIT_TIMEOUT, async || {
         (edge.metric(&name).await == 1.0).then_some(())
     })
     .await;
@@ -44,15 +44,15 @@ async fn time_limits_hold_over_http3() {
     })
     .await;
     let idle = RawH3::connect(edge.https(), "localhost").await;
-    assert_eq!(idle.end().await, Fate::Closed(NO_ERROR));
+    assert_eq!(idle.wait_for_close().await, H3Outcome::Closed(NO_ERROR));
 
     let slow = RawH3::connect(edge.https(), "localhost").await;
-    assert_eq!(slow.exchange(&[1, 9, 0], false).await, Fate::Reset(0x10b));
+    assert_eq!(slow.exchange(&[1, 9, 0], false).await, H3Outcome::Reset(0x10b));
     exceeded(&edge, "head_timeout").await;
 
     // The client reads nothing of its response.
-    let mut client = Http3::to(edge.https(), "localhost").await.unwrap();
-    let mut asked = client.requests.ask(Request::get("/large").body(()).unwrap()).await.unwrap();
+    let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
+    let mut asked = client.requests.send_head(Request::get("/large").body(()).unwrap()).await.unwrap();
     asked.finish().await.unwrap();
     exceeded(&edge, "least_rate").await;
 }
@@ -76,7 +76,7 @@ async fn the_limits_of_heads_are_those_of_http2() {
             (b":path", b"/a"),
         ];
         head.extend(names.iter().map(|name| (name.as_bytes(), value.as_bytes())));
-        let Fate::Answered(found, _) = client.request(&head, None).await else { panic!() };
+        let H3Outcome::Response(found, _) = client.request(&head, None).await else { panic!() };
         assert_eq!(found, status, "{fields} fields of {length} bytes");
     }
 }
@@ -88,7 +88,7 @@ async fn connections_beyond_the_limit_are_refused() {
     let edge = edge(&origin, |edge| edge.accept.max_connections = 4.try_into().unwrap()).await;
     let mut open = Vec::new();
     let refused = loop {
-        match Http3::to(edge.https(), "localhost").await {
+        match Http3::connect(edge.https(), "localhost").await {
             Ok(client) => open.push(client),
             Err(refused) => break refused,
         }
@@ -108,11 +108,11 @@ async fn a_client_that_spoils_many_requests_loses_its_connection() {
         let Ok((mut without_head, _)) = client.quic.open_bi().await else { break };
         drop(without_head.finish());
     }
-    assert_eq!(client.end().await, Fate::Closed(NO_ERROR));
+    assert_eq!(client.wait_for_close().await, H3Outcome::Closed(NO_ERROR));
 }
 
 /// Sends requests until the connection ends. Each is answered, or refused so that it can be repeated elsewhere.
-async fn load(mut requests: Requests) -> usize {
+async fn load(mut requests: RequestSender) -> usize {
     let mut answered = 0;
     loop {
         match requests.send(get("/a")).await {
@@ -135,7 +135,7 @@ async fn a_stop_under_load_loses_no_request() {
     origin.script("/a", ok("a").header("cache-control", "no-store"));
     let paths = [0, 1, 2, 3].map(|number| format!("/slow/{number}"));
     for path in &paths {
-        origin.script(path, ok("slow").behind(&gate));
+        origin.script(path, ok("slow").wait_for(&gate));
     }
     let mut edge = edge(&origin, |edge| {
         edge.accept.drain_timeout = HumanDuration::secs(60);
@@ -144,7 +144,7 @@ async fn a_stop_under_load_loses_no_request() {
     let mut clients = Vec::new();
     let (mut loads, mut slow) = (JoinSet::new(), JoinSet::new());
     for path in paths.clone() {
-        let client = Http3::to(edge.https(), "localhost").await.unwrap();
+        let client = Http3::connect(edge.https(), "localhost").await.unwrap();
         for _ in 0..4 {
             loads.spawn(load(client.requests.clone()));
         }
@@ -152,26 +152,26 @@ async fn a_stop_under_load_loses_no_request() {
         slow.spawn(async move { requests.send(get(&path)).await.unwrap().text().to_owned() });
         clients.push(client);
     }
-    eventually("the slow requests are at the origin", PATIENCE, async || {
+    eventually("the slow requests are at the origin", WAIT_TIMEOUT, async || {
         let asked = paths.iter().all(|path| origin.count(path) == 1);
         (asked && origin.count("/a") > 50).then_some(())
     })
     .await;
     let idle = RawH3::connect(edge.https(), "localhost").await;
     edge.process().signal(Signal::TERM);
-    assert_eq!(idle.end().await, Fate::Closed(NO_ERROR));
+    assert_eq!(idle.wait_for_close().await, H3Outcome::Closed(NO_ERROR));
     let refused = Client::try_get(&format!("{}/a", edge.https())).await;
     refused.unwrap_err();
     gate.open();
     assert_eq!(slow.join_all().await, ["slow"; 4]);
     assert!(loads.join_all().await.iter().sum::<usize>() > 50);
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
 }
 
 #[tokio::test]
 async fn a_response_that_breaks_off_does_not_hold_up_a_stop() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/cut", ok("half").then_behind(&gate, "more").then_cut());
+    origin.script("/cut", ok("half").then_wait_for(&gate, "more").then_abort());
     let mut edge = edge(&origin, |edge| {
         edge.accept.drain_timeout = HumanDuration::secs(60);
     })
@@ -184,11 +184,11 @@ async fn a_response_that_breaks_off_does_not_hold_up_a_stop() {
         (b":path", b"/cut"),
     ];
     let (mut to, mut from) = client.quic.open_bi().await.unwrap();
-    to.write_all(&frame(1, &section(&head))).await.unwrap();
+    to.write_all(&encode_h3_frame(1, &encode_section(&head))).await.unwrap();
     to.finish().unwrap();
     from.read_chunk(1, true).await.unwrap().unwrap(); // the response has begun
     gate.open();
-    assert_eq!(client.fate(&mut from).await, Fate::Reset(INTERNAL_ERROR));
+    assert_eq!(client.read_outcome(&mut from).await, H3Outcome::Reset(INTERNAL_ERROR));
     edge.process().signal(Signal::TERM);
-    assert_eq!(client.end().await, Fate::Closed(NO_ERROR));
+    assert_eq!(client.wait_for_close().await, H3Outcome::Closed(NO_ERROR));
 }

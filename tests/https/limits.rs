@@ -9,9 +9,9 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{Signal, memory, raise_open_files};
-use meridian_tests::tls::settings;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::process::{Signal, read_proc_memory, raise_open_files};
+use meridian_tests::tls::client_config;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,7 +24,7 @@ use crate::https::clients::{LOCAL, open};
 /// The first message of a client.
 fn greeting() -> Vec<u8> {
     let name = ServerName::try_from("localhost").unwrap();
-    let mut client = ClientConnection::new(settings(&[]).into(), name).unwrap();
+    let mut client = ClientConnection::new(client_config(&[]).into(), name).unwrap();
     let mut bytes = Vec::new();
     client.write_tls(&mut bytes).unwrap();
     bytes
@@ -37,12 +37,12 @@ fn long_greeting(records: usize) -> Vec<u8> {
 }
 
 async fn edge(origin: &ScriptedOrigin, change: impl FnOnce(&mut Tls)) -> EdgeProcess {
-    EdgeProcess::secured(origin, &[LOCAL], |edge| change(edge.tls.as_mut().unwrap())).await
+    EdgeProcess::with_tls(origin, &[LOCAL], |edge| change(edge.tls.as_mut().unwrap())).await
 }
 
 async fn result(edge: &EdgeProcess, result: &str, want: f64) {
     let name = format!("edge_tls_handshakes_total{{result=\"{result}\"}}");
-    eventually(format!("{want} are {result}"), PATIENCE, async || {
+    eventually(format!("{want} are {result}"), WAIT_TIMEOUT, async || {
         (edge.metric(&name).await == want).then_some(())
     })
     .await;
@@ -51,7 +51,7 @@ async fn result(edge: &EdgeProcess, result: &str, want: f64) {
 /// Reads until the edge closes the connection.
 async fn rest(stream: &mut TcpStream) -> Vec<u8> {
     let mut rest = Vec::new();
-    let ended = timeout(scaled(PATIENCE), stream.read_to_end(&mut rest)).await;
+    let ended = timeout(scaled(WAIT_TIMEOUT), stream.read_to_end(&mut rest)).await;
     drop(ended.expect("the edge closes the connection")); // a reset is an end, too
     rest
 }
@@ -94,12 +94,12 @@ const EACH: u64 = 128 << 10;
 async fn halves(places: u32, timeout: HumanDuration) -> (EdgeProcess, u64, JoinSet<()>) {
     raise_open_files();
     let origin = ScriptedOrigin::start().await;
-    let mut edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let mut edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.accept.max_connections = places.try_into().unwrap();
         edge.tls.as_mut().unwrap().handshake_timeout = timeout;
     })
     .await;
-    let before = memory(edge.process().pid(), "VmRSS");
+    let before = read_proc_memory(edge.process().pid(), "VmRSS");
     let (half, at) = (Bytes::from(long_greeting(2)), address(edge.https()).to_owned());
     let mut clients = JoinSet::new();
     for _ in 0..HALVES {
@@ -118,15 +118,15 @@ async fn half_handshakes_take_no_more_memory_than_there_are_places() {
     let bound = u64::from(PLACES) * EACH;
     let (mut edge, before, clients) = halves(PLACES, timer(1_000)).await;
     result(&edge, "handshake_timeout", f64::from(HALVES)).await;
-    let most = memory(edge.process().pid(), "VmHWM").saturating_sub(before);
+    let most = read_proc_memory(edge.process().pid(), "VmHWM").saturating_sub(before);
     clients.join_all().await;
     assert!(most < bound, "{most} bytes for {PLACES} places");
 
     // The broken variant has a place for all of them.
     let (mut edge, before, _clients) = halves(2 * HALVES, HumanDuration::secs(60)).await;
     let pid = edge.process().pid();
-    eventually("without that limit they take more", PATIENCE, async || {
-        (memory(pid, "VmRSS") > before + bound).then_some(())
+    eventually("without that limit they take more", WAIT_TIMEOUT, async || {
+        (read_proc_memory(pid, "VmRSS") > before + bound).then_some(())
     })
     .await;
 }
@@ -173,7 +173,7 @@ async fn large_requests_may_come_with_the_end_of_the_handshake() {
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |_| {}).await;
     let name = ServerName::try_from("localhost").unwrap();
-    let mut client = ClientConnection::new(settings(&[]).into(), name).unwrap();
+    let mut client = ClientConnection::new(client_config(&[]).into(), name).unwrap();
     let mut stream = TcpStream::connect(address(edge.https())).await.unwrap();
     let request = "POST /a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\n\r\n";
     for sent in ["", &(request.to_owned() + &"x".repeat(50_000))] {
@@ -199,7 +199,7 @@ async fn large_requests_may_come_with_the_end_of_the_handshake() {
 async fn limits_of_connections_hold_over_tls() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/large", ok(Bytes::from(vec![7; 32 << 20])));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.accept.header_timeout = timer(300);
         edge.accept.idle_timeout = timer(600);
         edge.accept.send_timeout = timer(900);
@@ -213,12 +213,12 @@ async fn limits_of_connections_hold_over_tls() {
         ("GET /large HTTP/1.1\r\nHost: localhost\r\nTE: trailers\r\n\r\n", "send_timeout"),
     ];
     for (number, (bytes, limit)) in rows.into_iter().enumerate() {
-        let mut stream = open(&edge, "localhost", settings(&[])).await;
+        let mut stream = open(&edge, "localhost", client_config(&[])).await;
         stream.write_all(bytes.as_bytes()).await.unwrap();
         stream.flush().await.unwrap();
         let name = format!("edge_connections_overdue_total{{limit=\"{limit}\"}}");
         let want = if number == 3 { 2.0 } else { 1.0 };
-        eventually(format!("{limit} is exceeded"), PATIENCE, async || {
+        eventually(format!("{limit} is exceeded"), WAIT_TIMEOUT, async || {
             (edge.metric(&name).await == want).then_some(())
         })
         .await;
@@ -232,7 +232,7 @@ async fn a_slow_reader_gets_everything() {
     origin.script("/large", ok(body.clone()).header("cache-control", "max-age=3600"));
     let edge = edge(&origin, |_| {}).await;
     for _ in 0..2 {
-        let mut stream = open(&edge, "localhost", settings(&[])).await;
+        let mut stream = open(&edge, "localhost", client_config(&[])).await;
         let request = b"GET /large HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         stream.write_all(request).await.unwrap();
         stream.flush().await.unwrap();
@@ -249,39 +249,39 @@ async fn a_slow_reader_gets_everything() {
 async fn a_drain_finishes_requests_and_announces_the_end() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/slow", ok("slow").behind(&gate));
-    let mut edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    origin.script("/slow", ok("slow").wait_for(&gate));
+    let mut edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.accept.drain_timeout = HumanDuration::secs(60);
     })
     .await;
-    let mut idle = open(&edge, "localhost", settings(&[])).await;
-    let busy = open(&edge, "localhost", settings(&[])).await;
+    let mut idle = open(&edge, "localhost", client_config(&[])).await;
+    let busy = open(&edge, "localhost", client_config(&[])).await;
     let mut client = Client::http1_over("https", "localhost", busy).await.unwrap();
     let answered = async {
         let reply = client.send(get("/slow")).await.unwrap();
         assert_eq!(reply.text(), "slow");
     };
     let stopping = async {
-        eventually("the origin is asked", PATIENCE, async || {
+        eventually("the origin is asked", WAIT_TIMEOUT, async || {
             (origin.count("/slow") == 1).then_some(())
         })
         .await;
         edge.process().signal(Signal::TERM);
         let mut rest = Vec::new();
-        let ended = timeout(scaled(PATIENCE), idle.read_to_end(&mut rest)).await;
+        let ended = timeout(scaled(WAIT_TIMEOUT), idle.read_to_end(&mut rest)).await;
         assert_eq!(ended.unwrap().unwrap(), 0, "an end with the last word of TLS");
         gate.open();
     };
     tokio::join!(answered, stopping);
     drop(client);
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
 }
 
 #[tokio::test]
 async fn the_lowest_limit_leaves_a_place_at_each_port() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.accept.max_connections = 1.try_into().unwrap();
     })
     .await;

@@ -9,8 +9,8 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{save, secured, settings};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::tls::{save_certificate, tls_handshake, client_config};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,11 +20,11 @@ use crate::https::clients::{LOCAL, ask, open};
 
 /// Settings for one version of TLS.
 fn only(version: &'static SupportedProtocolVersion, protocols: &[&[u8]]) -> ClientConfig {
-    let common = settings(protocols);
+    let common = client_config(protocols);
     let provider = Arc::clone(common.crypto_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    let roots = meridian_control_tls::roots::from_pem(meridian_tests::tls::root().as_bytes()).unwrap();
+    let roots = meridian_control_tls::roots::from_pem(meridian_tests::tls::root_pem().as_bytes()).unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = common.alpn_protocols;
     config
@@ -34,7 +34,7 @@ fn only(version: &'static SupportedProtocolVersion, protocols: &[&[u8]]) -> Clie
 async fn clients_choose_protocol_and_version() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     for version in [&TLS12, &TLS13] {
         for protocols in [&[][..], &[HTTP11], &[H2], &[H2, HTTP11]] {
             let stream = open(&edge, "localhost", only(version, protocols)).await;
@@ -45,7 +45,7 @@ async fn clients_choose_protocol_and_version() {
             } else {
                 Client::http1_over("https", "localhost", stream).await.unwrap()
             };
-            let answer = client.open(get("/a")).await.unwrap();
+            let answer = client.send_streaming(get("/a")).await.unwrap();
             assert_eq!(answer.status(), 200, "{version:?} {protocols:?}");
             assert_eq!(answer.version() == Version::HTTP_2, chosen.as_deref() == Some(H2));
         }
@@ -60,7 +60,7 @@ async fn clients_choose_protocol_and_version() {
         assert_eq!(seen.header(name), Some(want), "{name}");
     }
     assert_eq!(edge.metric("edge_tls_handshakes_total").await, 8.0);
-    eventually("all connections are closed", PATIENCE, async || {
+    eventually("all connections are closed", WAIT_TIMEOUT, async || {
         (edge.metric("edge_tls_connections").await == 0.0).then_some(())
     })
     .await;
@@ -69,12 +69,12 @@ async fn clients_choose_protocol_and_version() {
 #[tokio::test]
 async fn old_versions_are_refused_where_a_newer_one_is_demanded() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.tls.as_mut().unwrap().min_version = TlsVersion::Tls13;
     })
     .await;
     let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-    secured(stream, "localhost", only(&TLS12, &[])).await.unwrap_err();
+    tls_handshake(stream, "localhost", only(&TLS12, &[])).await.unwrap_err();
     open(&edge, "localhost", only(&TLS13, &[])).await;
 }
 
@@ -83,17 +83,17 @@ async fn each_name_has_its_certificate() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let certificates: [&[&str]; 2] = [&["a.example", "www.a.example"], &["b.example", "127.0.0.1"]];
-    let edge = EdgeProcess::secured(&origin, &certificates, |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &certificates, |_| {}).await;
     for name in ["a.example", "www.a.example", "b.example"] {
         assert_eq!(ask(&edge, name, "/a").await.status, 200, "{name}");
     }
     // Without a name, clients get the first certificate, which does not have the address.
     for name in ["c.example", "127.0.0.1"] {
         let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-        secured(stream, name, settings(&[])).await.unwrap_err();
+        tls_handshake(stream, name, client_config(&[])).await.unwrap_err();
     }
     let refused = "edge_tls_handshakes_total{result=\"no_certificate\"}";
-    eventually("the unknown name is counted", PATIENCE, async || {
+    eventually("the unknown name is counted", WAIT_TIMEOUT, async || {
         (edge.metric(refused).await == 1.0).then_some(())
     })
     .await;
@@ -106,8 +106,8 @@ async fn a_connection_carries_the_hosts_of_its_certificate() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
     let certificates: [&[&str]; 2] = [&["a.example", "www.a.example"], &["b.example"]];
-    let edge = EdgeProcess::secured(&origin, &certificates, |_| {}).await;
-    let stream = open(&edge, "a.example", settings(&[HTTP11])).await;
+    let edge = EdgeProcess::with_tls(&origin, &certificates, |_| {}).await;
+    let stream = open(&edge, "a.example", client_config(&[HTTP11])).await;
     let mut client = Client::http1_over("https", "a.example", stream).await.unwrap();
     let rows = [
         ("a.example", 200),
@@ -121,7 +121,7 @@ async fn a_connection_carries_the_hosts_of_its_certificate() {
         let reply = client.send(request).await.unwrap();
         assert_eq!(reply.status, status, "{host}");
         if status == 421 {
-            assert_eq!(reply.code(), "other_certificate");
+            assert_eq!(reply.problem_code(), "other_certificate");
         }
     }
 }
@@ -130,12 +130,12 @@ async fn a_connection_carries_the_hosts_of_its_certificate() {
 async fn renewed_files_are_taken_over_while_it_runs() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[&["a.example"]], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[&["a.example"]], |_| {}).await;
     assert_eq!(ask(&edge, "a.example", "/a").await.status, 200);
-    save(edge.home(), "0", &["a.example", "new.example"]);
-    eventually("the new name has a certificate", PATIENCE, async || {
+    save_certificate(edge.home(), "0", &["a.example", "new.example"]);
+    eventually("the new name has a certificate", WAIT_TIMEOUT, async || {
         let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-        secured(stream, "new.example", settings(&[])).await.ok()
+        tls_handshake(stream, "new.example", client_config(&[])).await.ok()
     })
     .await;
     assert_eq!(ask(&edge, "a.example", "/a").await.status, 200);
@@ -145,7 +145,7 @@ async fn renewed_files_are_taken_over_while_it_runs() {
 async fn sessions_resume_at_every_core() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.cores = Some(4.try_into().unwrap());
     })
     .await;
@@ -153,7 +153,7 @@ async fn sessions_resume_at_every_core() {
         let settings = Arc::new(only(version, &[]));
         for number in 0..12 {
             let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-            let mut stream = secured(stream, "localhost", Arc::clone(&settings)).await.unwrap();
+            let mut stream = tls_handshake(stream, "localhost", Arc::clone(&settings)).await.unwrap();
             let kind = stream.get_ref().1.handshake_kind();
             let want = if number == 0 { HandshakeKind::Full } else { HandshakeKind::Resumed };
             assert_eq!(kind, Some(want), "{version:?}, connection {number}");

@@ -12,7 +12,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
-use meridian_tests::tls_relay::{Ending, TestAuthority, TlsRelay};
+use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay};
 
 const NAME: &str = "shop.example";
 
@@ -36,20 +36,20 @@ fn reach(relay: &TlsRelay, tls: OriginTls) -> impl FnOnce(&mut Edge) {
 #[tokio::test]
 async fn only_a_proven_origin_gets_requests() {
     let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
-    let with_name = OriginTls { name: Some("a.example".parse().unwrap()), ..ours.trusted() };
-    let known = OriginTls { identity: Some(ours.identity("edge-1")), ..ours.trusted() };
+    let with_name = OriginTls { name: Some("a.example".parse().unwrap()), ..ours.origin_tls() };
+    let known = OriginTls { identity: Some(ours.save_identity("edge-1")), ..ours.origin_tls() };
     let rows = [
-        (ours.server(NAME), ours.trusted(), None),
+        (ours.server(NAME), ours.origin_tls(), None),
         (ours.server("a.example"), with_name, None),
-        (ours.asking_server(NAME), known, None),
-        (ours.asking_server(NAME), ours.trusted(), Some(("tls_alert_received", "`identity`"))),
-        (ours.server(NAME), theirs.trusted(), Some(("tls_certificate_error", "`roots`"))),
-        (ours.server("b.example"), ours.trusted(), Some(("tls_certificate_error", "b.example"))),
-        (ours.expired_server(NAME), ours.trusted(), Some(("tls_certificate_error", "expired"))),
+        (ours.mtls_server(NAME), known, None),
+        (ours.mtls_server(NAME), ours.origin_tls(), Some(("tls_alert_received", "`identity`"))),
+        (ours.server(NAME), theirs.origin_tls(), Some(("tls_certificate_error", "`roots`"))),
+        (ours.server("b.example"), ours.origin_tls(), Some(("tls_certificate_error", "b.example"))),
+        (ours.expired_server(NAME), ours.origin_tls(), Some(("tls_certificate_error", "expired"))),
     ];
     for (server, tls, refusal) in rows {
         let origin = shop().await;
-        let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+        let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
         let mut edge = EdgeProcess::start(&origin, reach(&relay, tls)).await;
         let reply = edge.get("/a").await;
         let Some((error, log)) = refusal else {
@@ -62,7 +62,7 @@ async fn only_a_proven_origin_gets_requests() {
         assert!(reported.contains(error), "{error}: {reported}");
         assert_eq!(origin.count("/a"), 0);
         edge.process().signal(Signal::TERM);
-        let ended = edge.process().end().await;
+        let ended = edge.process().wait().await;
         assert!(ended.stderr.contains(log), "{log}: {}", ended.stderr);
     }
 }
@@ -81,8 +81,8 @@ async fn a_disabled_table_means_clear_text() {
 async fn new_connections_resume_the_session() {
     let (authority, origin) = (TestAuthority::new(), shop().await);
     origin.script("/order", ok("taken"));
-    let relay = TlsRelay::before(&origin.address(), authority.server(NAME), Ending::Whole).await;
-    let edge = EdgeProcess::start(&origin, reach(&relay, authority.trusted())).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
+    let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
     let url = format!("{}/order", edge.url());
     for _ in 0..5 {
         // An order may not be repeated, so it gets a new connection.
@@ -100,10 +100,10 @@ async fn new_connections_resume_the_session() {
 async fn a_body_without_length_is_whole_only_with_close_notify() {
     let authority = TestAuthority::new();
     let answer = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\nhalf or whole";
-    for (ending, is_whole) in [(Ending::Whole, true), (Ending::Cut, false)] {
+    for (ending, is_whole) in [(CloseMode::Clean, true), (CloseMode::Abrupt, false)] {
         let (address, _serving) = raw::origin(answer).await;
-        let relay = TlsRelay::before(&address.to_string(), authority.server(NAME), ending).await;
-        let edge = EdgeProcess::before("127.0.0.1:1", reach(&relay, authority.trusted())).await;
+        let relay = TlsRelay::in_front_of(&address.to_string(), authority.server(NAME), ending).await;
+        let edge = EdgeProcess::in_front_of("127.0.0.1:1", reach(&relay, authority.origin_tls())).await;
         let url = format!("{}/a", edge.url());
         let reply = Client::try_get(&url).await;
         assert_eq!(reply.is_ok(), is_whole, "{ending:?}: {reply:?}");
@@ -126,8 +126,8 @@ async fn links_to_a_tls_origin_lead_back() {
     for (n, (link, _)) in (1..).zip(rows) {
         origin.script(&format!("/{n}"), status(302).header("location", link));
     }
-    let relay = TlsRelay::before(&origin.address(), authority.server(NAME), Ending::Whole).await;
-    let edge = EdgeProcess::start(&origin, reach(&relay, authority.trusted())).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
+    let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
     for (n, (link, want)) in (1..).zip(rows) {
         assert_eq!(edge.get(&format!("/{n}")).await.header("location"), Some(want), "{link}");
     }

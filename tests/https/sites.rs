@@ -6,8 +6,8 @@ use meridian_config::tls::ClearText;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
-use meridian_tests::tls::settings;
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::tls::client_config;
 
 use crate::https::clients::{LOCAL, ask, open};
 
@@ -25,7 +25,7 @@ async fn clear_text_is_sent_to_https_or_refused() {
     for (https, status) in
         [(ClearText::Allow, 200), (ClearText::Redirect, 308), (ClearText::Only, 403)]
     {
-        let edge = EdgeProcess::secured(&origin, &[&["a.example"]], demand(https)).await;
+        let edge = EdgeProcess::with_tls(&origin, &[&["a.example"]], demand(https)).await;
         let port = edge.https().rsplit(':').next().unwrap();
         for method in [Method::GET, Method::POST, Method::HEAD] {
             let url = format!("{}/a?b=%20", edge.url());
@@ -47,14 +47,14 @@ async fn clear_text_is_sent_to_https_or_refused() {
 async fn redirects_name_the_port_that_clients_use() {
     let origin = ScriptedOrigin::start().await;
     for (port, want) in [(443, "https://a.example/a"), (8443, "https://a.example:8443/a")] {
-        let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+        let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
             demand(ClearText::Redirect)(edge);
             edge.tls.as_mut().unwrap().public_port = Some(port.try_into().unwrap());
         })
         .await;
         let reply = Client::get_with(&format!("{}/a", edge.url()), &[("host", "a.example")]).await;
         assert_eq!(reply.header("location"), Some(want));
-        assert_eq!(reply.code(), "use_https");
+        assert_eq!(reply.problem_code(), "use_https");
         let healthy = Client::get(&format!("{}/healthz", edge.admin())).await;
         assert_eq!(healthy.status, 200, "the admin listener is not concerned");
     }
@@ -64,7 +64,7 @@ async fn redirects_name_the_port_that_clients_use() {
 async fn proxies_say_what_their_clients_use() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         demand(ClearText::Only)(edge);
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
@@ -88,12 +88,12 @@ async fn browsers_are_told_to_stay_with_https() {
     let own = ok("a").header("strict-transport-security", "max-age=1");
     origin.script("/own", own.header("cache-control", "max-age=3600"));
     let certificates: [&[&str]; 2] = [&["a.example"], LOCAL];
-    let edge = EdgeProcess::secured(&origin, &certificates, demand(ClearText::Allow)).await;
+    let edge = EdgeProcess::with_tls(&origin, &certificates, demand(ClearText::Allow)).await;
     for path in ["/stored", "/stored", "/passed", "/missing"] {
         let reply = ask(&edge, "a.example", path).await;
         assert_eq!(reply.header("strict-transport-security"), Some("max-age=300"), "{path}");
         for local in ["localhost", "127.0.0.1"] {
-            let stream = open(&edge, "localhost", settings(&[])).await;
+            let stream = open(&edge, "localhost", client_config(&[])).await;
             let mut client = Client::http1_over("https", local, stream).await.unwrap();
             let reply = client.send(get(path)).await.unwrap();
             assert_eq!(reply.header("strict-transport-security"), None, "{local} {path}");
@@ -109,12 +109,12 @@ async fn browsers_are_told_to_stay_with_https() {
 #[tokio::test]
 async fn schemes_are_stored_apart_and_purged_together() {
     let origin = ScriptedOrigin::start().await;
-    let proto = |seen: &Seen| {
+    let proto = |seen: &ReceivedRequest| {
         let proto = seen.header("x-forwarded-proto").unwrap().to_owned();
         ok(proto).header("cache-control", "max-age=3600")
     };
     origin.script_fn("/a", proto);
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     let over_tls = async || Client::get(&format!("{}/a", edge.https())).await.text().to_owned();
     for asked in [1, 3] {
         for count in [asked, asked] {
@@ -138,7 +138,7 @@ async fn orders_over_tls_invalidate_the_page_that_their_answer_names() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a").header("cache-control", "max-age=3600"));
     origin.script("/order", ok("taken").header("location", "https://a.example/a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     for asked in [1, 2] {
         for _ in 0..2 {
             assert_eq!(Client::get(&format!("{}/a", edge.https())).await.text(), "a");
@@ -154,14 +154,14 @@ async fn orders_over_tls_invalidate_the_page_that_their_answer_names() {
 #[tokio::test]
 async fn links_of_an_origin_to_itself_lead_back_in_either_scheme() {
     let origin = ScriptedOrigin::start().await;
-    let login = |seen: &Seen| {
+    let login = |seen: &ReceivedRequest| {
         let (proto, host) =
             (seen.header("x-forwarded-proto").unwrap(), seen.header("host").unwrap());
         let answer = status(302).header("location", &format!("{proto}://{host}/login"));
         answer.header("cache-control", "max-age=3600")
     };
     origin.script_fn("/a", login);
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     for server in [edge.url(), edge.https()] {
         for from in ["fetched", "stored"] {
             let reply = Client::get(&format!("{server}/a")).await;
@@ -175,7 +175,7 @@ async fn links_of_an_origin_to_itself_lead_back_in_either_scheme() {
 async fn explain_finds_what_clients_over_tls_get() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a").header("cache-control", "max-age=3600"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     let key = async |url: &str| {
         let url = format!("{}/v1/explain?url={url}", edge.admin());
         Client::get(&url).await.json()["key"].as_str().unwrap().to_owned()

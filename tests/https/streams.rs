@@ -5,7 +5,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{secured, settings};
+use meridian_tests::tls::{tls_handshake, client_config};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -14,13 +14,13 @@ use crate::https::clients::{LOCAL, open};
 #[tokio::test]
 async fn bodies_of_all_sizes_arrive_complete() {
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |_| {}).await;
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |_| {}).await;
     for length in [0, 1, 4_000, 5_000, 16_384, 65_536, 70_000, 1 << 20, (5 << 20) + 7] {
         let body: Vec<u8> = (0..length).map(|n: u32| u8::try_from(n / 3 % 251).unwrap()).collect();
         let path = format!("/{length}");
         origin.script(&path, ok(body.clone()).header("cache-control", "max-age=3600"));
         for protocol in [HTTP11, H2, HTTP11] {
-            let stream = open(&edge, "localhost", settings(&[protocol])).await;
+            let stream = open(&edge, "localhost", client_config(&[protocol])).await;
             let mut client = if protocol == H2 {
                 Client::http2_over("https", "localhost", stream).await.unwrap()
             } else {
@@ -58,13 +58,13 @@ async fn other_protocols_pass_through_tls() {
         tokio::io::copy(&mut from, &mut to).await.unwrap();
     };
     let origin = ScriptedOrigin::start().await;
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.peers.insert("origin-1".parse().unwrap(), server.to_string().parse().unwrap());
         edge.site[0].upgrade = vec!["websocket".parse().unwrap()];
     })
     .await;
     let talk = async {
-        let mut stream = open(&edge, "localhost", settings(&[HTTP11])).await;
+        let mut stream = open(&edge, "localhost", client_config(&[HTTP11])).await;
         let ask = b"GET /chat HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\n\
                     Upgrade: websocket\r\n\r\n";
         stream.write_all(ask).await.unwrap();
@@ -89,7 +89,7 @@ async fn other_protocols_pass_through_tls() {
 async fn a_proxy_names_its_client_before_the_handshake() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/a", ok("a"));
-    let edge = EdgeProcess::secured(&origin, &[LOCAL], |edge| {
+    let edge = EdgeProcess::with_tls(&origin, &[LOCAL], |edge| {
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
@@ -98,7 +98,7 @@ async fn a_proxy_names_its_client_before_the_handshake() {
     for (header, client) in headers {
         let mut stream = TcpStream::connect(address(edge.https())).await.unwrap();
         stream.write_all(header.as_bytes()).await.unwrap();
-        let stream = secured(stream, "localhost", settings(&[])).await.unwrap();
+        let stream = tls_handshake(stream, "localhost", client_config(&[])).await.unwrap();
         let mut connection = Client::http1_over("https", "localhost", stream).await.unwrap();
         assert_eq!(connection.send(get("/a")).await.unwrap().status, 200);
         let seen = origin.requests("/a").pop().unwrap();

@@ -42,9 +42,9 @@ fn read_number(bytes: &[u8]) -> i64 {
 
 impl Http2 {
     pub(super) async fn connect(url: &str) -> Self {
-        let settings = [hpack::NO_TABLE, &INITIAL_WINDOW_SIZE[..], &RECEIVE_WINDOW[..]].concat();
+        let settings = [hpack::NO_DYNAMIC_TABLE, &INITIAL_WINDOW_SIZE[..], &RECEIVE_WINDOW[..]].concat();
         let mut raw = RawH2::connect(url, &settings).await;
-        raw.frame(WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW).await;
+        raw.send_frame(WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW).await;
         Self {
             raw,
             scheme: if url.starts_with("https:") { "https" } else { "http" },
@@ -61,7 +61,7 @@ impl Http2 {
         self.id += if self.id == 0 { 1 } else { 2 };
         (self.stream_credit, self.has_ended) = (0, false);
         let fields = request.list_request_fields(self.scheme);
-        self.raw.open(self.id, &borrow_bytes(&fields), !request.has_content()).await;
+        self.raw.open_stream(self.id, &borrow_bytes(&fields), !request.has_content()).await;
     }
 
     /// Stops early if the response has ended (RFC 9113 §8.1).
@@ -73,7 +73,7 @@ impl Http2 {
                 self.receive_frame().await;
                 continue;
             }
-            self.raw.data(self.id, &data[..length], false).await;
+            self.raw.send_data(self.id, &data[..length], false).await;
             data = &data[length..];
             self.connection_window -= i64::try_from(length).unwrap();
             self.stream_credit -= i64::try_from(length).unwrap();
@@ -85,9 +85,9 @@ impl Http2 {
             return;
         }
         if trailers.is_empty() {
-            self.raw.data(self.id, &[], true).await;
+            self.raw.send_data(self.id, &[], true).await;
         } else {
-            self.raw.open(self.id, &borrow_bytes(trailers), true).await;
+            self.raw.open_stream(self.id, &borrow_bytes(trailers), true).await;
         }
     }
 
@@ -115,9 +115,9 @@ impl Http2 {
                 if let Some(size) = payload.chunks(6).find(|one| one[..2] == INITIAL_WINDOW_SIZE) {
                     self.initial_window = read_number(&size[2..]);
                 }
-                self.raw.frame(SETTINGS, ACK, 0, &[]).await;
+                self.raw.send_frame(SETTINGS, ACK, 0, &[]).await;
             }
-            PING if flags & ACK == 0 => self.raw.frame(PING, ACK, 0, &payload).await,
+            PING if flags & ACK == 0 => self.raw.send_frame(PING, ACK, 0, &payload).await,
             WINDOW_UPDATE if id == 0 => self.connection_window += read_number(&payload),
             WINDOW_UPDATE if is_own => self.stream_credit += read_number(&payload),
             GOAWAY if read_number(&payload[4..]) != 0 => {
@@ -126,7 +126,7 @@ impl Http2 {
             RST_STREAM if is_own => {
                 self.end_stream(Err(format!("reset {:#x}", read_number(&payload)).into()));
             }
-            HEADERS if is_own => self.events.push_back(Ok(Event::Headers(hpack::fields(&payload)))),
+            HEADERS if is_own => self.events.push_back(Ok(Event::Headers(hpack::decode_headers(&payload)))),
             DATA if is_own => self.events.push_back(Ok(Event::Data(payload))),
             _ => {}
         }

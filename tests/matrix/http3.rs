@@ -1,6 +1,6 @@
 //! An HTTP/3 client with one stream at a time, which sends any target.
 
-use meridian_tests::raw_h3::{RawH3, decode_section, frame, section, split_frame};
+use meridian_tests::raw_h3::{RawH3, decode_section, encode_h3_frame, encode_section, split_frame};
 use quinn::{ReadError, RecvStream, SendStream};
 
 use crate::matrix::exchange::{Event, Failure, HOST, Message, borrow_bytes};
@@ -26,7 +26,7 @@ impl Http3 {
     pub(super) async fn write_head(&mut self, request: &Message) -> Result<(), Failure> {
         self.stream = Some(self.raw.quic.open_bi().await?);
         self.end = None;
-        let head = section(&borrow_bytes(&request.list_request_fields("https")));
+        let head = encode_section(&borrow_bytes(&request.list_request_fields("https")));
         self.write_frame(HEADERS, &head).await;
         if !request.has_content() {
             self.write_end(&[]).await;
@@ -40,7 +40,7 @@ impl Http3 {
 
     pub(super) async fn write_end(&mut self, trailers: &[(String, String)]) {
         if !trailers.is_empty() {
-            self.write_frame(HEADERS, &section(&borrow_bytes(trailers))).await;
+            self.write_frame(HEADERS, &encode_section(&borrow_bytes(trailers))).await;
         }
         if self.end.is_none() {
             drop(self.stream.as_mut().unwrap().0.finish()); // the server may have stopped it
@@ -49,7 +49,7 @@ impl Http3 {
 
     /// Stops early if the response has ended, or the server wants no more (RFC 9114 §4.1).
     async fn write_frame(&mut self, kind: u8, payload: &[u8]) {
-        let bytes = frame(kind, payload);
+        let bytes = encode_h3_frame(kind, payload);
         let mut rest = bytes.as_slice();
         while !rest.is_empty() && self.end.is_none() {
             let (to, from) = self.stream.as_mut().unwrap();

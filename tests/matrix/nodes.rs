@@ -6,12 +6,12 @@ use std::time::Duration;
 use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::tls;
 use meridian_tests::traffic::{check_causes, read_trial, start_trial};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use socket2::Socket;
 use tempfile::TempDir;
@@ -169,15 +169,15 @@ impl Nodes {
         });
         let sites =
             extra_rules.map(|rules| format!("{SITE}{rules}").replace("AUTH_URL", &auth.url()));
-        let shield = EdgeProcess::over_http3(&origin.address, &[&[HOST]], |edge| {
+        let shield = EdgeProcess::with_http3(&origin.address, &[&[HOST]], |edge| {
             configure_edge(edge, origin.protocol, &function, &sites[0]);
             edge.name = "iad-1".parse().unwrap();
             edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
         })
         .await;
         // It has no way around the shield, which would hide a failure: its origin refuses connections.
-        let closed = port();
-        let child = EdgeProcess::over_http3(&bound(&closed).to_string(), &[&[HOST]], |edge| {
+        let closed = reserve_port();
+        let child = EdgeProcess::with_http3(&bound_address(&closed).to_string(), &[&[HOST]], |edge| {
             configure_edge(edge, origin.protocol, &function, &sites[1]);
             edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
             edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
@@ -261,9 +261,9 @@ impl FrontDoor {
         }] });
         let control = ScriptedOrigin::start().await;
         control.script("/v1/edges", ok(edges.to_string()));
-        let (home, ports) = (tempfile::tempdir().unwrap(), [port(), port(), port(), port()]);
-        let [listen, admin, site, https] = ports.each_ref().map(bound);
-        let (chain, key) = tls::save(home.path(), "site", &[HOST]);
+        let (home, ports) = (tempfile::tempdir().unwrap(), [reserve_port(), reserve_port(), reserve_port(), reserve_port()]);
+        let [listen, admin, site, https] = ports.each_ref().map(bound_address);
+        let (chain, key) = tls::save_certificate(home.path(), "site", &[HOST]);
         let replica = control.address();
         let config = format!(
             "name = 'front-1'\nlisten = '{listen}'\nadmin = '{admin}'\nsite = '{site}'\n\
@@ -278,8 +278,8 @@ impl FrontDoor {
         let mut process =
             Process::start(home.path(), &["front", "--config", file.to_str().unwrap()]);
         let ready = format!("http://{admin}/readyz?edges=1");
-        eventually("the front door is ready", PATIENCE, async || {
-            assert!(process.runs(), "the front door has ended:\n{}", process.stderr());
+        eventually("the front door is ready", WAIT_TIMEOUT, async || {
+            assert!(process.is_running(), "the front door has ended:\n{}", process.stderr());
             Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
         })
         .await;

@@ -1,27 +1,27 @@
 //! Compares the linearizability checker with another implementation and with simple histories.
 
 use meridian_tests::linear::{
-    Log, LogCall, Object, Recorded, Register, RegisterCall, Written, is_linearizable,
+    Log, LogCall, Object, RecordedCall, Register, RegisterCall, WriteOutcome, is_linearizable,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use stateright::semantics::register::{Register as Reference, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 
-fn at<C>(sent: u64, answered: u64, call: C) -> Recorded<C> {
-    Recorded { call, sent, answered: Some(answered) }
+fn at<C>(sent: u64, answered: u64, call: C) -> RecordedCall<C> {
+    RecordedCall { call, sent, answered: Some(answered) }
 }
 
-fn never<C>(sent: u64, call: C) -> Recorded<C> {
-    Recorded { call, sent, answered: None }
+fn never<C>(sent: u64, call: C) -> RecordedCall<C> {
+    RecordedCall { call, sent, answered: None }
 }
 
 fn put(value: u64, revision: u64) -> RegisterCall {
-    let outcome = Written::Revision(revision);
+    let outcome = WriteOutcome::Revision(revision);
     RegisterCall::Write { expected: None, value, outcome }
 }
 
-fn put_if(expected: u64, value: u64, outcome: Written) -> RegisterCall {
+fn put_if(expected: u64, value: u64, outcome: WriteOutcome) -> RegisterCall {
     RegisterCall::Write { expected: Some(expected), value, outcome }
 }
 
@@ -32,7 +32,7 @@ fn got(revision: u64, value: u64) -> RegisterCall {
 #[test]
 fn judges_histories_of_a_register() {
     use RegisterCall::Read;
-    use Written::{Conflict, Revision, Unknown};
+    use WriteOutcome::{Conflict, Revision, Unknown};
     let lost = |value| RegisterCall::Write { expected: None, value, outcome: Unknown };
     let rows = [
         (true, vec![]),
@@ -109,7 +109,7 @@ fn both_checkers_agree_on_random_histories() {
     for seed in 0..3_000 {
         let mut chance = StdRng::seed_from_u64(seed);
         let mut reference = LinearizabilityTester::new(Reference(0_u8));
-        let mut history: Vec<Recorded<PlainCall>> = Vec::new();
+        let mut history: Vec<RecordedCall<PlainCall>> = Vec::new();
         let mut open: [Option<usize>; 3] = [None; 3];
         let (mut held, mut before) = (0, 0);
         for time in 0..14 {
@@ -122,7 +122,7 @@ fn both_checkers_agree_on_random_histories() {
                     RegisterOp::Read
                 };
                 reference.on_invoke(client, op.clone()).unwrap();
-                history.push(Recorded { call: (op, None), sent: time, answered: None });
+                history.push(RecordedCall { call: (op, None), sent: time, answered: None });
                 *slot = Some(history.len() - 1);
                 continue;
             };

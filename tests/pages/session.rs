@@ -12,9 +12,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use meridian_tests::binary::meridian;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::cluster::{Cluster, address};
-use meridian_tests::edge::{bound, port};
+use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::site::Site;
 use meridian_tests::wait::scaled;
@@ -79,7 +79,7 @@ pub(crate) async fn faults(page: &Page) -> Vec<String> {
     let seconds = scaled(PATIENCE).as_secs().to_string();
     command.args([seconds.as_str(), "bash", "script"]).current_dir(home.path());
     let path = format!("{}:{}", home.path().join("bin").display(), std::env::var("PATH").unwrap());
-    command.env("PATH", path).env("HOME", home.path()).env("PROGRAM", meridian());
+    command.env("PATH", path).env("HOME", home.path()).env("PROGRAM", meridian_binary());
     command.env_remove("MERIDIAN_TOKEN").env_remove("MERIDIAN_DIR").env_remove("XDG_DATA_HOME");
     if let Some(cluster) = &cluster {
         command.env("MERIDIAN_DIR", cluster.dir());
@@ -207,8 +207,8 @@ impl Ports {
 
     fn free(&mut self, of_page: u16) -> u16 {
         *self.known.entry(of_page).or_insert_with(|| {
-            let socket = port();
-            let free = bound(&socket).port();
+            let socket = reserve_port();
+            let free = bound_address(&socket).port();
             self.reserved.push(socket);
             free
         })

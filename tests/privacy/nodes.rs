@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use http::Method;
 use meridian_tests::client::{Client, metric};
-use meridian_tests::edge::{bound, port};
+use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Frozen, Process, Signal, freeze};
+use meridian_tests::process::{FrozenProcess, Process, Signal, freeze};
 use meridian_tests::traffic::{check_causes, read_traffic};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 use socket2::Socket;
 use tempfile::TempDir;
@@ -76,7 +76,7 @@ pub(super) struct Addresses {
 }
 
 pub(super) struct Nodes {
-    frozen: Option<Frozen>,
+    frozen: Option<FrozenProcess>,
     front_door: Node,
     edge: Node,
     shield: Node,
@@ -118,7 +118,7 @@ impl Addresses {
     pub(super) async fn wait_for_rechecks(&self, is_shielded: bool) {
         for admin in [self.edge_admin].into_iter().chain(is_shielded.then_some(self.shield_admin)) {
             let url = format!("http://{admin}");
-            eventually("the rechecks have ended", PATIENCE, async || {
+            eventually("the rechecks have ended", WAIT_TIMEOUT, async || {
                 (metric(&url, RECHECKS_RUNNING).await == 0.0).then_some(())
             })
             .await;
@@ -128,8 +128,8 @@ impl Addresses {
 
 impl Nodes {
     pub(super) async fn start(sites: &[Site], world: &World) -> Self {
-        let (down, redirects, mut origins) = (port(), port(), Vec::new());
-        let mut peers = vec![("down", bound(&down))];
+        let (down, redirects, mut origins) = (reserve_port(), reserve_port(), Vec::new());
+        let mut peers = vec![("down", bound_address(&down))];
         for name in ORIGINS {
             let origin = Origin::start(name, world.clone()).await;
             peers.push((name, origin.address));
@@ -149,7 +149,7 @@ impl Nodes {
             Node::start_edge("shield", SHIELD, &peers, &format_sites(|site| site.shielded));
         // Before the edge, which fetches error pages through it.
         shield.wait_until_ready().await;
-        peers.push(("shield", bound(&shield.listen)));
+        peers.push(("shield", bound_address(&shield.listen)));
         let mut edge = Node::start_edge("edge", EDGE, &peers, &format_sites(|_| true));
         edge.wait_until_ready().await;
         let control = start_control_plane(&edge).await;
@@ -157,7 +157,7 @@ impl Nodes {
             format!(
                 "name = 'front'\nlisten = '{}'\nsite = '{site}'\nadmin = '{admin}'\n\
                  peers.control = '{}'{FRONT_DOOR}",
-                bound(&redirects),
+                bound_address(&redirects),
                 control.address()
             )
         });
@@ -177,11 +177,11 @@ impl Nodes {
 
     pub(super) fn addresses(&self) -> Addresses {
         Addresses {
-            edge: bound(&self.edge.listen),
-            front_door: bound(&self.front_door.listen),
-            shield: self.frozen.is_none().then(|| bound(&self.shield.listen)),
-            edge_admin: bound(&self.edge.admin),
-            shield_admin: bound(&self.shield.admin),
+            edge: bound_address(&self.edge.listen),
+            front_door: bound_address(&self.front_door.listen),
+            shield: self.frozen.is_none().then(|| bound_address(&self.shield.listen)),
+            edge_admin: bound_address(&self.edge.admin),
+            shield_admin: bound_address(&self.shield.admin),
         }
     }
 
@@ -195,7 +195,7 @@ impl Nodes {
         self.edge.check_traffic().await;
         self.shield.check_traffic().await;
         self.edge.process.signal(Signal::TERM);
-        let ended = self.edge.process.end().await;
+        let ended = self.edge.process.wait().await;
         assert!(ended.status.success() && !ended.stderr.contains("panicked"), "{ended:?}");
         let files = std::fs::read_dir(self.edge.home.path().join("disk")).unwrap();
         let files = files.map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
@@ -216,7 +216,7 @@ impl Nodes {
         }
         for node in [&mut self.edge, &mut self.shield, &mut self.front_door] {
             let log = node.process.stderr();
-            assert!(node.process.runs() && !log.contains("panicked"), "{log}");
+            assert!(node.process.is_running() && !log.contains("panicked"), "{log}");
         }
         outcomes
     }
@@ -226,7 +226,7 @@ impl Nodes {
 async fn start_control_plane(edge: &Node) -> ScriptedOrigin {
     let edges = json!({ "edges": [{
         "id": "edge", "name": "edge", "region": "fra", "city": "Frankfurt",
-        "location": [50.03, 8.57], "url": format!("http://{}", bound(&edge.listen)),
+        "location": [50.03, 8.57], "url": format!("http://{}", bound_address(&edge.listen)),
         "admin": edge.admin_url(), "state": "healthy", "intent": "active", "heard_ms_ago": 0,
         "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
     }] });
@@ -246,8 +246,8 @@ fn start_process(role: &str, home: &TempDir) -> Process {
 impl Node {
     /// `format_config` gets the addresses for clients and for the admin listener.
     fn start(role: &str, format_config: impl FnOnce(SocketAddr, SocketAddr) -> String) -> Self {
-        let (home, listen, admin) = (tempfile::tempdir().unwrap(), port(), port());
-        std::fs::write(config_path(&home), format_config(bound(&listen), bound(&admin))).unwrap();
+        let (home, listen, admin) = (tempfile::tempdir().unwrap(), reserve_port(), reserve_port());
+        std::fs::write(config_path(&home), format_config(bound_address(&listen), bound_address(&admin))).unwrap();
         std::fs::write(home.path().join("secret"), "a-secret-of-the-nodes\n").unwrap();
         std::fs::write(home.path().join("function.js"), include_str!("function.js")).unwrap();
         Self { process: start_process(role, &home), listen, admin, home }
@@ -269,13 +269,13 @@ impl Node {
     }
 
     fn admin_url(&self) -> String {
-        format!("http://{}", bound(&self.admin))
+        format!("http://{}", bound_address(&self.admin))
     }
 
     async fn wait_until_ready(&mut self) {
         let url = format!("{}/readyz?edges=1", self.admin_url());
-        eventually("the node is ready", PATIENCE, async || {
-            assert!(self.process.runs(), "the node has ended:\n{}", self.process.stderr());
+        eventually("the node is ready", WAIT_TIMEOUT, async || {
+            assert!(self.process.is_running(), "the node has ended:\n{}", self.process.stderr());
             Client::try_get(&url).await.ok().filter(|reply| reply.status == 200)
         })
         .await;
@@ -292,7 +292,7 @@ impl Node {
 
     async fn wait_for_disk(&self) {
         let url = format!("{}/v1/status", self.admin_url());
-        eventually("the edge has read its disk", PATIENCE, async || {
+        eventually("the edge has read its disk", WAIT_TIMEOUT, async || {
             (Client::get(&url).await.json().pointer("/disk/state")? == "on").then_some(())
         })
         .await;

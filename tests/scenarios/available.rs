@@ -5,8 +5,8 @@ use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::{Process, freeze};
-use meridian_tests::wait::{PATIENCE, eventually};
-use meridian_tests::writers::{Writers, holds_each_once};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
@@ -71,7 +71,7 @@ async fn harmed() {
         for control in &controls {
             eventually(
                 format!("every replica takes purges in round {round}"),
-                PATIENCE,
+                WAIT_TIMEOUT,
                 async || {
                     let reply =
                         control.try_purge(&json!({"tag": "other"}), "", Some("other")).await;
@@ -81,7 +81,7 @@ async fn harmed() {
             .await;
         }
         let killed = cluster.kill(NAMES[round % NAMES.len()]);
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
         net(&cluster, &["heal"]).await;
         let frozen = freeze(cluster.file().node(NAMES[(round + 1) % NAMES.len()]).pid.unwrap());
         let awake = &controls[(round + 2) % NAMES.len()];
@@ -93,7 +93,7 @@ async fn harmed() {
     let accepted = writers.stop().await;
     assert!(accepted.len() > 50, "{}", accepted.len());
     for control in &controls {
-        eventually("a replica has every purge", PATIENCE, async || {
+        eventually("a replica has every purge", WAIT_TIMEOUT, async || {
             let purges = control.history().await;
             let others = purges.iter().filter(|purge| purge["selectors"][0]["tag"] == "other");
             (purges.len() - others.count() >= accepted.len()).then_some(())
@@ -101,7 +101,7 @@ async fn harmed() {
         .await;
         let mut history = control.history().await;
         history.retain(|purge| purge["selectors"][0]["tag"] != "other");
-        holds_each_once(&history, &accepted);
+        assert_each_once(&history, &accepted);
     }
     for control in &controls {
         control.purge_everywhere(&json!({"tag": control.url()})).await;
@@ -115,17 +115,17 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     let (alone, other) = (&controls[1], &controls[0]);
     let first = put(alone, "a", "before", &[]).await;
     assert_eq!(first["value"], "before");
-    eventually("the others tell it", PATIENCE, async || {
+    eventually("the others tell it", WAIT_TIMEOUT, async || {
         let reply = other.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
         (reply.status == 200).then_some(())
     })
     .await;
     // A replica that never reached another one cannot know what it lacks.
-    eventually("it has heard both others", PATIENCE, async || staleness(alone).await).await;
+    eventually("it has heard both others", WAIT_TIMEOUT, async || staleness(alone).await).await;
     for name in ["control-1", "control-3"] {
         net(&cluster, &["cut", "control-2", name]).await;
     }
-    eventually("it says that it may be stale", PATIENCE, async || {
+    eventually("it says that it may be stale", WAIT_TIMEOUT, async || {
         staleness(alone).await.filter(|ms| *ms > 1_000.0)
     })
     .await;
@@ -136,16 +136,16 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     }
     let quorum = [("consistency", "quorum")];
     let read = alone.send(Method::GET, "/v1/config/a", &quorum, "").await.unwrap();
-    assert_eq!((read.status.as_u16(), read.code()), (503, "no_quorum".to_owned()));
+    assert_eq!((read.status.as_u16(), read.problem_code()), (503, "no_quorum".to_owned()));
     let write = alone.send(Method::POST, "/v1/purges", &quorum, r#"{"tag":"q"}"#).await.unwrap();
-    assert_eq!((write.status.as_u16(), write.code()), (504, "durability_short".to_owned()));
+    assert_eq!((write.status.as_u16(), write.problem_code()), (504, "durability_short".to_owned()));
     assert!(write.json()["detail"].as_str().unwrap().contains("on 1 of 3 disks"), "{write:?}");
     let write = other.call(Method::POST, "/v1/purges", &quorum, r#"{"tag":"r"}"#).await;
     assert_eq!(write.status, 202, "two of three are a majority");
 
     net(&cluster, &["heal"]).await;
     for control in &controls {
-        let register = eventually("both values are there", PATIENCE, async || {
+        let register = eventually("both values are there", WAIT_TIMEOUT, async || {
             let reply = control.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
             let register = reply.json();
             register["siblings"].as_array()?;
@@ -170,7 +170,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     let resolved = controls[2].send(Method::POST, resolve, &[], body).await.unwrap();
     assert_eq!((resolved.status.as_u16(), &resolved.json()["value"]), (200, &json!("both")));
     for control in &controls {
-        eventually("the conflict is over", PATIENCE, async || {
+        eventually("the conflict is over", WAIT_TIMEOUT, async || {
             let reply = control.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
             (reply.json()["value"] == "both").then_some(())
         })
@@ -185,7 +185,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
 async fn ap_replicas_offer_their_own_levels_and_etags() {
     let cluster =
         Cluster::start(&["--regions", "fra", "--replicas", "1", "--consistency", "ap"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     assert_eq!(cluster.file().consistency, "ap");
     put(&control, "a", "one", &[("consistency", "all")]).await;
     for level in ["linearizable", "lease"] {
@@ -197,7 +197,7 @@ async fn ap_replicas_offer_their_own_levels_and_etags() {
     assert_eq!(both["siblings"].as_array().map(Vec::len), Some(2), "{both}");
     let wrong =
         control.send(Method::PUT, "/v1/config/a", &[("if-match", "\"12\"")], "{\"value\":1}");
-    assert_eq!(wrong.await.unwrap().code(), "rev_conflict");
+    assert_eq!(wrong.await.unwrap().problem_code(), "rev_conflict");
     let gone = control.send(Method::DELETE, "/v1/config/a", &[], "").await.unwrap();
     assert_eq!(gone.status, 204);
     let none = control.send(Method::GET, "/v1/config/a", &[], "").await.unwrap();
@@ -206,5 +206,5 @@ async fn ap_replicas_offer_their_own_levels_and_etags() {
     let receipt = control.purge_everywhere(&json!({"tag": "x"})).await;
     let view = control.purge_view(receipt["id"].as_str().unwrap()).await;
     assert_eq!(view["selectors"][0]["tag"], "x");
-    control.applied_everywhere(receipt["id"].as_str().unwrap(), PATIENCE).await;
+    control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
 }

@@ -79,7 +79,7 @@ async fn changes_need_the_token() {
     for token in [None, Some("not-the-token-of-this-cluster"), Some("")] {
         let reply = Client::put_json(&intent, drain, token).await;
         assert_eq!(
-            (reply.status.as_u16(), reply.code().as_str()),
+            (reply.status.as_u16(), reply.problem_code().as_str()),
             (401, "unauthorized"),
             "{token:?}"
         );
@@ -104,7 +104,7 @@ async fn unknown_hosts_are_misdirected() {
     let url = format!("{}/", edge.url());
     for host in ["other.example", "shop.example.evil", "127.0.0.1"] {
         let reply = Client::get_with(&url, &[("host", host)]).await;
-        assert_eq!((reply.status.as_u16(), reply.code().as_str()), (421, "misdirected"), "{host}");
+        assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (421, "misdirected"), "{host}");
     }
     assert_eq!(origin.count("/"), 0);
     for host in ["shop.example", "SHOP.example:8080"] {
@@ -126,12 +126,12 @@ async fn refuses_large_heads_and_continues() {
         format!("GET / HTTP/1.1\r\nHost: a\r\n{fields}\r\n"),
     ];
     for request in rows {
-        let answer = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+        let answer = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
         assert_eq!(raw::status(&answer), 431, "{answer}");
         assert_eq!(edge.get("/").await.text(), "fine");
     }
     let target = format!("GET /{mebibyte} HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = raw::exchange(edge.url(), target.as_bytes(), raw::is_whole).await;
+    let answer = raw::exchange(edge.url(), target.as_bytes(), raw::is_complete_response).await;
     assert!([414, 431].contains(&raw::status(&answer)), "{answer}");
     assert_eq!(edge.get("/").await.text(), "fine");
 }
@@ -150,7 +150,7 @@ async fn refuses_invalid_http_and_continues() {
         b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: -1\r\n\r\n",
     ];
     for request in rows {
-        let answer = raw::exchange(edge.url(), request, raw::is_whole).await;
+        let answer = raw::exchange(edge.url(), request, raw::is_complete_response).await;
         let reported = answer.is_empty() || (400..600).contains(&raw::status(&answer));
         assert!(reported, "{:?}: {answer}", String::from_utf8_lossy(request));
         assert_eq!(edge.get("/").await.text(), "fine");
@@ -179,7 +179,7 @@ async fn two_lengths_do_not_smuggle_requests() {
 
 #[tokio::test]
 async fn invalid_ranges_follow_rfc_9110() {
-    let site = Site::of([("/ten.txt", b"0123456789".to_vec())]);
+    let site = Site::from_files([("/ten.txt", b"0123456789".to_vec())]);
     let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
     let rows = [
         ("bytes=-3", 206, "789"),         // the last three

@@ -7,7 +7,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 /// The parameters of `Cache-Status` after the name of the edge.
@@ -53,9 +53,9 @@ async fn outages_serve_stale_responses_and_fail_fast() {
     let attempts = edge.metric("edge_upstream_requests_total").await;
     let mut client = Client::http1(edge.url()).await.unwrap();
     for n in 0..300 {
-        let refused = client.path(&format!("/unstored/{n}")).await;
+        let refused = client.get_path(&format!("/unstored/{n}")).await;
         assert_eq!(
-            (refused.status.as_u16(), &*refused.code()),
+            (refused.status.as_u16(), &*refused.problem_code()),
             (503, "upstream_destination_unavailable")
         );
         assert!(refused.header("retry-after").is_some(), "{refused:?}");
@@ -93,7 +93,7 @@ async fn logs_each_transition_once_with_its_reason() {
         assert_eq!(edge.get(&format!("/{n}")).await.status, 503);
     }
     let probed = async || edge.metric("edge_breaker_probes_total").await;
-    eventually("a probe has failed", PATIENCE, async || {
+    eventually("a probe has failed", WAIT_TIMEOUT, async || {
         edge.get("/0").await;
         (probed().await >= 1.0).then_some(())
     })
@@ -101,7 +101,7 @@ async fn logs_each_transition_once_with_its_reason() {
     for n in 0..10 {
         origin.script(&format!("/{n}"), ok("back"));
     }
-    eventually("it is closed for good", PATIENCE, async || {
+    eventually("it is closed for good", WAIT_TIMEOUT, async || {
         edge.get("/0").await;
         let reported = Client::get(&format!("{}/metrics", edge.admin())).await;
         let closed = "edge_breaker_state{upstream=\"origin-1\",state=\"closed\"} 1";
@@ -146,7 +146,7 @@ async fn status_and_explain_show_the_breaker() {
         nodes.iter().find(|node| node["name"] == "fra-1").unwrap()["origins"][0].clone()
     };
     let mut asked = 0;
-    let view = eventually("its breaker opens", PATIENCE, async || {
+    let view = eventually("its breaker opens", WAIT_TIMEOUT, async || {
         asked += 1;
         Client::get(&format!("{}/?unstored={asked}", edge.url)).await;
         let view = state().await;

@@ -6,7 +6,7 @@ use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 async fn net(cluster: &Cluster, words: &[&str]) {
@@ -34,7 +34,7 @@ fn level(reply: &Reply) -> String {
 async fn obeyed(cluster: &Cluster, setting: &str) {
     for edge in cluster.file().edges {
         let mut asked = 0;
-        eventually(format!("{} has the setting {setting}", edge.name), PATIENCE, async || {
+        eventually(format!("{} has the setting {setting}", edge.name), WAIT_TIMEOUT, async || {
             asked += 1; // a unique path, because stored responses keep their old fields
             let reply = Client::try_get(&format!("{}/?{setting}={asked}", edge.url)).await.ok()?;
             (reply.header("x-setting") == Some(setting)).then_some(())
@@ -68,13 +68,13 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
         net(&cluster, &["cut", "control-3", name]).await;
     }
     // It may have had a majority a moment ago.
-    eventually("it reads no configuration", PATIENCE, async || {
+    eventually("it reads no configuration", WAIT_TIMEOUT, async || {
         let reply = alone.send(Method::GET, "/v1/config/site/default", &[], "").await.ok()?;
-        (reply.status == 503 && reply.code() == "no_quorum").then_some(())
+        (reply.status == 503 && reply.problem_code() == "no_quorum").then_some(())
     })
     .await;
     let refused = put(alone, "refused").await;
-    assert_eq!((refused.status.as_u16(), refused.code()), (503, "no_quorum".to_owned()));
+    assert_eq!((refused.status.as_u16(), refused.problem_code()), (503, "no_quorum".to_owned()));
     assert_eq!(level(&refused), "level=committed");
     let mut purges = Vec::new();
     for (control, tag) in [(alone, "alone"), (other, "other")] {
@@ -82,7 +82,7 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
         assert_eq!((reply.status.as_u16(), level(&reply)), (202, "level=one".to_owned()), "{tag}");
         purges.push(reply.json()["id"].as_str().unwrap().to_owned());
     }
-    let second = eventually("the others agree", PATIENCE, async || {
+    let second = eventually("the others agree", WAIT_TIMEOUT, async || {
         let reply = put(other, "second").await;
         (reply.status == 200).then_some(reply)
     })
@@ -92,12 +92,12 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     obeyed(&cluster, "second").await;
     for control in &controls {
         for id in &purges {
-            eventually("a replica has the purge", PATIENCE, async || {
+            eventually("a replica has the purge", WAIT_TIMEOUT, async || {
                 let reply = control.send(Method::GET, &format!("/v1/purges/{id}"), &[], "").await;
                 (reply.ok()?.status == 200).then_some(())
             })
             .await;
-            control.applied_everywhere(id, PATIENCE).await;
+            control.wait_until_applied(id, WAIT_TIMEOUT).await;
         }
         let read = control.call(Method::GET, "/v1/config/site/default", &[], "").await;
         assert_eq!((read.status.as_u16(), level(&read)), (200, "level=linearizable".to_owned()));
@@ -128,10 +128,10 @@ async fn every_mix_of_engines_accepts_all_changes() {
         let before = Control::all(&cluster);
         written(&before[2], "before").await;
         let killed = cluster.kill("control-2");
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
         let controls = Control::all(&cluster);
         // A change by a replica that does not know the last one would be a second value next to it.
-        eventually("it has caught up", PATIENCE, async || {
+        eventually("it has caught up", WAIT_TIMEOUT, async || {
             let target = "/v1/config/site/default";
             let found = controls[1].send(Method::GET, target, &[], "").await.ok()?;
             found.text().contains("before").then_some(())
@@ -146,7 +146,7 @@ async fn every_mix_of_engines_accepts_all_changes() {
             let intent = json!({ "state": state }).to_string();
             let asked = control.call(Method::PUT, "/v1/regions/iad/intent", &[], intent).await;
             assert_eq!(asked.status, 200, "{classes}");
-            eventually(format!("all know of it: {state}"), PATIENCE, async || {
+            eventually(format!("all know of it: {state}"), WAIT_TIMEOUT, async || {
                 for control in &controls {
                     let reply = control.send(Method::GET, "/v1/regions", &[], "").await.ok()?;
                     (reply.json()["regions"][0]["state"] == state).then_some(())?;
@@ -158,12 +158,12 @@ async fn every_mix_of_engines_accepts_all_changes() {
         let order = json!({"urls": ["/"]}).to_string();
         let reply = controls[1].call(Method::POST, "/v1/seeds", &[], order).await;
         if classes.contains("config=ap") {
-            assert_eq!((reply.status.as_u16(), reply.code()), (501, "not_offered".to_owned()));
+            assert_eq!((reply.status.as_u16(), reply.problem_code()), (501, "not_offered".to_owned()));
             continue;
         }
         assert_eq!(reply.status, 202, "{}", reply.text());
         let target = format!("/v1/seeds/{}", reply.json()["id"].as_str().unwrap());
-        eventually("the edge has fetched what it was told to", PATIENCE, async || {
+        eventually("the edge has fetched what it was told to", WAIT_TIMEOUT, async || {
             let reply = controls[2].send(Method::GET, &target, &[], "").await.ok()?;
             (reply.json()["state"] == "done").then_some(())
         })
@@ -173,7 +173,7 @@ async fn every_mix_of_engines_accepts_all_changes() {
 
 /// Sets the site with knowledge of existing values, so that no conflict remains.
 async fn written(control: &Control, setting: &str) {
-    eventually(format!("{setting} is written"), PATIENCE, async || {
+    eventually(format!("{setting} is written"), WAIT_TIMEOUT, async || {
         let target = "/v1/config/site/default";
         let found = control.send(Method::GET, target, &[], "").await.ok()?;
         let tag = found.header("etag").unwrap_or("*");

@@ -7,8 +7,8 @@ use hyper::body::Incoming;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Signal, send};
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::process::{Signal, send_signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ impl Console {
     /// Has the console request a page from fra-1. Another edge answers while its heartbeats are late.
     async fn visit_fra(&self) {
         let order = json!({"from": "fra", "path": "/"});
-        eventually("fra-1 answers the console", PATIENCE, async || {
+        eventually("fra-1 answers the console", WAIT_TIMEOUT, async || {
             let asked = self.ask(Method::POST, "/v1/ask", &order).await.json();
             assert_eq!(asked["status"], 200, "{asked}");
             (asked["edge"] == "fra-1").then_some(())
@@ -62,7 +62,7 @@ impl Console {
         let request =
             Request::get(format!("/v1/live?{query}")).header("authorization", &self.bearer);
         let request = request.header("last-event-id", last).body(Bytes::new()).unwrap();
-        let answer = client.open(request).await.ok()?;
+        let answer = client.send_streaming(request).await.ok()?;
         assert_eq!(answer.status(), StatusCode::OK);
         let (read, last) = (String::new(), String::new());
         Some(Stream { _client: client, body: answer.into_body(), read, last })
@@ -74,7 +74,7 @@ impl Stream {
     async fn next(&mut self) -> Option<(String, Value)> {
         while !self.read.contains("\n\n") {
             let frame =
-                timeout(scaled(PATIENCE), self.body.frame()).await.expect("one each second");
+                timeout(scaled(WAIT_TIMEOUT), self.body.frame()).await.expect("one each second");
             let data = frame?.ok()?.into_data().unwrap();
             self.read += std::str::from_utf8(&data).unwrap();
         }
@@ -95,7 +95,7 @@ impl Stream {
                 }
             }
         };
-        timeout(scaled(PATIENCE), found).await.unwrap_or_else(|_| panic!("no such event {name}"))
+        timeout(scaled(WAIT_TIMEOUT), found).await.unwrap_or_else(|_| panic!("no such event {name}"))
     }
 }
 
@@ -126,7 +126,7 @@ async fn only_its_own_page_may_use_the_console() {
     assert_eq!(console.ask(Method::POST, other, &Value::Null).await.status, 404, "not handed on");
 
     let registers = "/v1/nodes/control/v1/config";
-    eventually("with the key it lists registers", PATIENCE, async || {
+    eventually("with the key it lists registers", WAIT_TIMEOUT, async || {
         let reply = console.ask(Method::GET, registers, &Value::Null).await;
         (reply.status == 200).then_some(())
     })
@@ -136,7 +136,7 @@ async fn only_its_own_page_may_use_the_console() {
         assert_eq!(reply.status, status, "without the key, as the nodes: {}", reply.text());
     }
 
-    let replica = Control::of(&cluster).url().to_owned();
+    let replica = Control::for_cluster(&cluster).url().to_owned();
     let purges_read = async || {
         let costs = Client::get(&format!("{replica}/v1/pacelc")).await.json();
         let rows = costs["rows"].as_array().unwrap().clone();
@@ -204,15 +204,15 @@ async fn streams_show_clients_and_survive_kills() {
     for stream in &mut streams {
         stream.until("cluster", has_new_leader).await;
     }
-    cluster.restarted(&killed).await;
+    cluster.wait_for_restart(&killed).await;
 
-    send(cluster.file().console.unwrap().pid.unwrap(), Signal::KILL);
+    send_signal(cluster.file().console.unwrap().pid.unwrap(), Signal::KILL);
     let last = streams[0].last.clone();
     for mut stream in streams {
         while stream.next().await.is_some() {}
     }
     let mut stream =
-        eventually("the console is back", PATIENCE, async || console.stream(&last).await).await;
+        eventually("the console is back", WAIT_TIMEOUT, async || console.stream(&last).await).await;
     let (name, data) = stream.next().await.unwrap();
     assert!(name == "cluster" && data["seconds"].is_array(), "it begins anew: {name} {data}");
     assert_eq!(data["may_change"], true, "with the same key");
@@ -276,6 +276,6 @@ async fn what_an_experiment_broke_is_healed_by_a_button_and_after_a_kill() {
     assert_eq!(is_healed().await, Some(()));
     cut().await; // the experiment knows that nothing is cut
 
-    send(cluster.file().console.unwrap().pid.unwrap(), Signal::KILL);
-    eventually("the next console heals it", PATIENCE, is_healed).await;
+    send_signal(cluster.file().console.unwrap().pid.unwrap(), Signal::KILL);
+    eventually("the next console heals it", WAIT_TIMEOUT, is_healed).await;
 }

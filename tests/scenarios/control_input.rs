@@ -11,7 +11,7 @@ use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
 use meridian_tests::tls;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -46,7 +46,7 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
     let written: Value = serde_json::from_str(&written.stdout).unwrap();
     for url in &pages {
         let what = format!("{url} shows the tags");
-        eventually(what, PATIENCE, async || shown(url).await.then_some(())).await;
+        eventually(what, WAIT_TIMEOUT, async || shown(url).await.then_some(())).await;
     }
 
     let wrong = put(&site(&json!("perhaps")), &[]).await;
@@ -66,14 +66,14 @@ async fn valid_sites_reach_every_edge_and_invalid_ones_none() {
     assert_eq!(right.status.code(), Some(0), "{right:?}");
     for url in &pages {
         let what = format!("{url} hides the tags again");
-        eventually(what, PATIENCE, async || (!shown(url).await).then_some(())).await;
+        eventually(what, WAIT_TIMEOUT, async || (!shown(url).await).then_some(())).await;
     }
 }
 
 #[tokio::test]
 async fn rejects_invalid_purges() {
     let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let url = format!("{}/styles.css", cluster.edge("fra").url);
     Client::get(&url).await;
     let many = vec![json!({"tag": "a"}); 10_000];
@@ -96,7 +96,7 @@ async fn rejects_invalid_purges() {
         let reply = control.try_purge(&order, "", None).await.unwrap();
         let shown = format!("{:.100}: {}", order.to_string(), reply.text());
         assert!([400, 422].contains(&reply.status.as_u16()), "{shown}");
-        assert!(!reply.code().is_empty(), "{shown}");
+        assert!(!reply.problem_code().is_empty(), "{shown}");
         assert!(reply.json()["detail"].as_str().unwrap().contains(word), "{word}? {shown}");
     }
     let all = json!({"all": true}).to_string();
@@ -137,7 +137,7 @@ async fn as_edge(
     let settings = node_client_config(&own, roots::from_file(&file("ca.pem")).unwrap()).unwrap();
     let url = cluster.file().controls[0].url.clone();
     let stream = TcpStream::connect(address(&url)).await.unwrap();
-    let stream = tls::secured(stream, NodeRole::Control.name(), settings).await.unwrap();
+    let stream = tls::tls_handshake(stream, NodeRole::Control.name(), settings).await.unwrap();
     let mut request = Request::builder().method(method).uri(target).header("host", address(&url));
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -150,7 +150,7 @@ async fn as_edge(
 #[tokio::test]
 async fn edge_endpoints_need_that_edges_secret() {
     let cluster = Cluster::start(&["--regions", "fra,iad"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let receipt = control.purge_everywhere(&json!({"tag": "a"})).await;
 
     // The secret of another edge is valid only for that edge.

@@ -3,21 +3,21 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::raw_origin::{Bytes, RawOrigin, RawRequest, keep, plain};
-use meridian_tests::tls_relay::{Ending, TestAuthority, TlsRelay};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::raw_origin::{RawScript, RawOrigin, RawRequest, send_and_keep_open, ok_response};
+use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay};
 use serde_json::{Value, json};
 
-fn send_page(cache_control: &str, body: &str) -> Bytes {
-    plain(&format!("Content-Type: text/html\r\nCache-Control: {cache_control}\r\n"), body)
+fn send_page(cache_control: &str, body: &str) -> RawScript {
+    ok_response(&format!("Content-Type: text/html\r\nCache-Control: {cache_control}\r\n"), body)
 }
 
-fn send_status(status: u16, location: &str) -> Bytes {
-    keep(format!("HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"))
+fn send_status(status: u16, location: &str) -> RawScript {
+    send_and_keep_open(format!("HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"))
 }
 
 /// Returns the report page too.
-async fn run_demo(url: &str, options: &[&str]) -> (Ended, String) {
+async fn run_demo(url: &str, options: &[&str]) -> (ProcessOutput, String) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("report.html");
     let rate: &[&str] = if options.contains(&"--rate") { &[] } else { &["--rate", "1000"] };
@@ -50,7 +50,7 @@ fn format_url(origin: &RawOrigin) -> String {
     format!("http://{}", origin.address())
 }
 
-fn serve_shop(request: &RawRequest) -> Bytes {
+fn serve_shop(request: &RawRequest) -> RawScript {
     match request.target() {
         "/" => send_page(
             "max-age=600",
@@ -58,11 +58,11 @@ fn serve_shop(request: &RawRequest) -> Bytes {
              <a href=cookie></a><a href=missing></a>",
         ),
         "/css/a.css?v=1&w=2" => {
-            plain("Content-Type: text/css\r\nCache-Control: max-age=600\r\n", "@import 'b.css';")
+            ok_response("Content-Type: text/css\r\nCache-Control: max-age=600\r\n", "@import 'b.css';")
         }
-        "/css/b.css" => plain("Content-Type: text/css\r\nCache-Control: no-cache\r\n", "a{}"),
+        "/css/b.css" => ok_response("Content-Type: text/css\r\nCache-Control: no-cache\r\n", "a{}"),
         "/fresh" => send_page("max-age=3000, must-revalidate", "fresh"),
-        "/bare" => plain("Content-Type: text/html\r\n", "bare"),
+        "/bare" => ok_response("Content-Type: text/html\r\n", "bare"),
         "/private" => send_page("private, x=\"<script>\"", "private"),
         "/cookie" => send_page("max-age=60\r\nSet-Cookie: a=b", "cookie"),
         _ => send_status(404, "/"),
@@ -132,15 +132,15 @@ async fn stays_on_the_host_and_obeys_robots_txt() {
     let other = RawOrigin::start(serve_shop).await;
     let away = format_url(&other);
     let origin = RawOrigin::start(move |request| {
-        let own = format!("http://{}", request.values("host")[0]);
+        let own = format!("http://{}", request.header_values("host")[0]);
         let list = |root: &str, tag: &str, path: &str| {
             let entries = [format!("{own}{path}"), format!("{away}/no")];
             let entries = entries.map(|url| format!("<{tag}><loc>{url}</loc></{tag}>")).concat();
-            plain("", &format!("<{root}>{entries}</{root}>"))
+            ok_response("", &format!("<{root}>{entries}</{root}>"))
         };
         match request.target() {
             "/robots.txt" => send_status(301, "/rules"),
-            "/rules" => plain("", &format!("\u{feff}User-agent: *\r\nDisallow: /secret\r\nSitemap: {own}/maps")),
+            "/rules" => ok_response("", &format!("\u{feff}User-agent: *\r\nDisallow: /secret\r\nSitemap: {own}/maps")),
             "/maps" => list("sitemapindex", "sitemap", "/map"),
             "/map" => list("urlset", "url", "/listed"),
             "/" => send_page(
@@ -164,7 +164,7 @@ async fn stays_on_the_host_and_obeys_robots_txt() {
         origin
             .requests()
             .iter()
-            .all(|request| request.method() == "GET" && request.values("host") == ["shop.test"])
+            .all(|request| request.method() == "GET" && request.header_values("host") == ["shop.test"])
     );
     expect_failure(&format!("{url}/secret"), &[], 1, "robots.txt disallows").await;
     expect_failure(&format!("{url}/out"), &[], 1, "redirects to").await;
@@ -178,7 +178,7 @@ async fn stays_on_the_host_and_obeys_robots_txt() {
 async fn bounds_the_crawl() {
     let origin = RawOrigin::start(|request| match request.target() {
         "/busy" => send_page("max-age=600", "<img src=/1-huge><img src=/2-limited><a href=/never>"),
-        "/1-huge" => plain("", &"x".repeat(17 << 20)),
+        "/1-huge" => ok_response("", &"x".repeat(17 << 20)),
         "/2-limited" => send_status(429, "/"),
         path if path.starts_with("/page") => send_page("max-age=600", &format!("<a href={path}x>")),
         path if path.starts_with("/loop") => send_status(302, &format!("{path}x")),
@@ -196,7 +196,7 @@ async fn bounds_the_crawl() {
     assert_eq!(origin.requests_for("/never"), []);
     expect_failure(&format!("{url}/loop"), &[], 1, "more than 5 redirects").await;
 
-    let slow = RawOrigin::start(|_| plain("", "User-agent: *\nCrawl-delay: 86400")).await;
+    let slow = RawOrigin::start(|_| ok_response("", "User-agent: *\nCrawl-delay: 86400")).await;
     expect_failure(&format_url(&slow), &["--max-time", "500ms"], 1, "--max-time").await;
 }
 
@@ -204,19 +204,19 @@ async fn bounds_the_crawl() {
 async fn verifies_an_https_site() {
     let (origin, authority) = (RawOrigin::start(serve_shop).await, TestAuthority::new());
     let relay =
-        TlsRelay::before(&origin.address(), authority.server("localhost"), Ending::Whole).await;
+        TlsRelay::in_front_of(&origin.address(), authority.server("localhost"), CloseMode::Clean).await;
     let url = format!("https://{}", relay.address().replace("127.0.0.1", "localhost"));
     let stranger = TestAuthority::new();
     expect_failure(
         &url,
-        &["--origin-ca", stranger.trusted().roots.to_str().unwrap()],
+        &["--origin-ca", stranger.origin_tls().roots.to_str().unwrap()],
         1,
         "cannot crawl",
     )
     .await;
     assert_eq!(origin.requests(), []);
     let report =
-        read_report(&url, &["--origin-ca", authority.trusted().roots.to_str().unwrap()]).await;
+        read_report(&url, &["--origin-ca", authority.origin_tls().roots.to_str().unwrap()]).await;
     assert_eq!(find_row(&report, "/")["reason"], "stale");
     assert_eq!(find_row(&report, "/bare")["fix"], "last_resort");
 }

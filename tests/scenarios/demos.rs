@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Ended, Process, Signal, all_gone, children, list_descendants};
+use meridian_tests::process::{ProcessOutput, Process, Signal, wait_for_exits, list_children, list_descendants};
 use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const DEMO_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Runs a demo to its end.
-async fn play(arguments: &[&str]) -> Ended {
+async fn play(arguments: &[&str]) -> ProcessOutput {
     let logs = tempfile::tempdir().unwrap();
     let mut all = vec!["demo"];
     all.extend(arguments);
@@ -21,15 +21,15 @@ async fn play(arguments: &[&str]) -> Ended {
     let mut seen = Vec::new();
     eventually("the demo has ended", DEMO_PATIENCE, async || {
         seen.extend(list_descendants(demo.pid()));
-        (!demo.runs()).then_some(())
+        (!demo.is_running()).then_some(())
     })
     .await;
-    all_gone(&seen).await;
-    demo.end().await
+    wait_for_exits(&seen).await;
+    demo.wait().await
 }
 
 /// Its JSON output.
-fn document(ended: &Ended) -> Value {
+fn document(ended: &ProcessOutput) -> Value {
     serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"))
 }
 
@@ -259,7 +259,7 @@ async fn interrupted_demos_leave_nothing_behind() {
     let logs = tempfile::tempdir().unwrap();
     let mut demo = Process::start(logs.path(), &["demo", "slow-origin", "--seconds", "60"]);
     let up = eventually("its clients ask", DEMO_PATIENCE, async || {
-        assert!(demo.runs(), "{}", demo.stderr());
+        assert!(demo.is_running(), "{}", demo.stderr());
         demo.stdout().contains("p99 ms").then(|| list_descendants(demo.pid()))
     })
     .await;
@@ -267,9 +267,9 @@ async fn interrupted_demos_leave_nothing_behind() {
     let home = folder(&demo);
     assert!(home.exists(), "{home:?}");
     demo.signal(Signal::INT);
-    let ended = demo.end().await;
+    let ended = demo.wait().await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
-    all_gone(&up).await;
+    wait_for_exits(&up).await;
     assert!(!home.exists(), "{home:?} is left");
 }
 
@@ -284,14 +284,14 @@ async fn killed_demos_leave_no_process() {
     .await;
     let home = folder(&demo);
     demo.signal(Signal::KILL);
-    demo.end().await;
-    all_gone(&up).await;
+    demo.wait().await;
+    wait_for_exits(&up).await;
     std::fs::remove_dir_all(home).unwrap(); // the killed demo could not remove it
 }
 
 /// The folder of a demo, from the command line of its `up`.
 fn folder(demo: &Process) -> std::path::PathBuf {
-    let up = children(demo.pid())[0];
+    let up = list_children(demo.pid())[0];
     let words = std::fs::read(format!("/proc/{up}/cmdline")).unwrap();
     let words = String::from_utf8(words).unwrap();
     let dir = words.split('\0').skip_while(|word| *word != "--dir").nth(1).unwrap();

@@ -28,14 +28,14 @@ async fn requests_for_missing_urls_leave_popular_images_stored() {
     .await;
     let mut client = Client::http1(edge.url()).await.unwrap();
     for n in 0..3 * IMAGES {
-        client.path(&format!("/image/{}", n % IMAGES)).await;
+        client.get_path(&format!("/image/{}", n % IMAGES)).await;
     }
     for n in 0..MISSING {
         for _ in 0..2 {
-            assert_eq!(client.path(&format!("/missing/{n}")).await.status, 404);
+            assert_eq!(client.get_path(&format!("/missing/{n}")).await.status, 404);
         }
         if n % 20 == 0 {
-            let image = client.path(&format!("/image/{}", n / 20 % IMAGES)).await;
+            let image = client.get_path(&format!("/image/{}", n / 20 % IMAGES)).await;
             assert!(image.cache_status().contains("; hit"), "{n}: {}", image.cache_status());
         }
     }

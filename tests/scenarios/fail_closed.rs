@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Restarts the replicas and edges after `change` has edited their configuration.
 pub(crate) async fn reconfigure(cluster: &mut Cluster, change: impl Fn(&mut toml::Table)) {
@@ -23,7 +23,7 @@ pub(crate) async fn reconfigure(cluster: &mut Cluster, change: impl Fn(&mut toml
     }
     for node in file.controls.iter().chain(&file.edges) {
         let killed = cluster.kill(&node.name);
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
     }
 }
 
@@ -47,7 +47,7 @@ async fn restart_front(cluster: &Cluster) -> String {
     let mut admin = None::<SocketAddr>;
     edit_node(cluster, "front", |front| admin = front["admin"].as_str().unwrap().parse().ok());
     let (admin, killed) = (format!("http://{}", admin.unwrap()), cluster.kill_front());
-    eventually("the new front door knows an edge", PATIENCE, async || {
+    eventually("the new front door knows an edge", WAIT_TIMEOUT, async || {
         cluster.front_pid().filter(|pid| *pid != killed)?;
         Client::try_get(&format!("{admin}/readyz?edges=1")).await.ok().filter(|it| it.status == 200)
     })

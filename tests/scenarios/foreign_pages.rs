@@ -39,7 +39,7 @@ async fn loopback_listeners_refuse_foreign_pages() {
             (&method, "127.0.0.1", &page),
         ] {
             let reply = ask(method, name, fields).await;
-            let got = (reply.status.as_u16(), reply.code());
+            let got = (reply.status.as_u16(), reply.problem_code());
             assert_eq!(got, (403, "foreign_request".to_owned()), "{method} {name} {url}");
         }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 /// Concurrent clients.
@@ -70,7 +70,7 @@ async fn drained_regions_get_no_new_clients() {
         let reply = Client::put_json(&intent, &body, Some(&token)).await;
         assert!(reply.status.is_success(), "{reply:?}");
         let want = format!("{}/style.css?x=1", cluster.edge(region).url);
-        eventually(format!("clients of fra are sent to {region}"), PATIENCE, async || {
+        eventually(format!("clients of fra are sent to {region}"), WAIT_TIMEOUT, async || {
             let reply = ask(&cluster, "fra").await;
             (reply.header("location") == Some(want.as_str())).then_some(())
         })
@@ -103,7 +103,7 @@ async fn draining_moves_clients_without_errors() {
         assert!(Client::put_json(&intent, &body, Some(&token)).await.status.is_success());
         let edge = format!("{}/", cluster.edge(region).url);
         served.lock().unwrap().clear();
-        eventually(format!("clients of nrt are served in {region}"), PATIENCE, async || {
+        eventually(format!("clients of nrt are served in {region}"), WAIT_TIMEOUT, async || {
             assert_eq!(clients.len(), CLIENTS);
             if let Some(failed) = clients.try_join_next() {
                 failed.unwrap();

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 fn answering(text: &str) -> String {
@@ -26,7 +26,7 @@ async fn get(edge: &Node, path: &str) -> Reply {
     Client::get(&format!("{}{path}", edge.url)).await
 }
 
-async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     Process::run(&[&["function"], words, &["--dir", cluster.dir().to_str().unwrap()]].concat())
         .await
 }
@@ -48,11 +48,11 @@ async fn up_reloads_a_function_when_it_is_saved() {
     for region in ["fra", "nrt"] {
         let edge = cluster.edge(region);
         let is_new = async || (get(&edge, "/").await.text() == "two").then_some(());
-        eventually("the edge has what was saved", PATIENCE, is_new).await;
+        eventually("the edge has what was saved", WAIT_TIMEOUT, is_new).await;
     }
     save(home.path(), "hello.js", "export default {\n  fetch(");
     let said = async || cluster.up().stderr().contains("function not loaded").then_some(());
-    eventually("the terminal shows the error", PATIENCE, said).await;
+    eventually("the terminal shows the error", WAIT_TIMEOUT, said).await;
     assert_eq!(get(&cluster.edge("fra"), "/").await.text(), "two");
 }
 
@@ -106,7 +106,7 @@ async fn versions_go_to_some_clients_to_all_and_back() {
     done(&cluster, &["rollback", "default"]).await;
     assert_eq!(now().await, ["one!", "one!"]);
     let gone = cluster.kill(&fra.name);
-    let fra = cluster.restarted(&gone).await;
+    let fra = cluster.wait_for_restart(&gone).await;
     assert_eq!(get(&fra, "/").await.text(), "one!", "after a restart, too");
 }
 
@@ -118,7 +118,7 @@ async fn edges_refuse_code_that_they_cannot_load() {
     done(&cluster, &["deploy", "default", file.to_str().unwrap()]).await;
 
     // As another program might write it, without a check.
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let code = "export default { fetch( {";
     let hash = sha256(code);
     let put = async |key: &str, value: serde_json::Value| {
@@ -136,7 +136,7 @@ async fn edges_refuse_code_that_they_cannot_load() {
     let fra = cluster.edge("fra");
     let token = format!("Bearer {}", cluster.token());
     let view = format!("{}/v1/functions/default", fra.admin());
-    let refused = eventually("the edge names the error", PATIENCE, async || {
+    let refused = eventually("the edge names the error", WAIT_TIMEOUT, async || {
         let view = Client::get_with(&view, &[("authorization", &token)]).await.json();
         Some(view["refused"].clone()).filter(|refused| refused["message"].is_string())
     })
@@ -160,13 +160,13 @@ async fn logs_of_all_edges_are_one() {
     assert!(lines[0].contains("fra-1") && lines[0].ends_with("saw /one"), "{text}");
     assert!(lines[1].contains("nrt-1") && lines[1].ends_with("saw /two"), "{text}");
     let shown = async || cluster.up().stderr().contains("[default] saw /two").then_some(());
-    eventually("the terminal shows the line", PATIENCE, shown).await;
+    eventually("the terminal shows the line", WAIT_TIMEOUT, shown).await;
 }
 
 #[tokio::test]
 async fn a_function_runs_at_the_clients_edge_and_not_at_the_shield() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.script_fn("/a", |seen: &Seen| {
+    origin.script_fn("/a", |seen: &ReceivedRequest| {
         let runs = seen.header("x-runs").unwrap_or("0").to_owned();
         ok(runs).header("cache-control", "max-age=60")
     });
@@ -245,7 +245,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
         }
         done(&cluster, &["rollback", "default"]).await;
         let gone = cluster.kill(&fra.name);
-        assert_eq!(get(&cluster.restarted(&gone).await, "/").await.text(), "one");
+        assert_eq!(get(&cluster.wait_for_restart(&gone).await, "/").await.text(), "one");
 
         // As if the history were full.
         let config = async |words: &[&str]| {
@@ -260,7 +260,7 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
         let mut history = config(&["get", "versions/default"]).await["value"].clone();
         history["versions"][1]["parts"] = json!(254);
         config(&["put", "versions/default", &history.to_string()]).await;
-        let control = Control::of(&cluster);
+        let control = Control::for_cluster(&cluster);
         let keys = format!("{}/v1/config?only=keys", control.url());
         let count_code = async || {
             Client::get_with(&keys, &[("authorization", control.bearer())])
@@ -301,7 +301,7 @@ async fn other_hosts_must_be_in_origin_networks() {
 #[tokio::test]
 async fn a_shield_does_not_undo_the_options_of_a_fetch() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
     let code = "export default { fetch: request => fetch(request,
         request.url.endsWith('/a') ? { cf: { cacheTags: ['own'] } } : { cache: 'no-store' }) }";
     let (file, url) = (save(home.path(), "a.js", code), origin.url());
@@ -320,7 +320,7 @@ async fn a_shield_does_not_undo_the_options_of_a_fetch() {
             get(&cluster.edge("fra"), path).await;
         }
         assert_eq!((origin.count("/a"), origin.count("/b")), (round, 2 * round));
-        Control::of(&cluster).purge_everywhere(&json!({"tag": "own"})).await;
+        Control::for_cluster(&cluster).purge_everywhere(&json!({"tag": "own"})).await;
     }
 }
 

@@ -3,7 +3,7 @@
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 500;
@@ -14,7 +14,7 @@ async fn five_hundred_misses_cost_one_origin_request() {
         (0_u32..100_000).map(|at| at.to_le_bytes()[0] ^ at.to_le_bytes()[1]).collect();
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
     origin
-        .script("/herd.bin", ok(body.clone()).header("cache-control", "max-age=600").behind(&gate));
+        .script("/herd.bin", ok(body.clone()).header("cache-control", "max-age=600").wait_for(&gate));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
 
     let edge = cluster.edge("fra");
@@ -23,7 +23,7 @@ async fn five_hundred_misses_cost_one_origin_request() {
         let url = format!("{}/herd.bin", edge.url);
         clients.spawn(async move { Client::get(&url).await });
     }
-    eventually("all clients wait", PATIENCE, async || {
+    eventually("all clients wait", WAIT_TIMEOUT, async || {
         (metric(edge.admin(), "edge_requests_in_flight").await >= CLIENTS as f64).then_some(())
     })
     .await;

@@ -4,19 +4,19 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::tls_relay::{Ending, TestAuthority, TlsRelay, with_http2};
+use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
 
 #[tokio::test]
 async fn clients_of_an_https_site_stay_in_the_cluster() {
     let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
     let server = authority.server("localhost");
-    let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let url = format!("https://localhost:{}", relay.address().rsplit_once(':').unwrap().1);
 
     // It believes what proxies say, as behind one that ends TLS.
-    origin.script_fn("/account", |seen: &Seen| {
+    origin.script_fn("/account", |seen: &ReceivedRequest| {
         let own = format!("https://{}/account", seen.header("host").unwrap());
         match seen.header("x-forwarded-proto") {
             Some("https") => ok("welcome").header("strict-transport-security", "max-age=31536000"),
@@ -24,7 +24,7 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
         }
     });
     // It compares its own address with that of the form, as Django and Rails do.
-    origin.script_fn("/login", |seen: &Seen| {
+    origin.script_fn("/login", |seen: &ReceivedRequest| {
         let own = format!("https://{}", seen.header("host").unwrap());
         let cookie = "session=7; Secure; HttpOnly";
         match seen.header("origin") {
@@ -36,7 +36,7 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
     });
     origin.script("/old", status(302).header("location", &format!("{url}/new")));
 
-    let ca = authority.trusted().roots;
+    let ca = authority.origin_tls().roots;
     let arguments = [&url, "--origin-ca", ca.to_str().unwrap(), "--regions", "fra"];
     let cluster = Cluster::start(&arguments).await;
     let site = cluster.file().site;
@@ -63,7 +63,7 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
 async fn commands_take_https_urls() {
     let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
     let server = with_http2(authority.server("localhost"));
-    let relay = TlsRelay::before(&origin.address(), server, Ending::Whole).await;
+    let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let url = format!("https://localhost:{}", relay.address().rsplit_once(':').unwrap().1);
     let page = ok("page").header("cache-control", "max-age=600");
     origin.script("/a", page);
@@ -71,7 +71,7 @@ async fn commands_take_https_urls() {
     origin.script("/map.xml", ok(map));
     let index = format!("<sitemapindex><sitemap><loc>{url}/map.xml</loc></sitemap></sitemapindex>");
     origin.script("/sitemap.xml", ok(index));
-    let ca = authority.trusted().roots;
+    let ca = authority.origin_tls().roots;
     let ca = ca.to_str().unwrap();
 
     let home = tempfile::tempdir().unwrap();

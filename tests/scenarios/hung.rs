@@ -10,9 +10,9 @@ use meridian_config::edge::Upstream;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::process::{Frozen, freeze};
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::process::{FrozenProcess, freeze};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::time::timeout;
 
 const SECRET: &str = "a-secret-of-all-the-nodes";
@@ -61,7 +61,7 @@ fn is_via(reply: &Reply, node: &str) -> bool {
 /// Answers the first request for `path` with `first`, and all others with `later`.
 fn script_twice(origin: &ScriptedOrigin, path: &str, first: Script, later: Script) {
     let is_first = AtomicBool::new(true);
-    origin.script_fn(path, move |_: &Seen| {
+    origin.script_fn(path, move |_: &ReceivedRequest| {
         if is_first.swap(false, Ordering::Relaxed) { first.clone() } else { later.clone() }
     });
 }
@@ -70,9 +70,9 @@ fn script_twice(origin: &ScriptedOrigin, path: &str, first: Script, later: Scrip
 fn script_stalls(origin: &ScriptedOrigin) {
     let never = Gate::closed();
     for path in ["/page", "/order"] {
-        script_twice(origin, path, ok("first").behind(&never), ok("second"));
+        script_twice(origin, path, ok("first").wait_for(&never), ok("second"));
     }
-    let half = ok("01234").header("content-length", "10").then_behind(&never, "56789");
+    let half = ok("01234").header("content-length", "10").then_wait_for(&never, "56789");
     let whole = ok("0123456789");
     let rest = status(206).header("content-range", "bytes 5-9/10").body("56789");
     let tag = |script: &Script, tag, cache| {
@@ -82,7 +82,7 @@ fn script_stalls(origin: &ScriptedOrigin) {
     let private = |script| tag(script, "\"1\"", "private");
     let (first, rest, all) = (public(&half), public(&rest), public(&whole));
     let is_first = AtomicBool::new(true);
-    origin.script_fn("/ranged", move |seen: &Seen| match seen.header("range") {
+    origin.script_fn("/ranged", move |seen: &ReceivedRequest| match seen.header("range") {
         _ if is_first.swap(false, Ordering::Relaxed) => first.clone(),
         Some("bytes=5-9") => rest.clone(),
         _ => all.clone(),
@@ -96,13 +96,13 @@ fn script_stalls(origin: &ScriptedOrigin) {
 /// Reads the first half of a download.
 async fn begin_download(url: &str, path: &str) -> (Client, Incoming) {
     let mut client = Client::http1(url).await.unwrap();
-    let mut body = client.open(get(path)).await.unwrap().into_body();
+    let mut body = client.send_streaming(get(path)).await.unwrap().into_body();
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "01234", "{path}");
     (client, body)
 }
 
 /// Freezes the process `pid` while requests to `url` wait for it, and checks what becomes of each.
-async fn freeze_under_requests(origin: &ScriptedOrigin, url: &str, pid: u32) -> Frozen {
+async fn freeze_under_requests(origin: &ScriptedOrigin, url: &str, pid: u32) -> FrozenProcess {
     script_stalls(origin);
     let mut downloads = Vec::new();
     for (path, _) in DOWNLOADS {
@@ -114,14 +114,14 @@ async fn freeze_under_requests(origin: &ScriptedOrigin, url: &str, pid: u32) -> 
         Client::request(Method::POST, &order, &[], Bytes::from("one book")),
         async {
             let have_arrived = || origin.count("/page") > 0 && origin.count("/order") > 0;
-            eventually("requests wait", PATIENCE, async || have_arrived().then_some(())).await;
+            eventually("requests wait", WAIT_TIMEOUT, async || have_arrived().then_some(())).await;
             freeze(pid)
         }
     );
     assert_eq!((page.status.as_u16(), page.text()), (200, "second"), "{page:?}");
     assert_eq!((order.status.as_u16(), origin.count("/order")), (504, 1), "{order:?}");
     for ((path, resumes), (_client, body)) in DOWNLOADS.into_iter().zip(downloads) {
-        let rest = timeout(scaled(PATIENCE), body.collect()).await.expect(path);
+        let rest = timeout(scaled(WAIT_TIMEOUT), body.collect()).await.expect(path);
         let rest = rest.ok().map(|rest| rest.to_bytes());
         assert_eq!(rest, resumes.then(|| Bytes::from("56789")), "{path}");
     }
@@ -131,7 +131,7 @@ async fn freeze_under_requests(origin: &ScriptedOrigin, url: &str, pid: u32) -> 
 #[tokio::test]
 async fn requests_leave_a_frozen_shield_until_it_thaws() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("other"));
+    origin.script_default(ok("other"));
     let (mut shield, edge) = start_tiers(&origin).await;
     let frozen = freeze_under_requests(&origin, edge.url(), shield.process().pid()).await;
     assert_eq!(origin.requests("/ranged")[1].header("range"), Some("bytes=5-9"));
@@ -144,7 +144,7 @@ async fn requests_leave_a_frozen_shield_until_it_thaws() {
     assert_eq!(edge.metric("edge_fetch_errors_total").await, errors, "new requests avoid it");
 
     drop(frozen);
-    eventually("the shield is used again", PATIENCE, async || {
+    eventually("the shield is used again", WAIT_TIMEOUT, async || {
         let url = format!("{}/new", edge.url());
         is_via(&Client::request(Method::POST, &url, &[], "".into()).await, "iad-1").then_some(())
     })
@@ -163,7 +163,7 @@ async fn edges_probe_a_shield_that_a_front_door_reports() {
     let report = [&from_front[..], &[("meridian-hung-edge", "iad-1")]].concat();
     let reply = Client::get_with(&url, &report).await;
     assert!(is_via(&reply, "iad-1"), "a hit, so no request has waited: {reply:?}");
-    eventually("the edge notices", PATIENCE, async || {
+    eventually("the edge notices", WAIT_TIMEOUT, async || {
         edge.process().stderr().contains("edge does not respond").then_some(())
     })
     .await;
@@ -172,7 +172,7 @@ async fn edges_probe_a_shield_that_a_front_door_reports() {
 #[tokio::test]
 async fn requests_stay_with_a_shield_whose_origin_is_slow() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/slow", ok("late").after(timer(PROBE_TIMEOUT * 3).get()));
+    origin.script("/slow", ok("late").with_delay(timer(PROBE_TIMEOUT * 3).get()));
     let (_shield, edge) = start_tiers(&origin).await;
     let reply = edge.get("/slow").await;
     assert!(reply.text() == "late" && is_via(&reply, "iad-1"), "{reply:?}");
@@ -182,11 +182,11 @@ async fn requests_stay_with_a_shield_whose_origin_is_slow() {
 #[tokio::test]
 async fn requests_leave_a_frozen_edge_without_the_control_plane() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("other"));
+    origin.script_default(ok("other"));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
     let file = cluster.file();
     for edge in &file.edges {
-        eventually(format!("{} has clients", edge.name), PATIENCE, async || {
+        eventually(format!("{} has clients", edge.name), WAIT_TIMEOUT, async || {
             let url = format!("{}/other?meridian-from={}", file.site, edge.region);
             is_via(&Client::get(&url).await, &edge.name).then_some(())
         })

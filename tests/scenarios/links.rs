@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::{Cluster, Node, address};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::process::{ProcessOutput, Process};
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use serde_json::Value;
 
 /// Origin settings with a `total_timeout` far below the default.
@@ -23,7 +23,7 @@ fn assert_short_timeout(reply: &Reply) {
 }
 
 /// Runs `meridian net`.
-async fn net(cluster: &Cluster, words: &str) -> Ended {
+async fn net(cluster: &Cluster, words: &str) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
     let mut all = vec!["net"];
     all.extend(words.split(' '));
@@ -32,7 +32,7 @@ async fn net(cluster: &Cluster, words: &str) -> Ended {
 }
 
 /// Runs `meridian net`, which must succeed.
-async fn order(cluster: &Cluster, words: &str) -> Ended {
+async fn order(cluster: &Cluster, words: &str) -> ProcessOutput {
     let ended = net(cluster, words).await;
     assert!(ended.status.success(), "{words}: {}", ended.stderr);
     ended
@@ -72,7 +72,7 @@ async fn origin() -> ScriptedOrigin {
 /// Waits until the stored response for `path` is stale.
 async fn is_stale(edge: &Node, path: &str) {
     let explain = format!("{}/v1/explain?url={path}", edge.admin());
-    eventually(format!("{path} is stale at {}", edge.name), PATIENCE, async || {
+    eventually(format!("{path} is stale at {}", edge.name), WAIT_TIMEOUT, async || {
         let reported = Client::get(&explain).await.json().to_string();
         reported.contains("\"fresh\":false").then_some(())
     })
@@ -114,15 +114,15 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
 async fn edges_without_control_lose_their_clients_but_still_serve() {
     let site = Site::small();
     let cluster = Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
     let edge = cluster.edge("fra");
     // Both directions, and each alone: lost heartbeats, and lost answers.
     for cut in ["cut fra-1 control", "cut fra-1 control --one-way", "cut control fra-1 --one-way"] {
         order(&cluster, cut).await;
-        is_steered_to(&cluster, "fra", "iad", PATIENCE).await;
+        is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
         assert_eq!(get(&edge, "/style.css").await.status, 200);
         order(&cluster, "heal").await;
-        is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+        is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
     }
 }
 
@@ -135,7 +135,7 @@ async fn front_doors_continue_without_control() {
             if steered(&cluster, region).await != cluster.edge(region).url {
                 // The cut preserves a failover.
                 order(&cluster, "heal").await;
-                is_steered_to(&cluster, region, region, PATIENCE).await;
+                is_steered_to(&cluster, region, region, WAIT_TIMEOUT).await;
                 return None;
             }
         }
@@ -145,7 +145,7 @@ async fn front_doors_continue_without_control() {
     order(&cluster, "cut edge control").await;
     assert_eq!(steered(&cluster, "fra").await, cluster.edge("fra").url, "it cannot know better");
     order(&cluster, "heal front control").await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
 }
 
 #[tokio::test]
@@ -187,11 +187,11 @@ async fn isolated_regions_serve_stored_responses() {
     assert_eq!(links.iter().filter(crosses).count(), links.len(), "{}", cut.stdout);
     // Those of the edge, and those of the region's replica, which has two with each other replica.
     assert_eq!(links.len(), 16, "{}", cut.stdout);
-    is_steered_to(&cluster, "fra", "iad", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
     assert!(get(&edge, "/style.css").await.cache_status().contains("; hit"));
     assert_eq!(get(&cluster.edge("iad"), "/img/all.png").await.status, 200);
     order(&cluster, "heal fra rest").await;
-    is_steered_to(&cluster, "fra", "fra", PATIENCE).await;
+    is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
     assert_eq!(get(&edge, "/img/all.png").await.status, 200);
 }
 
@@ -202,7 +202,7 @@ async fn restarted_nodes_keep_their_links() {
     let edge = cluster.edge("fra");
     let before = order(&cluster, "show --json").await.stdout;
     let killed = cluster.kill("origin-1");
-    cluster.restarted(&killed).await;
+    cluster.wait_for_restart(&killed).await;
     assert_eq!(get(&edge, "/style.css").await.status, 200);
     let listens = |text: &str| -> Vec<Value> {
         let reported: Value = serde_json::from_str(text).unwrap();
@@ -239,7 +239,7 @@ async fn shows_links_and_rejects_unknown_names() {
     let url = format!("{}/v1/links", cluster.file().net.unwrap());
     let body = br#"{"action":"heal"}"#.as_slice().into();
     let refused = Client::request(http::Method::POST, &url, &[], body).await;
-    assert_eq!((refused.status.as_u16(), refused.code().as_str()), (401, "unauthorized"));
+    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (401, "unauthorized"));
 }
 
 #[tokio::test]
@@ -287,7 +287,7 @@ async fn misses_take_real_round_trips() {
 async fn nodes_freeze_and_links_drop_packets_until_healed() {
     let cluster = Cluster::start(&[]).await;
     let wait_for_frozen = async |want: Value| {
-        eventually(format!("{want} are frozen"), PATIENCE, async || {
+        eventually(format!("{want} are frozen"), WAIT_TIMEOUT, async || {
             let shown: Value =
                 serde_json::from_str(&order(&cluster, "show --json").await.stdout).unwrap();
             (shown["frozen"] == want).then_some(())

@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 use meridian_config::edge::access_log::AccessLog;
 use meridian_load::plan::results::Plan;
 use meridian_load::report::Report;
-use meridian_tests::binary::meridian;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// 3,000 requests of 40 clients for 200 objects of 1 to 19,901 bytes, some more popular than
 /// others.
@@ -39,7 +39,7 @@ async fn up_and_load_say_once_that_a_debug_build_is_slow() {
     let cluster = Cluster::start(&[]).await;
     let dir = cluster.dir().to_str().unwrap();
     let load = Process::run(&["load", "--requests", "1", "--dir", dir]).await;
-    let is_debug = meridian().parent().unwrap().ends_with("debug");
+    let is_debug = meridian_binary().parent().unwrap().ends_with("debug");
     for stderr in [cluster.up().stderr(), load.stderr] {
         assert_eq!(stderr.matches("debug build").count(), usize::from(is_debug), "{stderr}");
     }
@@ -138,12 +138,12 @@ async fn plans_with_the_log_of_an_edge_from_standard_input() {
         origin.script(path, ok("page").header("cache-control", "max-age=60"));
         edge.get(path).await;
     }
-    let log = eventually("three requests are logged", PATIENCE, async || {
+    let log = eventually("three requests are logged", WAIT_TIMEOUT, async || {
         let log = edge.process().stderr();
         (log.matches("access: request").count() == 3).then_some(log)
     })
     .await;
-    let mut plan = Command::new(meridian())
+    let mut plan = Command::new(meridian_binary())
         .args(["load", "plan", "-", "--json"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -172,7 +172,7 @@ async fn plans_with_the_access_log_of_an_edge() {
             assert_eq!(edge.get(path).await.text(), "page");
         }
         edge.process().signal(Signal::TERM);
-        edge.process().end().await; // then all lines are written
+        edge.process().wait().await; // then all lines are written
         let file = edge.home().join("access.log");
         let ended = Process::run(&["load", "plan", file.to_str().unwrap(), "--json"]).await;
         let plan: Plan = serde_json::from_str(&ended.stdout)
@@ -269,7 +269,7 @@ async fn plans_with_the_rules_of_a_site_file() {
 /// A cluster in front of a server that has two pages and lists no paths. `more` goes into its site file.
 async fn start_own_server(more: &str) -> (ScriptedOrigin, Cluster, tempfile::TempDir) {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(status(404).header("cache-control", "no-store"));
+    origin.script_default(status(404).header("cache-control", "no-store"));
     for path in ["/a", "/b?page=2"] {
         origin.script(path, ok("page").header("cache-control", "max-age=3600"));
     }

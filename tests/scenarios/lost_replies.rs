@@ -8,7 +8,7 @@ use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -48,7 +48,7 @@ impl Shop {
             Some(rest.split_whitespace().next()?.to_owned())
         };
         let (address, admin) =
-            eventually("the origin says where it listens", PATIENCE, async || {
+            eventually("the origin says where it listens", WAIT_TIMEOUT, async || {
                 let said = process.stderr();
                 let line = said.lines().find(|line| line.contains("origin ready"))?.to_owned();
                 Some((named(&line, "listen")?, format!("http://{}", named(&line, "admin")?)))
@@ -106,7 +106,7 @@ async fn all_order(edges: &[EdgeProcess], key: Option<&'static str>) -> Vec<Vec<
 async fn edges(shop: &Shop) -> Vec<EdgeProcess> {
     let mut edges = Vec::new();
     for _ in 0..EDGES {
-        edges.push(EdgeProcess::before(&shop.address, |_| {}).await);
+        edges.push(EdgeProcess::in_front_of(&shop.address, |_| {}).await);
     }
     edges
 }
@@ -133,7 +133,7 @@ async fn a_hundred_orders_with_one_key_create_one_order() {
             all.iter().flatten().filter(|reply| reply.status == 409).collect();
         assert_eq!(!conflicts.is_empty(), sees_conflicts, "{duplicates}: {conflicts:?}");
         for conflict in conflicts {
-            assert_eq!(conflict.code(), "idempotency_in_flight");
+            assert_eq!(conflict.problem_code(), "idempotency_in_flight");
             assert!(conflict.header("retry-after").is_some(), "{conflict:?}");
         }
         let mut retried = 0.0;

@@ -34,7 +34,7 @@ async fn memory_matches_the_stores_count() {
         if n == FIRST {
             before = (resident(), edge.metric("edge_store_bytes").await);
         }
-        assert_eq!(client.path(&format!("/{n}")).await.status, 200);
+        assert_eq!(client.get_path(&format!("/{n}")).await.status, 200);
     }
     let took = resident() - before.0;
     let counted = edge.metric("edge_store_bytes").await - before.1;

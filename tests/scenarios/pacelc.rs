@@ -4,7 +4,7 @@ use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 async fn meridian(cluster: &Cluster, words: &[&str]) -> String {
@@ -27,13 +27,13 @@ async fn partitions_have_their_own_rows() {
     let controls = Control::all(&cluster);
     let third = controls.get(2).unwrap();
     let tag = json!({ "tag": "a" });
-    eventually("purges are counted as healthy", PATIENCE, async || {
+    eventually("purges are counted as healthy", WAIT_TIMEOUT, async || {
         third.purge(&tag, "").await;
         row(third, "purge", "healthy").await
     })
     .await;
     meridian(&cluster, &["net", "cut", "control-3", "control"]).await;
-    let cut = eventually("purges fail for want of a majority", PATIENCE, async || {
+    let cut = eventually("purges fail for want of a majority", WAIT_TIMEOUT, async || {
         drop(third.try_purge(&tag, "", None).await);
         let row = row(third, "purge", "partitioned").await?;
         (row["error_share"].as_f64()? > 0.5).then_some(row)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::raw_h2::{Outcome, RawH2};
+use meridian_tests::raw_h2::{H2Outcome, RawH2};
 
 const TIME: Duration = Duration::from_millis(500);
 
@@ -26,9 +26,9 @@ async fn every_listener_slows_down_clients_that_only_ping() {
             for _ in 0..100 {
                 client.ping().await;
             }
-            client.open(2 * request + 1, &GET, true).await;
+            client.open_stream(2 * request + 1, &GET, true).await;
             let outcome = client.outcome(2 * request + 1).await;
-            assert!(matches!(outcome, Outcome::Answered(..)), "{listener}: {outcome:?}");
+            assert!(matches!(outcome, H2Outcome::Response(..)), "{listener}: {outcome:?}");
         }
         let answered = client.ping_for(100, TIME).await;
         assert!((100..MAX_ANSWERS).contains(&answered), "{listener} answered {answered} pings");

@@ -7,9 +7,9 @@ use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, Signal, freeze, send};
-use meridian_tests::wait::{PATIENCE, eventually};
-use meridian_tests::writers::{Writers, holds_each_once};
+use meridian_tests::process::{Process, Signal, freeze, send_signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 
@@ -59,7 +59,7 @@ async fn isolated_edges_are_named_and_catch_up() {
             net(&cluster, &["heal"]).await;
         }
         drop(frozen);
-        Control::of(&cluster).applied_everywhere(&id, PATIENCE).await;
+        Control::for_cluster(&cluster).wait_until_applied(&id, WAIT_TIMEOUT).await;
         assert!(!is_hit(&get(&away, "/page").await), "a purged page was a hit afterwards");
         assert!(is_hit(&get(&away, "/page").await));
     }
@@ -81,8 +81,8 @@ async fn purge_without(cluster: &Cluster, away: &Node, key: &str) -> String {
     }
 
     // Waits that must time out are short, so they repeat one purge that the other edges have applied.
-    let (control, order) = (Control::of(cluster), json!({"tag": "page"}));
-    let receipt = eventually("the other edges have applied the purge", PATIENCE, async || {
+    let (control, order) = (Control::for_cluster(cluster), json!({"tag": "page"}));
+    let receipt = eventually("the other edges have applied the purge", WAIT_TIMEOUT, async || {
         let began = Instant::now();
         let reply = control.try_purge(&order, "ack=effective&timeout=500ms", Some(key)).await;
         let receipt = reply.unwrap().json();
@@ -107,7 +107,7 @@ async fn purge_without(cluster: &Cluster, away: &Node, key: &str) -> String {
 #[tokio::test]
 async fn a_hundred_requests_with_one_key_create_one_purge() {
     let cluster = Cluster::start(&["--regions", "fra"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let mut clients = JoinSet::new();
     for _ in 0..100 {
         let control = control.clone();
@@ -130,7 +130,7 @@ async fn a_hundred_requests_with_one_key_create_one_purge() {
     let quoted = control.try_purge(&json!({"tag": "a"}), "", Some("\"one-key\"")).await.unwrap();
     assert_eq!(quoted.json()["id"], first[0]["id"], "{quoted:?}");
     let other = control.try_purge(&json!({"tag": "b"}), "", Some("one-key")).await.unwrap();
-    assert_eq!((other.status.as_u16(), other.code()), (422, "idempotency_mismatch".to_owned()));
+    assert_eq!((other.status.as_u16(), other.problem_code()), (422, "idempotency_mismatch".to_owned()));
     assert_eq!(control.history().await.len(), 1);
 }
 
@@ -145,20 +145,20 @@ async fn writing_while_killing() {
     const WRITERS: usize = 8;
     const DEATHS: usize = 10;
     let mut cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let writers = Writers::start(std::slice::from_ref(&control), WRITERS);
     for _ in 0..DEATHS {
         let before = control.history().await.len();
         let what = "purges are accepted";
-        eventually(what, PATIENCE, async || {
+        eventually(what, WAIT_TIMEOUT, async || {
             (control.history().await.len() > before + WRITERS).then_some(())
         })
         .await;
         let killed = cluster.kill("control-1");
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
     }
     let accepted = writers.stop().await;
-    holds_each_once(&control.history().await, &accepted);
+    assert_each_once(&control.history().await, &accepted);
     assert!(accepted.len() > DEATHS * WRITERS, "{}", accepted.len());
     control.purge_everywhere(&json!({"tag": "last"})).await;
 }
@@ -172,7 +172,7 @@ async fn catches_up_exactly_with_100000_missed_purges() {
     const BATCH: usize = 1_000;
     let origin = ScriptedOrigin::start().await;
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let away = cluster.edge("nrt");
     let paths: Vec<String> = (0..PAGES).map(|at| format!("/page/{at}")).collect();
     for (at, path) in paths.iter().enumerate() {
@@ -191,7 +191,7 @@ async fn catches_up_exactly_with_100000_missed_purges() {
         let tags = of_pages.next().into_iter().chain(others).take(BATCH);
         json!({"selectors": tags.map(|tag| json!({"tag": tag})).collect::<Vec<_>>()})
     });
-    control.purge_in_turn(batches).await;
+    control.purge_sequentially(batches).await;
     let last = control.purge(&json!({"tag": "last"}), "ack=none").await;
     for path in &paths {
         assert!(is_hit(&get(&away, path).await), "{path}: it cannot know of any purge");
@@ -199,7 +199,7 @@ async fn catches_up_exactly_with_100000_missed_purges() {
 
     net(&cluster, &["heal"]).await;
     let began = Instant::now();
-    control.applied_everywhere(last["id"].as_str().unwrap(), PATIENCE).await;
+    control.wait_until_applied(last["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
     eprintln!("caught up in {:?}", began.elapsed());
     for (at, path) in paths.iter().enumerate() {
         let reply = get(&away, path).await;
@@ -217,7 +217,7 @@ async fn order_alone(control: &Control, tags: Vec<String>) {
     for share in tags.chunks(tags.len().div_ceil(WRITERS)) {
         let (control, share) = (control.clone(), share.to_vec());
         writers.spawn(async move {
-            control.purge_in_turn(share.into_iter().map(|tag| json!({"tag": tag}))).await;
+            control.purge_sequentially(share.into_iter().map(|tag| json!({"tag": tag}))).await;
         });
     }
     writers.join_all().await;
@@ -231,14 +231,14 @@ async fn restoring_the_control_node_drops_everything_once() {
     script(&origin, "/page", "page");
     let words = [&origin.url(), "--regions", "fra,iad", "--replicas", "1"];
     let mut cluster = Cluster::start(&words).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let edges = cluster.file().edges;
     for edge in &edges {
         warm(edge, "/page").await;
     }
     control.purge_everywhere(&json!({"tag": "before-the-copy"})).await;
     let killed = cluster.kill("control-1");
-    let control_node = cluster.restarted(&killed).await;
+    let control_node = cluster.wait_for_restart(&killed).await;
     control.purge_everywhere(&json!({"tag": "after-a-restart"})).await;
     for edge in &edges {
         assert!(is_hit(&get(edge, "/page").await), "a restart alone costs nothing");
@@ -253,12 +253,12 @@ async fn restoring_the_control_node_drops_everything_once() {
     let frozen = freeze(control_node.pid.unwrap());
     std::fs::rename(&data, cluster.dir().join("newer")).unwrap();
     std::fs::rename(&older, &data).unwrap();
-    send(control_node.pid.unwrap(), Signal::KILL);
+    send_signal(control_node.pid.unwrap(), Signal::KILL);
     drop(frozen);
-    cluster.restarted(&control_node).await;
+    cluster.wait_for_restart(&control_node).await;
 
     for edge in &edges {
-        eventually("everything is dropped", PATIENCE, async || {
+        eventually("everything is dropped", WAIT_TIMEOUT, async || {
             (!is_hit(&get(edge, "/page").await)).then_some(())
         })
         .await;

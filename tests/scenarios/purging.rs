@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use meridian_tests::client::{Client, Reply, get, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -24,7 +24,7 @@ impl World {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
         let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,iad,nrt"]).await;
-        let control = Control::of(&cluster);
+        let control = Control::for_cluster(&cluster);
         let mut edges = Vec::new();
         for edge in cluster.file().edges {
             edges.push(Client::http1(&edge.url).await.unwrap());
@@ -36,8 +36,8 @@ impl World {
     async fn warm(&mut self) {
         for edge in &mut self.edges {
             for (path, _) in PAGES {
-                edge.path(path).await;
-                let warm = edge.path(path).await;
+                edge.get_path(path).await;
+                let warm = edge.get_path(path).await;
                 assert!(is_hit(&warm), "{path}: {warm:?}");
             }
         }
@@ -49,7 +49,7 @@ const PAGES: [(&str, &str); 4] =
     [("/a/one", "red blue"), ("/a/two", "blue"), ("/b/one", "red"), ("/b/two?x=1", "")];
 
 /// A page with validation.
-fn page(tags: &'static str) -> impl Fn(&Seen) -> Script {
+fn page(tags: &'static str) -> impl Fn(&ReceivedRequest) -> Script {
     move |asked| {
         let script = match asked.header("if-none-match") {
             Some("\"same\"") => status(304),
@@ -103,8 +103,8 @@ async fn purges_apply_to_matching_pages_at_every_edge() {
             for edge in &mut world.edges {
                 for path in &about {
                     let what = format!("{order} is seen for {path}");
-                    let reply = eventually(what, PATIENCE, async || {
-                        let reply = edge.path(path).await;
+                    let reply = eventually(what, WAIT_TIMEOUT, async || {
+                        let reply = edge.get_path(path).await;
                         (!is_hit(&reply)).then_some(reply)
                     })
                     .await;
@@ -115,10 +115,10 @@ async fn purges_apply_to_matching_pages_at_every_edge() {
                 }
             }
             slowest = slowest.max(accepted.elapsed());
-            world.control.applied_everywhere(receipt["id"].as_str().unwrap(), PATIENCE).await;
+            world.control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
             for edge in &mut world.edges {
                 for (path, _) in PAGES {
-                    let reply = edge.path(path).await;
+                    let reply = edge.get_path(path).await;
                     assert!(is_hit(&reply), "{order} is about {path}: {reply:?}");
                 }
             }
@@ -171,8 +171,8 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
     world.origin.script(
         path,
         tagged(match point {
-            Point::BeforeTheHead => ok("old bytes").behind(&gate),
-            Point::WithinTheBody => ok("old ").then_behind(&gate, "bytes"),
+            Point::BeforeTheHead => ok("old bytes").wait_for(&gate),
+            Point::WithinTheBody => ok("old ").then_wait_for(&gate, "bytes"),
         }),
     );
     let mut early = JoinSet::new();
@@ -180,7 +180,7 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
         let url = url.clone();
         early.spawn(async move { Client::get(&url).await });
     }
-    eventually("every edge fetches", PATIENCE, async || {
+    eventually("every edge fetches", WAIT_TIMEOUT, async || {
         (world.origin.count(path) == edges.len()).then_some(())
     })
     .await;
@@ -188,7 +188,7 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
         for url in &edges {
             // A follower has the head, so the leader has the tags.
             let mut follower = Client::http1(url).await.unwrap();
-            assert_eq!(follower.open(get(path)).await.unwrap().status(), 200);
+            assert_eq!(follower.send_streaming(get(path)).await.unwrap().status(), 200);
         }
     }
 
@@ -205,7 +205,7 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
     let waits = point == Point::BeforeTheHead && order.get("tag").is_some();
     if waits {
         for edge in world.cluster.file().edges {
-            eventually("two more wait for the fetch", PATIENCE, async || {
+            eventually("two more wait for the fetch", WAIT_TIMEOUT, async || {
                 (metric(edge.admin(), "edge_requests_in_flight").await >= 3.0).then_some(())
             })
             .await;
@@ -244,9 +244,9 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
     assert!(!purged.stdout.contains("pending"), "{}", purged.stdout);
     for edge in &mut world.edges {
         for (path, again) in [("/a/one", true), ("/a/two", true), ("/b/one", true)] {
-            assert_eq!(is_hit(&edge.path(path).await), !again, "{path}");
+            assert_eq!(is_hit(&edge.get_path(path).await), !again, "{path}");
         }
-        assert!(is_hit(&edge.path("/b/two?x=1").await));
+        assert!(is_hit(&edge.get_path("/b/two?x=1").await));
     }
 
     let soft = purge(&["--all", "--soft", "--wait", "quorum", "--json"]).await;
@@ -281,8 +281,8 @@ async fn tags_are_typed_as_the_origin_spells_them() {
     for tag in ["sale", "été", "new arrivals"] {
         for typed in [true, false] {
             for edge in &mut world.edges {
-                edge.path("/a").await;
-                assert!(is_hit(&edge.path("/a").await));
+                edge.get_path("/a").await;
+                assert!(is_hit(&edge.get_path("/a").await));
             }
             if typed {
                 let purged =
@@ -292,7 +292,7 @@ async fn tags_are_typed_as_the_origin_spells_them() {
                 world.control.purge_everywhere(&json!({"tag": tag})).await;
             }
             for edge in &mut world.edges {
-                assert!(!is_hit(&edge.path("/a").await), "{tag:?} names it, typed: {typed}");
+                assert!(!is_hit(&edge.get_path("/a").await), "{tag:?} names it, typed: {typed}");
             }
         }
     }

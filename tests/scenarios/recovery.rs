@@ -2,9 +2,9 @@
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, Node};
-use meridian_tests::process::{Process, Signal, send};
+use meridian_tests::process::{Process, Signal, send_signal};
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 async fn get(edge: &Node, path: &str) -> meridian_tests::client::Reply {
     Client::get(&format!("{}{path}", edge.url)).await
@@ -23,12 +23,12 @@ async fn killed_edges_are_restarted() {
     assert!(stored.cache_status().contains("; hit"), "{stored:?}");
     assert_eq!(get(&other, "/img/all.png").await.status, 200);
 
-    let back = cluster.restarted(&killed).await;
+    let back = cluster.wait_for_restart(&killed).await;
     let empty = get(&back, "/style.css").await;
     assert_eq!(empty.status, 200);
     assert!(empty.cache_status().contains("fwd=uri-miss"), "{empty:?}");
     let front = format!("{}/style.css", cluster.file().front);
-    eventually("the front door sends clients to it again", PATIENCE, async || {
+    eventually("the front door sends clients to it again", WAIT_TIMEOUT, async || {
         let reply = Client::get_with(&front, &[("meridian-from", "fra")]).await;
         (reply.header("location") == Some(format!("{}/style.css", back.url).as_str())).then_some(())
     })
@@ -62,10 +62,10 @@ async fn edges_and_front_door_continue_without_control() {
     cluster.tolerate_failover("clients of fra keep their edge", steered).await;
 
     for node in &killed {
-        cluster.restarted(node).await;
+        cluster.wait_for_restart(node).await;
     }
     let [back, ..] = &killed;
-    eventually("both edges are registered", PATIENCE, async || {
+    eventually("both edges are registered", WAIT_TIMEOUT, async || {
         let edges = Client::get(&format!("{}/v1/edges", back.url)).await.json().to_string();
         (edges.contains("\"fra-1\"") && edges.contains("\"iad-1\"")).then_some(())
     })
@@ -87,7 +87,7 @@ async fn edges_serve_stored_responses_without_the_origin() {
     assert!(stored.cache_status().contains("; hit"), "{stored:?}");
     assert_eq!(stored.body, before.body);
 
-    let back = cluster.restarted(&killed).await;
+    let back = cluster.wait_for_restart(&killed).await;
     assert_eq!(Client::get(&format!("{}/img/all.png", back.url)).await.status, 200);
     assert_eq!(get(&edge, "/img/all.png").await.status, 200);
 }
@@ -97,7 +97,7 @@ async fn a_killed_front_door_is_restarted() {
     let cluster = Cluster::start(&["--regions", "fra"]).await;
     let front = format!("{}/", cluster.file().front);
     let killed = cluster.kill_front();
-    eventually("the front door answers again", PATIENCE, async || {
+    eventually("the front door answers again", WAIT_TIMEOUT, async || {
         let reply = Client::try_get(&front).await.ok()?;
         (reply.status == 307 && cluster.front_pid() != Some(killed)).then_some(())
     })
@@ -108,8 +108,8 @@ async fn a_killed_front_door_is_restarted() {
 async fn stopping_edges_unregister_first() {
     let mut cluster = Cluster::start(&["--regions", "fra,iad"]).await;
     let ended = cluster.file().node("fra-1").clone();
-    send(ended.pid.unwrap(), Signal::TERM);
-    cluster.restarted(&ended).await;
+    send_signal(ended.pid.unwrap(), Signal::TERM);
+    cluster.wait_for_restart(&ended).await;
     let log = std::fs::read_to_string(cluster.dir().join("log/fra-1.log")).unwrap();
     assert!(log.contains("unregistered from the control plane"), "{log}");
 }
@@ -123,7 +123,7 @@ async fn goes_on_with_another_site_after_everything_crashed() {
         let ended = Process::run(&[&words[..], &["--dir", &dir]].concat()).await;
         assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     }
-    cluster.crash(&[site.argument(), "--regions", "fra", "--replicas", "1"]).await;
+    cluster.crash_and_restart(&[site.argument(), "--regions", "fra", "--replicas", "1"]).await;
     assert_eq!(get(&cluster.edge("fra"), "/style.css").await.status, 200);
     let register = format!("{}/v1/edges", cluster.file().controls[0].url);
     let edges = Client::get(&register).await.json();

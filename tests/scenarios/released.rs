@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use http::Method;
-use meridian_tests::binary::meridian;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use socket2::Socket;
 use tempfile::TempDir;
@@ -50,7 +50,7 @@ async fn client(dir: &Path, action: &str) -> Answers {
     let run = Command::new("bash")
         .arg(released("client.sh"))
         .arg(action)
-        .env("PROGRAM", meridian())
+        .env("PROGRAM", meridian_binary())
         .env("MERIDIAN_DIR", dir)
         .env_remove("MERIDIAN_TOKEN")
         .stdin(Stdio::null())
@@ -188,7 +188,7 @@ async fn opens_data_of_a_released_single_replica() {
 /// Checks that the edge has the function secret and the signing key that `6eb5281c/record` stored.
 async fn assert_secrets_work(cluster: &Cluster, key_file: &Path) {
     let edge = cluster.edge("fra").url;
-    eventually("the function has its secret", PATIENCE, async || {
+    eventually("the function has its secret", WAIT_TIMEOUT, async || {
         let reply = Client::try_get(&format!("{edge}/key")).await.ok()?;
         (reply.text() == "terces-noitcnuf").then_some(())
     })
@@ -210,7 +210,7 @@ async fn encrypts_the_secrets_that_a_released_up_stored_in_clear_text() {
     assert_secrets_work(&cluster, &key_file).await;
 
     let site =
-        Client::get(&format!("{}/v1/config/site/default", Control::of(&cluster).url())).await;
+        Client::get(&format!("{}/v1/config/site/default", Control::for_cluster(&cluster).url())).await;
     let at_edge = Client::get(&format!("{}/v1/sites/default", cluster.edge("fra").admin())).await;
     for reply in [&site, &at_edge] {
         let is_shown = secrets.iter().any(|secret| reply.text().contains(secret));
@@ -223,9 +223,9 @@ async fn encrypts_the_secrets_that_a_released_up_stored_in_clear_text() {
     let (edited, dir) = (edited.to_string(), cluster.dir().to_str().unwrap().to_owned());
     let put = Process::run(&["config", "put", "site/default", &edited, "--dir", &dir]).await;
     assert!(put.status.success(), "{put:?}");
-    cluster.crash(&arguments).await;
+    cluster.crash_and_restart(&arguments).await;
     let url = format!("{}/v1/sites/default", cluster.edge("fra").admin());
-    eventually("the edge has the edited site", PATIENCE, async || {
+    eventually("the edge has the edited site", WAIT_TIMEOUT, async || {
         Client::get(&url).await.json().get("stale_max").map(drop)
     })
     .await;
@@ -237,8 +237,8 @@ async fn started(home: &Path, role: &str, config: &Path, admin: &str) -> Process
     let logs = home.join(format!("log-{}", config.file_stem().unwrap().to_str().unwrap()));
     fs::create_dir(&logs).unwrap();
     let mut process = Process::start(&logs, &[role, "--config", config.to_str().unwrap()]);
-    eventually(format!("{config:?} is ready"), PATIENCE, async || {
-        assert!(process.runs(), "{config:?} has ended:\n{}", process.stderr());
+    eventually(format!("{config:?} is ready"), WAIT_TIMEOUT, async || {
+        assert!(process.is_running(), "{config:?} has ended:\n{}", process.stderr());
         let answer = Client::try_get(&format!("http://{admin}/readyz")).await;
         answer.ok().filter(|answer| answer.status == 200)
     })
@@ -252,7 +252,7 @@ async fn register_again(dir: &Path, edges: &str) {
     let nowhere = "http://127.0.0.1:1";
     let edge = json!({"name": "old-1", "region": "fra", "city": "", "location": [0, 0], "url": nowhere, "admin": nowhere});
     let token = [("authorization", "Bearer a-token-for-everything")];
-    let registered = eventually("the edge is registered", PATIENCE, async || {
+    let registered = eventually("the edge is registered", WAIT_TIMEOUT, async || {
         let answer = Client::request(Method::POST, edges, &token, edge.to_string().into()).await;
         answer.status.is_success().then(|| answer.json())
     })
@@ -268,12 +268,12 @@ async fn edges_get_the_purges_that_a_release_folded() {
     for (kind, replicas) in [("single", 1), ("ap", 3)] {
         let home = unpacked(kind).await;
         let dir = home.path().join("meridian");
-        let ports: Vec<Socket> = (0..3).map(|_| port()).collect();
-        let at = bound(&ports[0]);
+        let ports: Vec<Socket> = (0..3).map(|_| reserve_port()).collect();
+        let at = bound_address(&ports[0]);
         let names: Vec<String> = (1..=replicas).map(|n| format!("control-{n}")).collect();
         let peers = names.iter().zip(&ports).skip(1);
         let peers: String =
-            peers.map(|(name, port)| format!("{name} = \"{}\"\n", bound(port))).collect();
+            peers.map(|(name, port)| format!("{name} = \"{}\"\n", bound_address(port))).collect();
         let class = if kind == "ap" { "ap" } else { "cp" };
         fs::write(dir.join("token"), "a-token-for-everything").unwrap();
         let config = dir.join("control.toml");
@@ -295,7 +295,7 @@ async fn edges_get_the_purges_that_a_release_folded() {
 
 #[tokio::test]
 async fn edges_start_with_the_sites_that_a_release_kept() {
-    let (home, origin, silent) = (unpacked("cp").await, ScriptedOrigin::start().await, port());
+    let (home, origin, silent) = (unpacked("cp").await, ScriptedOrigin::start().await, reserve_port());
     let dir = home.path().join("meridian");
     let (token, state) = (dir.join("token"), dir.join("data/fra-1"));
     fs::write(&token, "a-token-of-scope-edge").unwrap();
@@ -304,7 +304,7 @@ async fn edges_start_with_the_sites_that_a_release_kept() {
     );
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.peers
-            .insert("control-1".parse().unwrap(), bound(&silent).to_string().parse().unwrap());
+            .insert("control-1".parse().unwrap(), bound_address(&silent).to_string().parse().unwrap());
         edge.control = Some(toml::from_str(&follow).unwrap());
     })
     .await;
@@ -333,10 +333,10 @@ async fn configuration_files_of_a_release_work_together() {
     let home = tempfile::tempdir().unwrap();
     // Tests use free ports. 5300 comes first, as a free port may begin with it.
     let ports = [5300, 8070, 8080, 8081, 8085, 8090, 9070, 9080, 9081, 9085];
-    let ports = ports.map(|old| (format!("127.0.0.1:{old}"), port()));
+    let ports = ports.map(|old| (format!("127.0.0.1:{old}"), reserve_port()));
     let renamed = |text: String| {
         let new = |text: String, (old, new): &(String, Socket)| {
-            text.replace(old, &bound(new).to_string())
+            text.replace(old, &bound_address(new).to_string())
         };
         ports.iter().fold(text, new)
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::process::{ProcessOutput, Process};
 use meridian_tests::site::Site;
 use meridian_tests::wait::pause;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// Pages whose styles, modules and images refer to each other, some in cycles.
 fn shop() -> Site {
     let text = |text: &str| text.as_bytes().to_vec();
-    Site::of([
+    Site::from_files([
         (
             "/index.html",
             text(
@@ -38,7 +38,7 @@ fn shop() -> Site {
     ])
 }
 
-async fn meridian(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn meridian(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
     Process::run(&[words, &["--dir", dir]].concat()).await
 }
@@ -94,7 +94,7 @@ async fn releases_are_effective_at_once_and_keep_old_assets() {
     assert_eq!(style.header("cache-control"), Some("public, max-age=31536000, immutable"));
     everywhere(&cluster, "/about/").await;
 
-    fs::write(site.folder().join("css/theme/base.css"), "body { color: red }").unwrap();
+    fs::write(site.dir().join("css/theme/base.css"), "body { color: red }").unwrap();
     let second = reported(&cluster, &["publish", site.argument()]).await;
     assert_eq!(second["changed"], json!(["/css/app.css", "/css/theme/base.css", "/index.html"]));
     assert_eq!(second["sent"][0]["contents"], json!(3), "only what no release had: {second}");
@@ -133,7 +133,7 @@ async fn releases_are_effective_at_once_and_keep_old_assets() {
 async fn a_killed_origin_serves_one_complete_release() {
     let site = shop();
     let mut cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
-    let file = site.folder().join("css/theme/base.css");
+    let file = site.dir().join("css/theme/base.css");
     fs::write(&file, "body { color: red }").unwrap();
     let first = reported(&cluster, &["publish", site.argument()]).await["release"].clone();
     let style = |n: u32| format!("body {{ color: red; order: {n} }}");
@@ -148,7 +148,7 @@ async fn a_killed_origin_serves_one_complete_release() {
         let publishing = ["publish", site.argument()];
         let (killed, published) = tokio::join!(killing, reported(&cluster, &publishing));
         known.push(published["release"].clone());
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
         let list = format!("{}/v1/releases", origin.admin());
         assert_eq!(
             Client::get(&list).await.json()["current"],
@@ -169,13 +169,13 @@ async fn up_starts_with_a_damaged_release_and_names_it() {
     let arguments = [site.argument(), "--regions", "fra", "--replicas", "1"];
     let mut cluster = Cluster::start(&arguments).await;
     let first = reported(&cluster, &["publish", site.argument()]).await;
-    fs::write(site.folder().join("css/theme/base.css"), "body { color: red }").unwrap();
+    fs::write(site.dir().join("css/theme/base.css"), "body { color: red }").unwrap();
     reported(&cluster, &["publish", site.argument()]).await;
     let page = everywhere(&cluster, "/").await;
     let first = first["release"].as_str().unwrap();
     let manifest = format!("data/origin-1/releases/manifests/{first}.json");
     fs::write(cluster.dir().join(manifest), "{").unwrap();
-    cluster.crash(&arguments).await;
+    cluster.crash_and_restart(&arguments).await;
     assert_eq!(everywhere(&cluster, "/").await.body, page.body);
     let shown = cluster.up().stderr();
     let line = shown.lines().find(|line| line.contains("publish it again"));

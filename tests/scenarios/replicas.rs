@@ -6,10 +6,10 @@ use std::time::Instant;
 use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::linear::{Recorded, Register, RegisterCall, Written, is_linearizable};
+use meridian_tests::linear::{RecordedCall, Register, RegisterCall, WriteOutcome, is_linearizable};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
-use meridian_tests::writers::{Writers, holds_each_once};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
+use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ async fn status(control: &Control) -> Option<Value> {
 
 /// The leader, once all reachable replicas agree on it.
 async fn leader(controls: &[Control]) -> String {
-    eventually("the replicas have a leader", PATIENCE, async || {
+    eventually("the replicas have a leader", WAIT_TIMEOUT, async || {
         let mut names = Vec::new();
         for control in controls {
             names.push(status(control).await?["leader"].as_str()?.to_owned());
@@ -71,20 +71,20 @@ async fn dying() {
         let leader = leader(&controls).await;
         let killed = cluster.kill(&leader);
         let others: Vec<Control> =
-            Control::all(&cluster).into_iter().filter(|one| !one.is(&killed.url)).collect();
-        eventually(format!("others go on after death {death}"), PATIENCE, async || {
+            Control::all(&cluster).into_iter().filter(|one| !one.has_url(&killed.url)).collect();
+        eventually(format!("others go on after death {death}"), WAIT_TIMEOUT, async || {
             let order = json!({"tag": "other"});
             let reply = others.first()?.try_purge(&order, "", Some("other")).await.ok()?;
             (reply.status == 202).then_some(())
         })
         .await;
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
     }
     let accepted = writers.stop().await;
     leader(&controls).await;
     let mut history = same_history(&controls).await;
     history.retain(|purge| purge["selectors"][0]["tag"] != "other");
-    holds_each_once(&history, &accepted);
+    assert_each_once(&history, &accepted);
     assert!(accepted.len() > DEATHS * WRITERS, "{}", accepted.len());
     controls.first().unwrap().purge_everywhere(&json!({"tag": "last"})).await;
 }
@@ -100,7 +100,7 @@ async fn dying_together() {
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, 4);
     for round in 0..3 {
-        eventually(format!("purges are accepted in round {round}"), PATIENCE, async || {
+        eventually(format!("purges are accepted in round {round}"), WAIT_TIMEOUT, async || {
             let reply =
                 controls.first()?.try_purge(&json!({"tag": "other"}), "", None).await.ok()?;
             (reply.status == 202).then_some(())
@@ -109,14 +109,14 @@ async fn dying_together() {
         let names = ["control-1", "control-2", "control-3"];
         let killed: Vec<_> = names.iter().map(|name| cluster.kill(name)).collect();
         for node in killed {
-            cluster.restarted(&node).await;
+            cluster.wait_for_restart(&node).await;
         }
     }
     let accepted = writers.stop().await;
     leader(&controls).await;
     let mut history = same_history(&controls).await;
     history.retain(|purge| purge["selectors"][0]["tag"] != "other");
-    holds_each_once(&history, &accepted);
+    assert_each_once(&history, &accepted);
     controls.first().unwrap().purge_everywhere(&json!({"tag": "last"})).await;
 }
 
@@ -136,7 +136,7 @@ async fn minorities_refuse_in_time_and_catch_up() {
     let (cut_off, other) = (&controls[at], &controls[(at + 1) % names.len()]);
 
     // What it begins in the moment of the cut has an unknown outcome.
-    eventually("it knows that it is alone", PATIENCE, async || {
+    eventually("it knows that it is alone", WAIT_TIMEOUT, async || {
         let reply = cut_off.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
         (reply.status == 503).then_some(())
     })
@@ -150,20 +150,20 @@ async fn minorities_refuse_in_time_and_catch_up() {
     for (method, target, body) in calls {
         let reply = cut_off.send(method.clone(), target, &[], body).await.unwrap();
         assert_eq!(
-            (reply.status.as_u16(), reply.code()),
+            (reply.status.as_u16(), reply.problem_code()),
             (503, "no_quorum".to_owned()),
             "{target}"
         );
         assert!(reply.header("retry-after").is_some(), "{reply:?}");
     }
-    eventually("the majority takes the write", PATIENCE, async || {
+    eventually("the majority takes the write", WAIT_TIMEOUT, async || {
         let put = other.send(Method::PUT, "/v1/config/a", &[], r#"{"value":3}"#).await.ok()?;
         (put.status == 200).then_some(())
     })
     .await;
     net(&cluster, &["heal"]).await;
     for control in &controls {
-        eventually("it tells what the majority wrote", PATIENCE, async || {
+        eventually("it tells what the majority wrote", WAIT_TIMEOUT, async || {
             let reply = control.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
             let reported = reply.status == 200 && reply.json()["value"] == 3;
             reported.then_some(())
@@ -198,7 +198,7 @@ async fn five_replicas_tolerate_two_failures_and_one_way_links() {
         let headers = [("consistency", level)];
         let want = format!("level={level}; basis={basis}; term=");
         // The leader has no lease while any one of the three is late.
-        eventually(format!("a read reports {want}"), PATIENCE, async || {
+        eventually(format!("a read reports {want}"), WAIT_TIMEOUT, async || {
             let reply = at(others[1]).call(Method::GET, "/v1/purges", &headers, "").await;
             reply.header("meridian-consistency")?.starts_with(&want).then_some(())
         })
@@ -216,7 +216,7 @@ async fn five_replicas_tolerate_two_failures_and_one_way_links() {
 
 /// Waits until `control` accepts the purge of a tag.
 async fn takes(control: &Control, tag: &str) {
-    eventually(format!("{tag} is purged"), PATIENCE, async || {
+    eventually(format!("{tag} is purged"), WAIT_TIMEOUT, async || {
         let reply = control.try_purge(&json!({ "tag": tag }), "", Some(tag)).await.ok()?;
         (reply.status == 202).then_some(())
     })
@@ -225,9 +225,9 @@ async fn takes(control: &Control, tag: &str) {
 
 /// Waits until `control` reports that it has no majority, which it may have had a moment ago.
 async fn reads_nothing(control: &Control) {
-    eventually("it has no majority", PATIENCE, async || {
+    eventually("it has no majority", WAIT_TIMEOUT, async || {
         let reply = control.send(Method::GET, "/v1/config/none", &[], "").await.ok()?;
-        (reply.status == 503 && reply.code() == "no_quorum").then_some(())
+        (reply.status == 503 && reply.problem_code() == "no_quorum").then_some(())
     })
     .await;
 }
@@ -237,7 +237,7 @@ async fn refuses(control: &Control) {
     reads_nothing(control).await;
     let order = json!({"tag": "refused"});
     let reply = control.try_purge(&order, "", None).await.unwrap();
-    assert_eq!((reply.status.as_u16(), reply.code()), (503, "no_quorum".to_owned()), "{reply:?}");
+    assert_eq!((reply.status.as_u16(), reply.problem_code()), (503, "no_quorum".to_owned()), "{reply:?}");
     assert!(reply.header("retry-after").is_some(), "{reply:?}");
 }
 
@@ -271,19 +271,19 @@ async fn judged() {
             .filter(|(name, _)| **name != victim)
             .map(|(_, c)| c)
             .collect();
-        eventually("the others take a write", PATIENCE, async || {
+        eventually("the others take a write", WAIT_TIMEOUT, async || {
             let put = others.first()?.send(Method::PUT, "/v1/config/x", &[], r#"{"value":0}"#);
             (put.await.ok()?.status == 200).then_some(())
         })
         .await;
         net(&cluster, &["heal"]).await;
         let killed = cluster.kill(victim);
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
     }
     leader(&controls).await;
     enough.cancel();
     let history: Vec<_> = clients.join_all().await.into_iter().flatten().collect();
-    let history = Register::without_unseen(&history);
+    let history = Register::without_unobserved(&history);
     let answered = history.iter().filter(|recorded| recorded.answered.is_some()).count();
     assert!(answered > 50, "only {answered} calls were answered: this says nothing");
     assert!(is_linearizable::<Register>(&history), "{answered} calls: {history:?}");
@@ -292,7 +292,7 @@ async fn judged() {
     let mut stale = history.clone();
     let last = stale.iter().filter_map(|recorded| recorded.answered).max().unwrap();
     let call = RegisterCall::Read(None);
-    stale.push(Recorded { call, sent: last + 1, answered: Some(last + 2) });
+    stale.push(RecordedCall { call, sent: last + 1, answered: Some(last + 2) });
     assert!(!is_linearizable::<Register>(&stale), "the check sees nothing");
 }
 
@@ -302,13 +302,13 @@ async fn use_register(
     client: usize,
     begun: Instant,
     enough: CancellationToken,
-) -> Vec<Recorded<RegisterCall>> {
+) -> Vec<RecordedCall<RegisterCall>> {
     let nanos = || u64::try_from(begun.elapsed().as_nanos()).unwrap();
-    let mut history: Vec<Recorded<RegisterCall>> = Vec::new();
+    let mut history: Vec<RecordedCall<RegisterCall>> = Vec::new();
     for turn in 0_usize.. {
         // A slow machine goes on until the four clients have enough answers to judge.
         let answered = history.iter().filter(|recorded| recorded.answered.is_some()).count();
-        let is_overdue = begun.elapsed() > scaled(PATIENCE * 5);
+        let is_overdue = begun.elapsed() > scaled(WAIT_TIMEOUT * 5);
         if enough.is_cancelled() && (answered > 12 || is_overdue) {
             break;
         }
@@ -328,19 +328,19 @@ async fn use_register(
         match known {
             Some(reply) if reply.status == 503 => {} // it had no effect
             Some(reply) if writes => {
-                let outcome = Written::Revision(revision(&reply));
-                history.push(Recorded { call: call(outcome), sent, answered: moment });
+                let outcome = WriteOutcome::Revision(revision(&reply));
+                history.push(RecordedCall { call: call(outcome), sent, answered: moment });
             }
             Some(reply) if reply.status == 404 => {
-                history.push(Recorded { call: RegisterCall::Read(None), sent, answered: moment });
+                history.push(RecordedCall { call: RegisterCall::Read(None), sent, answered: moment });
             }
             Some(reply) => {
                 let found = (revision(&reply), reply.json()["value"].as_u64().unwrap());
                 let call = RegisterCall::Read(Some(found));
-                history.push(Recorded { call, sent, answered: moment });
+                history.push(RecordedCall { call, sent, answered: moment });
             }
             None if writes => {
-                history.push(Recorded { call: call(Written::Unknown), sent, answered: None });
+                history.push(RecordedCall { call: call(WriteOutcome::Unknown), sent, answered: None });
             }
             None => {}
         }

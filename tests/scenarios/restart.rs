@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Script, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::process::{Frozen, all_gone, freeze};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::process::{FrozenProcess, wait_for_exits, freeze};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// An edge writes to its disk what is requested twice. The third request finds it stored.
@@ -50,14 +50,14 @@ enum Conditions {
 /// A killed edge that is not started again before this is dropped.
 struct Away {
     killed: Node,
-    _up: Frozen,
+    _up: FrozenProcess,
 }
 
 impl World {
     async fn start(arguments: &[&str]) -> Self {
         let origin = ScriptedOrigin::start().await;
         let cluster = Cluster::start(&[&[origin.url().as_str()], arguments].concat()).await;
-        let control = Control::of(&cluster);
+        let control = Control::for_cluster(&cluster);
         Self { origin, version: Arc::default(), cluster, control }
     }
 
@@ -71,7 +71,7 @@ impl World {
         let version = Arc::clone(&self.version);
         let fields: Vec<(String, String)> =
             fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        self.origin.script_fn(path, move |asked: &Seen| {
+        self.origin.script_fn(path, move |asked: &ReceivedRequest| {
             let version = version.load(Ordering::Relaxed);
             let tag = match conditions {
                 Conditions::Decide => format!("\"{version}\""),
@@ -116,7 +116,7 @@ impl World {
     async fn kill(&self, name: &str) -> Away {
         let up = freeze(self.cluster.up().pid());
         let killed = self.cluster.kill(name);
-        all_gone(&[killed.pid.unwrap()]).await;
+        wait_for_exits(&[killed.pid.unwrap()]).await;
         Away { killed, _up: up }
     }
 
@@ -131,7 +131,7 @@ impl World {
         let put = Client::put_json(&url, &order, Some(&self.cluster.token())).await;
         assert_eq!(put.status, 200, "{put:?}");
         let shown = format!("{}/v1/sites/default", edge.admin());
-        eventually(format!("the site has {keys:?}"), PATIENCE, async || {
+        eventually(format!("the site has {keys:?}"), WAIT_TIMEOUT, async || {
             // What is as by default is not shown.
             let shown = Client::get(&shown).await.json();
             let is_default = |value: &Value| *value == false || value == "serve_stale";
@@ -153,13 +153,13 @@ async fn get(edge: &Node, path: &str) -> Reply {
 async fn first(edge: &Node, path: &str) -> Reply {
     let url = format!("{}{path}", edge.url);
     let what = format!("{} answers", edge.name);
-    eventually(what, PATIENCE, async || Client::try_get(&url).await.ok()).await
+    eventually(what, WAIT_TIMEOUT, async || Client::try_get(&url).await.ok()).await
 }
 
 /// Waits until a starting edge has read what is on its disk. It may not know the purges yet.
 async fn loaded(edge: &Node) {
     let status = format!("{}/v1/status", edge.admin());
-    eventually(format!("{} has read its disk", edge.name), PATIENCE, async || {
+    eventually(format!("{} has read its disk", edge.name), WAIT_TIMEOUT, async || {
         let status = Client::try_get(&status).await.ok()?.json();
         (status.pointer("/disk/state")? == "on").then_some(())
     })
@@ -173,7 +173,7 @@ fn is_hit(reply: &Reply) -> bool {
 /// Waits until an edge has so many URLs on its disk, and nothing left to write.
 async fn written(edge: &Node, urls: usize) {
     let status = format!("{}/v1/status", edge.admin());
-    eventually(format!("{urls} URLs are on disk"), PATIENCE, async || {
+    eventually(format!("{urls} URLs are on disk"), WAIT_TIMEOUT, async || {
         let status = Client::get(&status).await.json();
         let count = |name: &str| status.pointer(&format!("/disk/{name}"))?.as_u64();
         (count("urls")? >= urls as u64 && count("waiting_bytes")? == 0).then_some(())

@@ -8,8 +8,8 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 const OBJECTS: usize = 1_000;
@@ -39,7 +39,7 @@ fn manifest(folder: &tempfile::TempDir, count: usize) -> String {
     file.to_str().unwrap().to_owned()
 }
 
-async fn seed(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn seed(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
     Process::run(&[&["seed", "--dir", dir], words].concat()).await
 }
@@ -48,7 +48,7 @@ async fn seed(cluster: &Cluster, words: &[&str]) -> Ended {
 async fn has_all(edge: &Node, count: usize) {
     let mut client = Client::http1(&edge.url).await.unwrap();
     for number in 0..count {
-        let reply = client.path(&path(number)).await;
+        let reply = client.get_path(&path(number)).await;
         let reported = reply.headers.get_all("cache-status").iter().next_back().unwrap();
         let hit = format!("{}; hit", edge.name);
         assert!(reported.to_str().unwrap().starts_with(&hit), "{reply:?}");
@@ -63,7 +63,7 @@ async fn order(control: &Control, order: &Value, key: &str) -> (u16, Value) {
 }
 
 async fn view(control: &Control, id: &str) -> Value {
-    eventually("a replica tells of the seed", PATIENCE, async || {
+    eventually("a replica tells of the seed", WAIT_TIMEOUT, async || {
         let reply = control.send(Method::GET, &format!("/v1/seeds/{id}"), &[], "").await.ok()?;
         (reply.status == 200).then(|| reply.json())
     })
@@ -71,7 +71,7 @@ async fn view(control: &Control, id: &str) -> Value {
 }
 
 async fn ended(control: &Control, id: &str) -> Value {
-    eventually("the seed has ended", PATIENCE, async || {
+    eventually("the seed has ended", WAIT_TIMEOUT, async || {
         let view = view(control, id).await;
         (view["state"] != "running").then_some(view)
     })
@@ -99,7 +99,7 @@ async fn seeded_objects_are_hits_and_each_tier_fetches_once() {
 async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
     let (origin, gate) = (origin(OBJECTS).await, Gate::closed());
     let last = ok(format!("object {}", OBJECTS - 1)).header("cache-control", "max-age=3600");
-    origin.script(&path(OBJECTS - 1), last.behind(&gate)); // it cannot end before they fail
+    origin.script(&path(OBJECTS - 1), last.wait_for(&gate)); // it cannot end before they fail
     let mut cluster =
         Cluster::with_default_timeouts(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "3"])
             .await;
@@ -108,7 +108,7 @@ async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
     let (status, receipt) = order(&controls[0], &json!({ "urls": urls }), "release-7").await;
     assert_eq!(status, 202, "{receipt}");
     let id = receipt["id"].as_str().unwrap();
-    eventually("an edge is in the middle of it", PATIENCE, async || {
+    eventually("an edge is in the middle of it", WAIT_TIMEOUT, async || {
         let view = view(&controls[0], id).await;
         let stored = view["edges"][0]["stored"].as_u64()?;
         (stored > 0).then_some(())
@@ -118,8 +118,8 @@ async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
     gate.open();
     let leader = leader(&cluster).await;
     let killed = cluster.kill(&leader);
-    cluster.restarted(&edge).await;
-    cluster.restarted(&killed).await;
+    cluster.wait_for_restart(&edge).await;
+    cluster.wait_for_restart(&killed).await;
     let view = ended(&controls[1], id).await;
     assert_eq!(view["state"], "done", "{view}");
     for edge in cluster.file().edges {
@@ -132,7 +132,7 @@ async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
 }
 
 async fn leader(cluster: &Cluster) -> String {
-    eventually("somebody leads", PATIENCE, async || {
+    eventually("somebody leads", WAIT_TIMEOUT, async || {
         for control in Control::all(cluster) {
             let Ok(reply) = control.send(Method::GET, "/v1/status", &[], "").await else {
                 continue;
@@ -152,7 +152,7 @@ async fn reports_invalid_seeds_and_purges_remove_seeded_content() {
     let origin = origin(3).await;
     origin.script("/private", ok("mine").header("cache-control", "private"));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let large = json!({"urls": [{"url": "/o/1", "size": 1_u64 << 40}]});
     let (status, reported) = order(&control, &large, "a").await;
     assert_eq!((status, &reported["violations"][0]["key"]), (422, &json!("fra-1")), "{reported}");
@@ -236,7 +236,7 @@ async fn seed_slices(key: &str, value: &str) {
     std::fs::write(folder.path().join("small.bin"), "small").unwrap();
     let site = folder.path().to_str().unwrap();
     let cluster = Cluster::start(&[site, "--regions", "fra"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let slices = json!({
         "default": true, "origins": ["origin-1"], key: value, "slice_size": "64KiB",
     });
@@ -284,9 +284,9 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     let store = Client::get(&format!("{}/v1/store", edge.admin())).await.json();
     let place = store["cursor"].as_str().unwrap();
     assert_eq!(put(&[("meridian-fill-cursor", place)]).await.status, 201);
-    Control::of(&cluster).purge_everywhere(&json!({"url": "/news"})).await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/news"})).await;
     let late = put(&[("meridian-fill-cursor", place)]).await;
-    assert_eq!((late.status.as_u16(), late.code()), (422, "not_stored".to_owned()), "{late:?}");
+    assert_eq!((late.status.as_u16(), late.problem_code()), (422, "not_stored".to_owned()), "{late:?}");
     let ask = async || Client::get(&format!("{}/news", edge.url)).await;
     assert_eq!(ask().await.status, 404, "the origin's word");
     // Without a time of creation the content counts as new.
@@ -301,7 +301,7 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     ];
     for (field, status, code) in rows {
         let reply = put(&[field]).await;
-        assert_eq!((reply.status.as_u16(), reply.code().as_str()), (status, code), "{reply:?}");
+        assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (status, code), "{reply:?}");
     }
     assert_eq!(ask().await.text(), "old");
 }
@@ -325,12 +325,12 @@ async fn pinned_content_is_never_evicted() {
     let mut client = Client::http1(&edge.url).await.unwrap();
     for _ in 0..3 {
         for number in PINNED..OBJECTS {
-            client.path(&path(number)).await;
+            client.get_path(&path(number)).await;
         }
     }
     assert!(metric(edge.admin(), "edge_store_evictions_total").await > 0.0, "the cache is full");
     for path in paths {
-        assert!(client.path(path).await.cache_status().contains("; hit"), "{path}");
+        assert!(client.get_path(path).await.cache_status().contains("; hit"), "{path}");
     }
 }
 

@@ -36,9 +36,9 @@ async fn every_edge_serves_every_file_unchanged() {
         let mut http1 = Client::http1(&edge.url).await.unwrap();
         let mut http2 = Client::http2(&edge.url).await.unwrap();
         for (path, body) in site.files() {
-            let cold = http1.path(path).await;
-            let warm = http1.path(path).await;
-            let other = http2.path(path).await;
+            let cold = http1.get_path(path).await;
+            let warm = http1.get_path(path).await;
+            let other = http2.get_path(path).await;
             for reply in [&cold, &warm, &other] {
                 assert_eq!(reply.status, 200, "{path}: {reply:?}");
                 assert!(reply.body == *body, "{path} at {}: another body", edge.name);
@@ -48,7 +48,7 @@ async fn every_edge_serves_every_file_unchanged() {
             assert!(other.cache_status().contains("; hit"), "{path}: {other:?}");
             assert_eq!(warm.header("etag"), cold.header("etag"), "{path}");
         }
-        assert_eq!(http1.path("/index.html").await.body, http1.path("/").await.body);
+        assert_eq!(http1.get_path("/index.html").await.body, http1.get_path("/").await.body);
     }
     // Each edge has requested each file once, and `/` once.
     let asked = cluster.origin_requests(None).await;
@@ -57,7 +57,7 @@ async fn every_edge_serves_every_file_unchanged() {
 
 #[tokio::test]
 async fn cuts_ranges_from_stored_files() {
-    let site = Site::of([("/ten.txt", b"0123456789".to_vec())]);
+    let site = Site::from_files([("/ten.txt", b"0123456789".to_vec())]);
     let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
     let url = format!("{}/ten.txt", cluster.edge("fra").url);
     assert_eq!(Client::get(&url).await.text(), "0123456789");

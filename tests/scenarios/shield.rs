@@ -5,7 +5,7 @@ use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::PATIENCE;
+use meridian_tests::wait::WAIT_TIMEOUT;
 use serde_json::json;
 
 async fn get(edge: &Node, path: &str) -> Reply {
@@ -42,7 +42,7 @@ async fn edges_use_the_shield_and_purges_reach_both() {
     assert_eq!(origin.count("/page"), 1);
 
     // The shield does not get a purge; the others do, and bypass its store.
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     net(&cluster, &["cut", "iad-1", "control"]).await;
     publish(&origin, "new");
     let order = json!({"tag": "page"});
@@ -52,7 +52,7 @@ async fn edges_use_the_shield_and_purges_reach_both() {
     assert!(statuses(&reply).contains("detail=purges-behind"), "{}", statuses(&reply));
     assert_eq!(get(&shield, "/page").await.text(), "old", "it cannot know of the purge");
     net(&cluster, &["heal"]).await;
-    control.applied_everywhere(receipt["id"].as_str().unwrap(), PATIENCE).await;
+    control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
     for edge in [&shield, &fra, &nrt] {
         assert_eq!(get(edge, "/page").await.text(), "new", "{}", edge.name);
     }

@@ -5,9 +5,9 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, Signal, send};
+use meridian_tests::process::{Process, Signal, send_signal};
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 #[tokio::test]
 async fn ctrl_c_leaves_no_process_and_no_port() {
@@ -33,15 +33,15 @@ async fn hang_up_signals_stop_no_node() {
     let before = cluster.file();
     let nodes = before.nodes().map(|node| (node.name.clone(), node.pid.unwrap()));
     for (name, pid) in nodes.chain([("front".to_owned(), cluster.front_pid().unwrap())]) {
-        send(pid, Signal::HUP);
+        send_signal(pid, Signal::HUP);
         let log = cluster.dir().join(format!("log/{name}.log"));
-        eventually(format!("{name} only reads its file"), PATIENCE, async || {
+        eventually(format!("{name} only reads its file"), WAIT_TIMEOUT, async || {
             std::fs::read_to_string(&log).unwrap().contains("configuration reloaded").then_some(())
         })
         .await;
     }
     cluster.up().signal(Signal::HUP);
-    eventually("`up` ignores the signal", PATIENCE, async || {
+    eventually("`up` ignores the signal", WAIT_TIMEOUT, async || {
         cluster.up().stderr().contains("SIGHUP ignored").then_some(())
     })
     .await;
@@ -50,19 +50,19 @@ async fn hang_up_signals_stop_no_node() {
 
 #[tokio::test]
 async fn children_stop_after_up_is_killed() {
-    Cluster::start(&["--edges", "2"]).await.orphan().await;
+    Cluster::start(&["--edges", "2"]).await.kill_supervisor().await;
 }
 
 #[tokio::test]
 async fn shutdown_finishes_requests_in_flight() {
-    let site = Site::of([("/slow.txt", b"slow and whole".to_vec())]);
+    let site = Site::from_files([("/slow.txt", b"slow and whole".to_vec())]);
     let cluster = Cluster::start(&[site.argument(), "--regions", "fra"]).await;
     let fault = serde_json::json!([{"path": "/slow.txt", "delay": "1s"}]);
     assert!(cluster.set_faults(fault).await.status.is_success());
     let mut client = Client::http1(&cluster.edge("fra").url).await.unwrap();
     let asking = async { client.send(get("/slow.txt")).await };
     let stopping = async {
-        eventually("the request has reached the origin", PATIENCE, async || {
+        eventually("the request has reached the origin", WAIT_TIMEOUT, async || {
             (cluster.origin_requests(Some("/slow.txt")).await == 1).then_some(())
         })
         .await;
@@ -84,9 +84,9 @@ async fn idle_clients_do_not_delay_shutdown() {
     })
     .await;
     let mut idle = Client::http1(edge.url()).await.unwrap();
-    assert_eq!(idle.path("/").await.status, 200);
+    assert_eq!(idle.get_path("/").await.status, 200);
     edge.process().signal(Signal::TERM);
-    assert_eq!(edge.process().end().await.status.code(), Some(0));
+    assert_eq!(edge.process().wait().await.status.code(), Some(0));
 }
 
 #[tokio::test]

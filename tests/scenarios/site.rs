@@ -14,8 +14,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
-use meridian_tests::origin::{Gate, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
@@ -30,10 +30,10 @@ const ENOUGH: usize = 50;
 #[tokio::test]
 async fn a_login_stays_where_it_was_made_and_the_origin_knows_its_client() {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/login", |_: &Seen| {
+    origin.script_fn("/login", |_: &ReceivedRequest| {
         status(303).header("location", "/home").header("set-cookie", "session=7; HttpOnly")
     });
-    origin.script_fn("/home", |seen: &Seen| match seen.header("cookie") {
+    origin.script_fn("/home", |seen: &ReceivedRequest| match seen.header("cookie") {
         Some("session=7") => ok("welcome").header("cache-control", "private, no-store"),
         _ => status(403),
     });
@@ -82,7 +82,7 @@ async fn only_a_trusted_proxy_reports_port_prefix_and_real_ip() {
         ("x-forwarded-prefix", "/shop"),
         ("x-real-ip", "198.51.100.1"),
     ];
-    origin.script_fn("/a", move |seen: &Seen| {
+    origin.script_fn("/a", move |seen: &ReceivedRequest| {
         let values = claims.map(|(name, _)| seen.header(name).unwrap_or("-"));
         ok(format!("{} end", values.join(" ")))
     });
@@ -104,9 +104,9 @@ async fn only_a_trusted_proxy_reports_port_prefix_and_real_ip() {
 #[tokio::test]
 async fn uploads_and_event_streams_pass_as_they_come() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script_fn("/upload", |seen: &Seen| ok(seen.body.len().to_string()));
+    origin.script_fn("/upload", |seen: &ReceivedRequest| ok(seen.body.len().to_string()));
     let first = ok("data: 1\n\n").header("content-type", "text/event-stream");
-    origin.script("/events", first.then_behind(&gate, "data: 2\n\n"));
+    origin.script("/events", first.then_wait_for(&gate, "data: 2\n\n"));
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
     let site = cluster.file().site;
     let body = Bytes::from(vec![7; 5 << 20]);
@@ -128,7 +128,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) {
             read.push(stream.read_u8().await.expect("more bytes"));
         }
     };
-    let in_time = timeout(scaled(PATIENCE), reading).await.is_ok();
+    let in_time = timeout(scaled(WAIT_TIMEOUT), reading).await.is_ok();
     assert!(in_time, "{end:?} does not come after {:?}", String::from_utf8_lossy(&read));
 }
 
@@ -158,13 +158,13 @@ async fn a_websocket_goes_through_to_the_origin() {
     let key = format!("{control}/v1/config/site/chat");
     let reply = Client::put_json(&key, chat, Some(&cluster.token())).await;
     assert!(reply.status.is_success(), "{reply:?}");
-    let mut client = eventually("the edge offers a WebSocket", PATIENCE, async || {
+    let mut client = eventually("the edge offers a WebSocket", WAIT_TIMEOUT, async || {
         let mut client = TcpStream::connect(address(&cluster.file().site)).await.unwrap();
         let ask = "GET /chat HTTP/1.1\r\nHost: chat.test\r\nConnection: Upgrade\r\n\
                    Upgrade: websocket\r\n\r\n";
         client.write_all(ask.as_bytes()).await.unwrap();
         let mut status = [0; 12];
-        timeout(scaled(PATIENCE), client.read_exact(&mut status)).await.unwrap().unwrap();
+        timeout(scaled(WAIT_TIMEOUT), client.read_exact(&mut status)).await.unwrap().unwrap();
         (&status == b"HTTP/1.1 101").then_some(client)
     })
     .await;
@@ -187,7 +187,7 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
         clients.spawn(async move {
             let mut connection = Client::http1(&site).await.unwrap();
             for n in 0.. {
-                let reply = connection.path(&format!("/styles.css?n={client}-{}", n % 50)).await;
+                let reply = connection.get_path(&format!("/styles.css?n={client}-{}", n % 50)).await;
                 if reply.status != 200 {
                     failures.lock().unwrap().push(reply);
                 }
@@ -200,7 +200,7 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
     }
     let more = async || {
         let before = served.load(Ordering::Relaxed);
-        eventually("clients are served", PATIENCE, async || {
+        eventually("clients are served", WAIT_TIMEOUT, async || {
             (served.load(Ordering::Relaxed) > before + CLIENTS * ENOUGH).then_some(())
         })
         .await;
@@ -209,11 +209,11 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
         more().await;
         let killed = cluster.kill(name);
         more().await;
-        cluster.restarted(&killed).await;
+        cluster.wait_for_restart(&killed).await;
         all_usable(&cluster).await;
     }
     ends.store(true, Ordering::Relaxed);
-    while let Some(ended) = timeout(scaled(PATIENCE), clients.join_next()).await.unwrap() {
+    while let Some(ended) = timeout(scaled(WAIT_TIMEOUT), clients.join_next()).await.unwrap() {
         ended.unwrap();
     }
     let failures = failures.lock().unwrap();
@@ -224,7 +224,7 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
 async fn all_usable(cluster: &Cluster) {
     let file = cluster.file();
     for edge in &file.edges {
-        eventually(format!("{} has clients", edge.name), PATIENCE, async || {
+        eventually(format!("{} has clients", edge.name), WAIT_TIMEOUT, async || {
             for n in 0..32 {
                 let reply = Client::get(&format!("{}/styles.css?n={n}", file.front)).await;
                 if reply.header("location")?.starts_with(&format!("{}/", edge.url)) {

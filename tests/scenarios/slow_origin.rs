@@ -50,7 +50,7 @@ async fn a_hanging_origin_does_not_affect_stored_paths() {
 
     let gate = Gate::closed();
     for path in stored().chain(unstored()) {
-        origin.script(&path, ok("late").header("cache-control", "max-age=0").behind(&gate));
+        origin.script(&path, ok("late").header("cache-control", "max-age=0").wait_for(&gate));
     }
     // Concurrent requests: stored paths are answered stale after `serve_stale_after`.
     let (kept, lost) = tokio::join!(all(&edge.url, stored()), all(&edge.url, unstored()));

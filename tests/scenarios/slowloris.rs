@@ -11,7 +11,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{memory, raise_open_files};
+use meridian_tests::process::{read_proc_memory, raise_open_files};
 use meridian_tests::wait::{eventually, timer};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -83,7 +83,7 @@ async fn slow_clients_delay_no_others_and_are_cut() {
     })
     .await;
     let pid = edge.process().pid();
-    let before = memory(pid, "VmRSS");
+    let before = read_proc_memory(pid, "VmRSS");
 
     assert_eq!(edge.get("/kept").await.status, 200);
     let began = Instant::now();
@@ -100,7 +100,7 @@ async fn slow_clients_delay_no_others_and_are_cut() {
         let connections = edge.metric("edge_connections").await;
         answered += usize::from(connections >= f64::from(most) / 2.0);
         peak = peak.max(connections);
-        highest = highest.max(memory(pid, "VmRSS"));
+        highest = highest.max(read_proc_memory(pid, "VmRSS"));
         (peak > 0.0 && connections == 0.0).then_some(())
     })
     .await;

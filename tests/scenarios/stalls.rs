@@ -6,8 +6,8 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Frozen, freeze};
-use meridian_tests::wait::{PATIENCE, eventually, pause};
+use meridian_tests::process::{FrozenProcess, freeze};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 use serde_json::Value;
 
 /// Longer than the default lease and election timeout together.
@@ -18,8 +18,8 @@ async fn start() -> Cluster {
         .await
 }
 
-fn freeze_replica(cluster: &Cluster, control: &Control) -> Frozen {
-    let node = cluster.file().controls.into_iter().find(|node| control.is(&node.url));
+fn freeze_replica(cluster: &Cluster, control: &Control) -> FrozenProcess {
+    let node = cluster.file().controls.into_iter().find(|node| control.has_url(&node.url));
     freeze(node.unwrap().pid.unwrap())
 }
 
@@ -30,7 +30,7 @@ async fn get(control: &Control, target: &str) -> Option<Value> {
 
 /// The name of the leader and its term, once each of `controls` has confirmed a read with it.
 async fn wait_for_leader(controls: &[Control]) -> (String, u64) {
-    eventually("the replicas have a leader", PATIENCE * 3, async || {
+    eventually("the replicas have a leader", WAIT_TIMEOUT * 3, async || {
         let mut views = Vec::new();
         for control in controls {
             get(control, "/v1/purges").await?;
@@ -47,7 +47,7 @@ async fn wait_for_leader(controls: &[Control]) -> (String, u64) {
 fn split(cluster: &Cluster, leader: &str) -> (Control, Vec<Control>) {
     let url = cluster.file().node(leader).url;
     let (mut leader, others): (Vec<_>, _) =
-        Control::all(cluster).into_iter().partition(|control| control.is(&url));
+        Control::all(cluster).into_iter().partition(|control| control.has_url(&url));
     (leader.remove(0), others)
 }
 
@@ -90,7 +90,7 @@ async fn visitors_are_steered_without_a_quorum() {
         let chosen = get(alone, steer).await?;
         (chosen["edge"]["name"] == "fra-1").then_some(())
     };
-    eventually("the replica knows the edge", PATIENCE, chooses_the_edge).await;
+    eventually("the replica knows the edge", WAIT_TIMEOUT, chooses_the_edge).await;
     let _frozen: Vec<_> = others.iter().map(|one| freeze_replica(&cluster, one)).collect();
 
     // Consistent reads and writes are still refused.
@@ -100,7 +100,7 @@ async fn visitors_are_steered_without_a_quorum() {
         (Method::PUT, "/v1/regions/fra/intent", &[], r#"{"state":"active"}"#),
     ];
     for (method, target, headers, body) in requests {
-        eventually(format!("{target} is refused"), PATIENCE, async || {
+        eventually(format!("{target} is refused"), WAIT_TIMEOUT, async || {
             let reply = alone.send(method.clone(), target, headers, body).await.ok()?;
             assert!(reply.status.is_server_error(), "{target}: {reply:?}");
             (reply.json()["code"] == "no_quorum").then_some(())
@@ -115,7 +115,7 @@ async fn visitors_are_steered_without_a_quorum() {
     assert!(level.starts_with("level=local; basis=this-replica;"), "{level}");
     let file = cluster.file();
     for (url, status) in [(file.front, 307), (file.site, 200)] {
-        eventually(format!("{url} answers {status}"), PATIENCE, async || {
+        eventually(format!("{url} answers {status}"), WAIT_TIMEOUT, async || {
             (Client::get(&format!("{url}/app.js")).await.status == status).then_some(())
         })
         .await;

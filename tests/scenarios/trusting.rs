@@ -13,9 +13,9 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::tls::secured;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::tls::tls_handshake;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
@@ -59,10 +59,10 @@ fn machine() -> TempDir {
     home
 }
 
-async fn run(home: &TempDir, words: &[&str]) -> Ended {
+async fn run(home: &TempDir, words: &[&str]) -> ProcessOutput {
     let root = home.path().join("root");
     let all = [words, &["--root", root.to_str().unwrap()]].concat();
-    Process::start(home.path(), &all).end().await
+    Process::start(home.path(), &all).wait().await
 }
 
 /// The files of all stores, with their content.
@@ -114,7 +114,7 @@ async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     let authority = cluster.home().join(".local/share/meridian/ca/ca.pem");
     let roots = roots::from_pem(&fs::read(authority).unwrap()).unwrap();
     let stream = TcpStream::connect(address(url)).await.unwrap();
-    let stream = secured(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
+    let stream = tls_handshake(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
     let mut client = Client::http1_over("https", host, stream).await.unwrap();
     client.send(get("/")).await.unwrap()
 }
@@ -141,7 +141,7 @@ async fn a_cluster_serves_https_for_each_name_of_this_machine() {
     assert!(reply.status.is_success(), "{reply:?}");
     let port = https.rsplit_once(':').unwrap().1;
     let site = cluster.file().site;
-    eventually("the site sends clients to HTTPS at the front door", PATIENCE, async || {
+    eventually("the site sends clients to HTTPS at the front door", WAIT_TIMEOUT, async || {
         let reply = Client::get_with(&site, &[("host", "shop.localhost")]).await;
         let location = format!("https://shop.localhost:{port}/");
         (reply.header("location") == Some(location.as_str())).then_some(())
@@ -169,7 +169,7 @@ async fn browsers_get_http3_at_the_front_door() {
 
     let authority = fs::read(cluster.home().join(".local/share/meridian/ca/ca.pem")).unwrap();
     let url = format!("https://127.0.0.1:{port}");
-    let mut client = Http3::trusting(&authority, &url, "localhost").await.unwrap();
+    let mut client = Http3::connect_with_ca(&authority, &url, "localhost").await.unwrap();
     let reply = client.send(get("/a")).await.unwrap();
     assert_eq!((reply.status, reply.text()), (StatusCode::OK, "a"));
     assert!(reply.headers.get_all("alt-svc").iter().eq([alternative.as_str()]), "{reply:?}");

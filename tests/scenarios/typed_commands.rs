@@ -3,11 +3,11 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
     Process::run(&[words, &["--dir", dir]].concat()).await
 }
@@ -73,7 +73,7 @@ async fn seeds_take_paths_with_a_wildcard() {
     let typed = run(&cluster, &typed).await;
     let prefix = run(&cluster, &prefix).await;
     let urls =
-        |ended: &Ended| serde_json::from_str::<Value>(&ended.stdout).unwrap()["urls"].clone();
+        |ended: &ProcessOutput| serde_json::from_str::<Value>(&ended.stdout).unwrap()["urls"].clone();
     assert!(typed.status.success(), "{typed:?}");
     assert!(urls(&typed) == urls(&prefix) && urls(&typed) != json!(0), "{typed:?}");
 }
@@ -97,7 +97,7 @@ async fn commands_answer_what_people_type() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     // The edge is unhealthy for a moment if a stall delays its heartbeats.
     let healthy = ("region FRA", 0, "fra, Frankfurt: active, 1 of 1 edges healthy");
-    eventually(healthy.2, PATIENCE, async || {
+    eventually(healthy.2, WAIT_TIMEOUT, async || {
         wrong(healthy, &run(&cluster, &["region", "FRA"]).await).is_none().then_some(())
     })
     .await;
@@ -178,7 +178,7 @@ async fn judge(cluster: &Cluster, rows: &[Row]) {
 }
 
 /// What the command did in place of what it must do.
-fn wrong(row: Row, ended: &Ended) -> Option<String> {
+fn wrong(row: Row, ended: &ProcessOutput) -> Option<String> {
     let (line, code, want) = row;
     let text = format!("{}{}", ended.stdout, ended.stderr);
     let is_right = ended.status.code() == Some(code) && text.contains(want);

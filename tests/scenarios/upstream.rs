@@ -75,14 +75,14 @@ async fn validates_and_freshens_stale_responses() {
 async fn followers_get_bytes_while_the_leader_receives_them() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    let script = ok("first ").header("cache-control", "max-age=60").then_behind(&gate, "second");
+    let script = ok("first ").header("cache-control", "max-age=60").then_wait_for(&gate, "second");
     origin.script("/stream", script);
     let edge = EdgeProcess::start(&origin, |_| {}).await;
 
     let mut clients = Vec::new();
     for _ in 0..3 {
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let mut answer = client.open(meridian_tests::client::get("/stream")).await.unwrap();
+        let mut answer = client.send_streaming(meridian_tests::client::get("/stream")).await.unwrap();
         let mut said = Vec::new();
         while said.len() < "first ".len() {
             let frame = http_body_util::BodyExt::frame(answer.body_mut()).await.unwrap().unwrap();
@@ -104,7 +104,7 @@ async fn followers_get_bytes_while_the_leader_receives_them() {
 #[tokio::test]
 async fn cut_bodies_are_neither_stored_nor_passed_off_as_complete() {
     let origin = ScriptedOrigin::start().await;
-    origin.script("/cut", ok("half").header("cache-control", "max-age=60").then_cut());
+    origin.script("/cut", ok("half").header("cache-control", "max-age=60").then_abort());
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let broken = Client::try_get(&format!("{}/cut", edge.url())).await;
     let reported = broken.as_ref().map_or(true, |reply| reply.status == 502);
@@ -121,7 +121,7 @@ async fn dead_origins_cause_a_502_with_a_reason() {
     drop(origin);
     let reply = edge.get("/a").await;
     assert_eq!(reply.status.as_u16(), 502, "{reply:?}");
-    assert!(reply.code().starts_with("upstream_"), "{}", reply.code());
+    assert!(reply.problem_code().starts_with("upstream_"), "{}", reply.problem_code());
     assert!(reply.header("proxy-status").is_some(), "{reply:?}");
 }
 

@@ -13,7 +13,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::variant::keep_origins_on_http1;
-use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -45,7 +45,7 @@ async fn survives(
     let (gate, (method, path)) = (Gate::closed(), request.split_once(' ').unwrap());
     let script =
         headers.iter().fold(ok("one,"), |script, (name, value)| script.header(name, value));
-    origin.script(path, script.then_behind(&gate, "two"));
+    origin.script(path, script.then_wait_for(&gate, "two"));
     let connect = if method == "POST" {
         Client::http2(edge.url()).await
     } else {
@@ -53,7 +53,7 @@ async fn survives(
     };
     let mut client = connect.unwrap();
     let request = Request::builder().method(method).uri(path).body(bytes::Bytes::new()).unwrap();
-    let answer = client.open(request).await.unwrap();
+    let answer = client.send_streaming(request).await.unwrap();
     pause(scaled(QUIET)).await;
     gate.open();
     answer.into_body().collect().await.is_ok_and(|body| body.to_bytes() == "one,two")
@@ -89,7 +89,7 @@ async fn only_a_body_without_a_length_that_is_not_cached_may_be_quiet() {
 /// Whether the end of a chunked upload reaches the origin after a pause, if that sends `head` at once.
 async fn upload_survives(head: &str) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let edge = EdgeProcess::before(&listener.local_addr().unwrap().to_string(), strict).await;
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), strict).await;
     let mut client = TcpStream::connect(edge.address()).await.unwrap();
     // The type must not be enough, with an origin that cannot serve gRPC.
     let request = "POST / HTTP/1.1\r\nHost: h\r\nContent-Type: application/grpc\r\n\
@@ -118,7 +118,7 @@ async fn an_upload_may_pause_only_while_its_response_is_a_stream() {
 async fn an_event_stream_ends_with_its_last_client_and_leaves_its_place_to_others() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    let stream = ok("one").header("content-type", "text/event-stream").then_behind(&gate, "two");
+    let stream = ok("one").header("content-type", "text/event-stream").then_wait_for(&gate, "two");
     origin.script("/private", stream.clone());
     origin.script("/shared", stream.header("cache-control", "max-age=600"));
     origin.script("/page", ok("page"));
@@ -130,15 +130,15 @@ async fn an_event_stream_ends_with_its_last_client_and_leaves_its_place_to_other
     let mut clients = Vec::new();
     for path in ["/private", "/shared"] {
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let answer = client.open(meridian_tests::client::get(path)).await.unwrap();
+        let answer = client.send_streaming(meridian_tests::client::get(path)).await.unwrap();
         clients.push((client, answer));
     }
-    eventually("pages are answered meanwhile", PATIENCE, async || {
+    eventually("pages are answered meanwhile", WAIT_TIMEOUT, async || {
         (edge.get("/page").await.text() == "page").then_some(())
     })
     .await;
     drop(clients);
-    eventually("nothing is left of them", PATIENCE, async || {
+    eventually("nothing is left of them", WAIT_TIMEOUT, async || {
         (edge.metric("edge_fetches").await == 0.0).then_some(())
     })
     .await;

@@ -16,8 +16,8 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
@@ -61,7 +61,7 @@ async fn keep(edge: &EdgeProcess, paths: &[&str]) {
             assert_eq!(edge.get(path).await.status, 200, "{path}");
         }
     }
-    eventually("all is on disk", PATIENCE, async || {
+    eventually("all is on disk", WAIT_TIMEOUT, async || {
         (edge.metric(URLS).await >= paths.len() as f64).then_some(())
     })
     .await;
@@ -69,7 +69,7 @@ async fn keep(edge: &EdgeProcess, paths: &[&str]) {
 
 /// Waits until the edge knows again what is on its disk, and that its origin is unhealthy.
 async fn known(edge: &EdgeProcess, urls: usize) {
-    eventually("the lists are read", PATIENCE, async || {
+    eventually("the lists are read", WAIT_TIMEOUT, async || {
         let is_unhealthy = edge.metric("edge_upstream_up").await == 0.0;
         (is_unhealthy && edge.metric(URLS).await >= urls as f64).then_some(())
     })
@@ -221,7 +221,7 @@ async fn slices_outlive_restarts() {
     for _ in 0..3 {
         assert_eq!(edge.get("/a").await.body, content);
     }
-    eventually("head and slices are on disk", PATIENCE, async || {
+    eventually("head and slices are on disk", WAIT_TIMEOUT, async || {
         (edge.metric(URLS).await >= 4.0).then_some(())
     })
     .await;
@@ -304,9 +304,9 @@ async fn large_bodies_are_sent_from_disk() {
         for fields in ["", "", "Connection: x-nothing\r\n", ""] {
             let request = format!("GET {path} HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
             client.send(request.as_bytes()).await;
-            let Next::Answer(answer) = client.next().await else { panic!("{path}: it has ended") };
+            let RawEvent::Response(answer) = client.next_event().await else { panic!("{path}: it has ended") };
             assert!(answer.body == whole, "{path} {fields:?}");
-            assert!(answer.value("cache-status").unwrap().ends_with("detail=disk"));
+            assert!(answer.header("cache-status").unwrap().ends_with("detail=disk"));
         }
         let mut http2 = Client::http2(edge.url()).await.unwrap();
         assert!(http2.send(get(path)).await.unwrap().body == whole, "{path} over HTTP/2");
@@ -359,9 +359,9 @@ async fn disk_faults_cause_no_errors() {
     }
     keep(&edge, &paths).await;
     edge.process().signal(Signal::KILL);
-    edge.process().end().await;
+    edge.process().wait().await;
     damage(folder.path(), 50);
-    edge.again().await;
+    edge.start_again().await;
     for path in &paths {
         assert_eq!(edge.get(path).await.text(), path.repeat(10_000), "{path}");
     }
@@ -391,9 +391,9 @@ async fn with_damaged_end() -> (ScriptedOrigin, EdgeProcess, TempDir, Bytes) {
 async fn damage_end(edge: &mut EdgeProcess, folder: &TempDir) {
     keep(edge, &["/a"]).await;
     edge.process().signal(Signal::TERM);
-    edge.process().end().await;
+    edge.process().wait().await;
     damage(folder.path(), 99);
-    edge.again().await;
+    edge.start_again().await;
     known(edge, 1).await;
 }
 
@@ -453,9 +453,9 @@ async fn the_next_process_takes_the_folder_over() {
         assert_eq!(ask(edge, Method::DELETE, path, &[]).await.status, 200);
     }
     first.process().signal(Signal::TERM);
-    first.process().end().await;
+    first.process().wait().await;
     let status = format!("{}/v1/status", second.admin());
-    eventually("it knows what is on the disk", PATIENCE, async || {
+    eventually("it knows what is on the disk", WAIT_TIMEOUT, async || {
         (Client::get(&status).await.json()["disk"]["state"] == "on").then_some(())
     })
     .await;

@@ -7,7 +7,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
 use meridian_tests::variant::origin_url;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::conformance::file::{File, bytes};
 use crate::conformance::shield::tiers;
@@ -86,7 +86,7 @@ async fn links_of_successful_responses_are_mapped_on_every_path() {
     for client in [Client::http1(edge.url()).await, Client::http2(edge.url()).await] {
         let mut client = client.unwrap();
         for _ in 0..2 {
-            let reply = client.path("/a/x").await;
+            let reply = client.get_path("/a/x").await;
             assert_eq!(reply.header("content-location"), Some("/a/x.en"), "{reply:?}");
             assert_eq!(reply.header("refresh"), Some("5; url='/a/y'"), "{reply:?}");
         }
@@ -159,10 +159,10 @@ async fn each_client_keeps_its_own_dropped_parameters() {
 #[tokio::test]
 async fn collapsed_requests_keep_their_own_dropped_parameters() {
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/old", redirect_to("/new").behind(&gate));
+    origin.script("/old", redirect_to("/new").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, configure).await;
     let release = async {
-        eventually("both requests wait", PATIENCE, async || {
+        eventually("both requests wait", WAIT_TIMEOUT, async || {
             (edge.metric("edge_requests_in_flight").await >= 2.0).then_some(())
         })
         .await;

@@ -7,7 +7,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::conformance::outage::{
@@ -131,9 +131,9 @@ async fn a_slow_transfer_does_not_restore_a_withdrawn_copy() {
     let edge = EdgeProcess::start(&origin, configure(LAST_RESORT)).await;
     for (code, want) in [(429, "ab"), (403, ""), (404, "")] {
         let (path, gate) = (format!("/{code}"), Gate::closed());
-        origin.script(&path, ok("a").then_behind(&gate, "b"));
+        origin.script(&path, ok("a").then_wait_for(&gate, "b"));
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let response = client.open(get(&path)).await.unwrap();
+        let response = client.send_streaming(get(&path)).await.unwrap();
         for code in [code, 500] {
             origin.script(&path, status(code));
             assert_eq!(edge.get(&path).await.status, code);
@@ -193,7 +193,7 @@ async fn neither_a_slow_origin_nor_a_head_makes_a_copy_a_hit() {
     assert!(is_copy(&edge.get("/").await));
     origin.script("/", page("new", &[("cache-control", "max-age=600")]));
     Client::request(Method::HEAD, &format!("{}/", edge.url()), &[], "".into()).await;
-    origin.script("/", ok("new").after(HumanDuration::millis(100).get()));
+    origin.script("/", ok("new").with_delay(HumanDuration::millis(100).get()));
     assert_eq!(edge.get("/").await.text(), "new");
 }
 
@@ -210,16 +210,16 @@ async fn a_purge_removes_a_copy_at_any_moment() {
                     purge(&edge, json!({ "tag": "news", "soft": soft })).await;
                 }
             };
-            origin.script(&path, page("a", &[("surrogate-key", "news")]).then_behind(&body, "b"));
+            origin.script(&path, page("a", &[("surrogate-key", "news")]).then_wait_for(&body, "b"));
             let mut client = Client::http1(edge.url()).await.unwrap();
-            let response = client.open(get(&path)).await.unwrap();
+            let response = client.send_streaming(get(&path)).await.unwrap();
             purge_at("while-copying").await;
             body.open();
             http_body_util::BodyExt::collect(response.into_body()).await.unwrap();
             purge_at("afterwards").await;
-            origin.script(&path, status(500).behind(&failure));
-            let (reply, ()) = tokio::join!(client.path(&path), async {
-                eventually("the request arrives", PATIENCE, async || {
+            origin.script(&path, status(500).wait_for(&failure));
+            let (reply, ()) = tokio::join!(client.get_path(&path), async {
+                eventually("the request arrives", WAIT_TIMEOUT, async || {
                     (origin.count(&path) == 2).then_some(())
                 })
                 .await;
@@ -241,9 +241,9 @@ async fn incomplete_and_oversized_bodies_are_not_kept() {
     .await;
     let gate = Gate::closed();
     gate.open();
-    let stream = |length| ok("a").then_behind(&gate, "b".repeat(length));
+    let stream = |length| ok("a").then_wait_for(&gate, "b".repeat(length));
     for (path, script, is_kept) in [
-        ("/cut", stream(9).then_cut(), false),
+        ("/cut", stream(9).then_abort(), false),
         ("/large", stream(70_000), false),
         ("/whole", stream(60_000), true),
     ] {
@@ -277,7 +277,7 @@ async fn copies_and_their_purges_survive_a_crash() {
     for (path, _) in &PAGES[..5] {
         // A request waits only briefly for the disk.
         let reply =
-            eventually(path, PATIENCE, async || Some(edge.get(path).await).filter(is_copy)).await;
+            eventually(path, WAIT_TIMEOUT, async || Some(edge.get(path).await).filter(is_copy)).await;
         assert!(reply.text() == body, "{path}");
     }
     assert!(edge.get("/targeted").await.status.is_server_error());
@@ -297,11 +297,11 @@ async fn copies_take_only_their_share_of_a_full_cache() {
         .await;
         let body = "x".repeat(50_000);
         let cacheable: Vec<_> = (0..12).map(|index| format!("/hit/{index}")).collect();
-        origin.otherwise(page(&body, &[("cache-control", "max-age=3600")]));
+        origin.script_default(page(&body, &[("cache-control", "max-age=3600")]));
         for path in cacheable.iter().chain(&cacheable) {
             edge.get(path).await;
         }
-        origin.otherwise(page(&body, &[]));
+        origin.script_default(page(&body, &[]));
         for index in 0..160 {
             edge.get(&format!("/copy/{}", index / 4)).await;
         }
@@ -318,7 +318,7 @@ async fn a_shield_serves_its_copy_without_removing_that_of_the_edge() {
     let text = "[[rule]]\nlast_resort = '1d'\nresponse_set = ['Cache-Control: max-age=60']";
     let [mut shield, edge] = start_tiers(&origin, text).await;
     for (path, headers) in PAGES {
-        origin.otherwise(page(path, headers));
+        origin.script_default(page(path, headers));
         edge.get(path).await;
         shield.get(&format!("{path}/shield")).await;
     }
@@ -335,7 +335,7 @@ async fn a_shield_serves_its_copy_without_removing_that_of_the_edge() {
         }
     }
     shield.process().signal(Signal::KILL);
-    shield.process().end().await;
+    shield.process().wait().await;
     for (path, _) in PAGES {
         assert_eq!(edge.get(path).await.text(), path);
         assert!(edge.get(&format!("{path}/shield")).await.status.is_server_error(), "{path}");

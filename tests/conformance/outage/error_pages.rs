@@ -3,7 +3,7 @@
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
 
 use crate::conformance::outage::{
@@ -13,14 +13,14 @@ use crate::conformance::outage::{
 const RULE: &str = "[[rule]]\nerror_pages = { 5xx = '/sorry' }";
 
 async fn wait_for_page(edge: &EdgeProcess, text: &str) {
-    eventually(text, PATIENCE, async || (edge.get("/broken").await.text() == text).then_some(()))
+    eventually(text, WAIT_TIMEOUT, async || (edge.get("/broken").await.text() == text).then_some(()))
         .await;
 }
 
 #[tokio::test]
 async fn a_purged_page_is_fetched_again_but_never_used() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(status(500));
+    origin.script_default(status(500));
     let version =
         |text: &str| page(text, &[("cache-control", "max-age=3600"), ("surrogate-key", "layout")]);
     origin.script("/sorry", version("first"));
@@ -31,9 +31,9 @@ async fn a_purged_page_is_fetched_again_but_never_used() {
     let rounds = async {
         for (round, order) in orders.iter().cycle().take(30).enumerate() {
             let (gate, count) = (Gate::closed(), origin.count("/sorry"));
-            origin.script("/sorry", version("overtaken").behind(&gate));
+            origin.script("/sorry", version("overtaken").wait_for(&gate));
             purge(&edge, order.clone()).await;
-            eventually("the fetch arrives", PATIENCE, async || {
+            eventually("the fetch arrives", WAIT_TIMEOUT, async || {
                 (origin.count("/sorry") > count).then_some(())
             })
             .await;
@@ -44,13 +44,13 @@ async fn a_purged_page_is_fetched_again_but_never_used() {
             wait_for_page(&edge, &round.to_string()).await;
         }
     };
-    tokio::time::timeout(scaled(PATIENCE) * 2, rounds).await.unwrap();
+    tokio::time::timeout(scaled(WAIT_TIMEOUT) * 2, rounds).await.unwrap();
 }
 
 #[tokio::test]
 async fn neither_errors_nor_clients_replace_a_page() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(status(500));
+    origin.script_default(status(500));
     origin.script_fn("/sorry", |seen| {
         page(
             seen.header("cookie").unwrap_or("sorry"),
@@ -64,7 +64,7 @@ async fn neither_errors_nor_clients_replace_a_page() {
     let count = origin.count("/sorry");
     origin.script("/sorry", status(404).header("cache-control", "max-age=60"));
     purge(&edge, json!({ "all": true, "soft": true })).await;
-    eventually("a fetch has failed", PATIENCE, async || {
+    eventually("a fetch has failed", WAIT_TIMEOUT, async || {
         (origin.count("/sorry") > count + 1).then_some(())
     })
     .await;

@@ -4,7 +4,7 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::mismatches::Mismatches;
 use crate::conformance::file::{File, bytes};
@@ -69,7 +69,7 @@ async fn a_remembered_5xx_expires() {
     origin.script("/", status(500));
     assert_eq!(edge.get("/").await.status, 500);
     origin.script("/", ok("page"));
-    eventually("the page is back", PATIENCE, async || {
+    eventually("the page is back", WAIT_TIMEOUT, async || {
         (edge.get("/").await.text() == "page").then_some(())
     })
     .await;
@@ -138,7 +138,7 @@ async fn slices_obey_the_limit_on_control_lag() {
         assert_eq!(edge.get(path).await.status, 200);
     }
     replica.down(true);
-    eventually("the edge lags", PATIENCE, async || {
+    eventually("the edge lags", WAIT_TIMEOUT, async || {
         let explained = Client::get(&format!("{}/v1/explain?url=/", edge.admin())).await.json();
         (explained["purges"]["control"]["lagging"] == true).then_some(())
     })

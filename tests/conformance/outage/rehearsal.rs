@@ -5,7 +5,7 @@ use meridian_config::edge::RangeFill;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::conformance::outage::{
@@ -29,7 +29,7 @@ async fn read_counters(edge: &EdgeProcess) -> Vec<String> {
 async fn a_rehearsal_reaches_no_origin_and_changes_nothing() {
     let origin = ScriptedOrigin::start().await;
     let [shield, edge] = start_tiers(&origin, LAST_RESORT).await;
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     origin.script("/fresh", page("page", &[("cache-control", "max-age=3600")]));
     origin.script(
         "/stale",
@@ -60,7 +60,7 @@ async fn a_rehearsal_reaches_no_origin_and_changes_nothing() {
         Client::request(Method::POST, &format!("{}/fresh", edge.url()), &headers, "a".into()).await;
     assert_eq!(posted.status, 502);
     assert_eq!([read_counters(&edge).await, read_counters(&shield).await], before);
-    assert_eq!(origin.all().len(), 4);
+    assert_eq!(origin.all_requests().len(), 4);
     let other = edge.get("/new/29").await;
     assert!(other.status == 200 && other.cache_status().contains("iad-1"), "{other:?}");
     assert_eq!(edge.get("/fresh").await.header("cache-control"), Some("max-age=3600"));
@@ -71,10 +71,10 @@ async fn a_rehearsal_does_not_join_a_fetch() {
     for fill in [RangeFill::Whole, RangeFill::Slices] {
         let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
         let edge = EdgeProcess::start(&origin, |edge| edge.site[0].range_fill = Some(fill)).await;
-        origin.otherwise(page("page", &[("cache-control", "max-age=60")]).behind(&gate));
+        origin.script_default(page("page", &[("cache-control", "max-age=60")]).wait_for(&gate));
         let mark = sign_mark(&edge).await;
         let (reply, ()) = tokio::join!(edge.get("/"), async {
-            eventually("the fetch arrives", PATIENCE, async || origin.all().pop()).await;
+            eventually("the fetch arrives", WAIT_TIMEOUT, async || origin.all_requests().pop()).await;
             assert_eq!(get_with(&edge, "/", &[("meridian-outage", &mark)]).await.status, 502);
             gate.open();
         });
@@ -91,13 +91,13 @@ async fn forged_foreign_and_expired_marks_do_nothing() {
         );
     })
     .await;
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     let sign = async |order| {
         post(&edge, "/v1/rehearsals", order).await.json()["mark"].as_str().unwrap().to_owned()
     };
     let (valid, expired) =
         (sign_mark(&edge).await, sign(json!({ "url": "/", "seconds": 1 })).await);
-    eventually("the mark expires", PATIENCE, async || {
+    eventually("the mark expires", WAIT_TIMEOUT, async || {
         (get_with(&edge, "/", &[("meridian-outage", &expired)]).await.status == 200).then_some(())
     })
     .await;
@@ -108,7 +108,7 @@ async fn forged_foreign_and_expired_marks_do_nothing() {
             [("cookie", cookie.as_str()), ("meridian-outage", &mark), ("meridian-site", "default")];
         let reply = get_with(&edge, "/", &headers).await;
         assert_eq!((reply.text(), reply.header("meridian-outage")), ("page", None), "{mark}");
-        let seen = origin.all().pop().unwrap();
+        let seen = origin.all_requests().pop().unwrap();
         assert_eq!(
             (seen.header("cookie"), seen.header("meridian-outage")),
             (Some("a=1; b=2"), None)
@@ -137,5 +137,5 @@ async fn links_start_and_stop_a_rehearsal_within_the_access_rules() {
     let stopped = get_with(&edge, "/.meridian/outage/stop//other.test", &cookie).await;
     assert_eq!(stopped.header("location"), Some("/other.test"));
     assert!(stopped.header("set-cookie").unwrap().contains("Max-Age=0"));
-    assert!(origin.all().is_empty());
+    assert!(origin.all_requests().is_empty());
 }

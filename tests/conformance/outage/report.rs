@@ -96,20 +96,20 @@ async fn report_rehearsal_and_a_real_cut_agree() {
             let areas = ["plain", "copy", "copy", "stale", "rewritten", "bypass", "fixed"];
             let area = areas[..if index % 10 == 0 { 7 } else { 5 }].choose(random).unwrap();
             urls.push(format!("/{area}/{index}"));
-            origin.otherwise(generate_response(random));
+            origin.script_default(generate_response(random));
             is_answered(client, &urls[index], random.random_bool(0.2).then_some(("cookie", "a=1")))
                 .await;
         }
         purge(&edge, json!({ "tag": "hard" })).await;
         purge(&edge, json!({ "tag": "soft", "soft": true })).await;
 
-        let (requests, mark) = (origin.all().len(), sign_mark(&edge).await);
+        let (requests, mark) = (origin.all_requests().len(), sign_mark(&edge).await);
         let report = query(&edge, json!({ "urls": urls, "headers": ["Accept: */*"] })).await;
         for (url, verdict) in urls.iter().zip(&report) {
             let rehearsed = is_answered(client, url, Some(("meridian-outage", &mark))).await;
             assert_eq!(verdict["survives"], rehearsed, "seed {seed}, rehearsal: {verdict}");
         }
-        assert_eq!(origin.all().len(), requests);
+        assert_eq!(origin.all_requests().len(), requests);
         drop(origin);
         let mut reasons = BTreeMap::<_, u32>::new();
         for (url, verdict) in urls.iter().zip(&report) {
@@ -169,7 +169,7 @@ async fn pages_list_the_assets_of_their_own_host() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, configure(LAST_RESORT)).await;
     let html = "<link rel=stylesheet href='a.css?v=2'><script src=//other.test/b.js></script>";
-    origin.otherwise(page(html, &[("content-type", "text/html")]));
+    origin.script_default(page(html, &[("content-type", "text/html")]));
     edge.get("/blog/").await;
     let verdict = &query(&edge, json!({ "urls": ["/blog/"], "assets": true })).await[0];
     assert_eq!(verdict["assets"], json!(["/blog/a.css?v=2"]));

@@ -7,7 +7,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use crate::access::mismatches::Mismatches;
@@ -64,7 +64,7 @@ pub(super) async fn start_edge(
 
 /// Call it before the origin changes, so that a recheck sees the state that caused it.
 pub(super) async fn wait_for_rechecks(edge: &EdgeProcess) {
-    eventually("no recheck runs", PATIENCE, async || {
+    eventually("no recheck runs", WAIT_TIMEOUT, async || {
         (edge.metric("edge_rechecks_running").await == 0.0).then_some(())
     })
     .await;
@@ -161,10 +161,10 @@ async fn a_withdrawn_page_does_not_cover_a_slow_origin() {
     assert_eq!(post(&edge, "/v1/reload", json!({})).await.status, 200);
     let mut wrong = Mismatches::default();
     for path in &paths {
-        origin.script(path, status(403).after(HumanDuration::millis(50).get()));
+        origin.script(path, status(403).with_delay(HumanDuration::millis(50).get()));
         wrong.compare(path, edge.get(path).await.status.as_u16(), 403);
     }
-    origin.script("/open", status(403).behind(&Gate::closed()));
+    origin.script("/open", status(403).wait_for(&Gate::closed()));
     assert!(serves_old(&edge, "/open").await);
     wrong.assert_none();
 }
@@ -181,7 +181,7 @@ async fn a_refused_background_refresh_ends_stale_while_revalidate() {
         edge.get(&path).await;
         origin.script(&path, refusal);
         assert!(serves_old(&edge, &path).await, "{path}");
-        eventually(format!("{path} is no longer served"), PATIENCE, async || {
+        eventually(format!("{path} is no longer served"), WAIT_TIMEOUT, async || {
             (!serves_old(&edge, &path).await).then_some(())
         })
         .await;
@@ -222,7 +222,7 @@ async fn a_withdrawal_survives_a_restart() {
         let paths =
             PAGES.map(|(kind, _)| ["GET", "HEAD", "open"].map(|how| format!("/{kind}/{how}")));
         for ((_, headers), paths) in PAGES.iter().zip(&paths) {
-            origin.otherwise(page("old", headers));
+            origin.script_default(page("old", headers));
             for path in paths {
                 edge.get(path).await;
             }
@@ -230,23 +230,23 @@ async fn a_withdrawal_survives_a_restart() {
         // From here on, the pages are only on the disk.
         edge.restart(Signal::TERM).await;
         wait_for_disk(&edge).await;
-        origin.otherwise(status(403));
+        origin.script_default(status(403));
         for [by_get, by_head, _] in &paths {
             assert_eq!(edge.get(by_get).await.status, 403);
             assert_eq!(send(&edge, &format!("HEAD {by_head}"), &[]).await.status, 403);
         }
         wait_for_rechecks(&edge).await;
-        eventually("the disk is written", PATIENCE, async || {
+        eventually("the disk is written", WAIT_TIMEOUT, async || {
             let status = Client::get(&format!("{}/v1/status", edge.admin())).await.json();
             (status["disk"]["waiting_bytes"] == 0).then_some(())
         })
         .await;
         edge.restart(signal).await;
         wait_for_disk(&edge).await;
-        origin.otherwise(status(500));
+        origin.script_default(status(500));
         for [by_get, by_head, open] in &paths {
             // A request waits only briefly for the disk.
-            eventually(open, PATIENCE, async || serves_old(&edge, open).await.then_some(())).await;
+            eventually(open, WAIT_TIMEOUT, async || serves_old(&edge, open).await.then_some(())).await;
             for path in [by_get, by_head] {
                 wrong.compare(format!("{signal:?} {path}"), serves_old(&edge, path).await, false);
             }
@@ -265,10 +265,10 @@ async fn a_fetch_that_began_before_a_refusal_does_not_restore_the_page() {
         for code in [403, 404] {
             let (path, gate) = (format!("/{kind}/{code}"), Gate::closed());
             let slow =
-                page("o", headers).header("vary", "Accept-Language").then_behind(&gate, "ld");
+                page("o", headers).header("vary", "Accept-Language").then_wait_for(&gate, "ld");
             origin.script(&path, slow);
             let mut client = Client::http1(edge.url()).await.unwrap();
-            let response = client.open(get(&path)).await.unwrap();
+            let response = client.send_streaming(get(&path)).await.unwrap();
             origin.script(&path, status(code));
             // Another variant, so that it does not join the slow fetch.
             assert_eq!(get_with(&edge, &path, &[("accept-language", "de")]).await.status, code);
@@ -292,12 +292,12 @@ async fn a_304_that_began_before_a_refusal_does_not_restore_the_page() {
     origin.script_fn("/", {
         let gate = gate.clone();
         move |seen| match seen.header("x-slow") {
-            Some(_) => confirmation.clone().behind(&gate),
+            Some(_) => confirmation.clone().wait_for(&gate),
             None => status(403),
         }
     });
     tokio::join!(get_with(&edge, "/", &[("x-slow", "1")]), async {
-        eventually("the revalidation arrives", PATIENCE, async || {
+        eventually("the revalidation arrives", WAIT_TIMEOUT, async || {
             (origin.count("/") == 2).then_some(())
         })
         .await;
@@ -322,7 +322,7 @@ async fn a_withdrawal_applies_at_the_edge_and_its_shield() {
         wrong.compare(format!("edge and shield {path}"), got, [false; 2]);
     }
     shield.process().signal(Signal::KILL);
-    shield.process().end().await;
+    shield.process().wait().await;
     for path in &paths {
         wrong.compare(format!("edge alone {path}"), serves_old(&edge, path).await, false);
     }
@@ -425,7 +425,7 @@ async fn a_recheck_has_no_client_headers_and_its_body_is_not_served() {
         let (path, gate) = (format!("/{result}"), Gate::closed());
         origin.script(&path, page("old", STALE));
         edge.get(&path).await;
-        let answer = answer.behind(&gate);
+        let answer = answer.wait_for(&gate);
         origin.script_fn(&path, move |seen| match seen.header("x-client") {
             Some("bot") => status(403),
             Some(_) => status(500),
@@ -434,7 +434,7 @@ async fn a_recheck_has_no_client_headers_and_its_body_is_not_served() {
         let headers = [("x-client", "bot"), BOT, ("accept-language", "de")];
         assert_eq!(get_with(&edge, &path, &headers).await.status, 403);
         assert_eq!(edge.metric("edge_rechecks_running").await, 1.0, "{result}");
-        let recheck = eventually("the recheck arrives", PATIENCE, async || {
+        let recheck = eventually("the recheck arrives", WAIT_TIMEOUT, async || {
             origin.requests(&path).get(2).cloned()
         })
         .await;

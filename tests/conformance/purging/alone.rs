@@ -72,7 +72,7 @@ async fn the_purge_method_needs_a_token_of_the_edge() {
     assert!(is_stored(&edge, "/a?b=1").await);
 
     let refused = purge(&edge, "/a?b=1", Some(PUBLISHER)).await;
-    assert_eq!((refused.status.as_u16(), refused.code().as_str()), (403, "forbidden"));
+    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (403, "forbidden"));
     assert!(is_stored(&edge, "/a?b=1").await);
     let purged = purge(&edge, "/a?b=1", Some(PURGER)).await;
     assert_eq!((&purged.json()["edge"], &purged.json()["epoch"]), (&json!("fra-1"), &json!(1)));
@@ -94,8 +94,8 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
     keep_clients_on_http();
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
     let (own, authority) = (home.path().join("fra-1"), home.path().join("ca.pem"));
-    std::fs::write(&authority, tls::root()).unwrap();
-    tls::save(home.path(), "fra-1", &["fra-1", "edge.meridian.internal"]);
+    std::fs::write(&authority, tls::root_pem()).unwrap();
+    tls::save_certificate(home.path(), "fra-1", &["fra-1", "edge.meridian.internal"]);
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.token = tokens(&home);
         edge.identity = Some(Identity { own, authority, strict: true });
@@ -106,7 +106,7 @@ async fn a_strict_edge_takes_no_token_in_clear_text_from_elsewhere() {
         "PROXY TCP4 192.0.2.7 127.0.0.1 4711 80\r\n\
          PURGE /a HTTP/1.1\r\nHost: h\r\nAuthorization: {PURGER}\r\n\r\n"
     );
-    let refused = raw::exchange(edge.url(), request.as_bytes(), raw::is_whole).await;
+    let refused = raw::exchange(edge.url(), request.as_bytes(), raw::is_complete_response).await;
     assert!(raw::status(&refused) == 403 && refused.contains("over plain HTTP"), "{refused}");
     assert_eq!(purge(&edge, "/a", Some(PURGER)).await.json()["epoch"], 1);
 }
@@ -116,10 +116,10 @@ async fn an_edge_with_a_control_plane_refuses_purges_of_its_own() {
     let home = tempfile::tempdir().unwrap();
     let world = followed(|edge| edge.token = tokens(&home)).await;
     let refused = post(&world.edge, "/v1/purges", r#"{"all":true}"#).await;
-    assert_eq!((refused.status.as_u16(), refused.code().as_str()), (409, "has_control_plane"));
+    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (409, "has_control_plane"));
     assert!(refused.text().contains("control replica"), "{}", refused.text());
     // `PURGE` goes to the control plane. It does not know the token, so the edge must not report success.
     let relayed = purge(&world.edge, "/a", Some(PURGER)).await;
-    assert_eq!((relayed.status.as_u16(), relayed.code().as_str()), (403, "forbidden"));
+    assert_eq!((relayed.status.as_u16(), relayed.problem_code().as_str()), (403, "forbidden"));
     assert!(relayed.text().contains("scope purge at the control plane"), "{}", relayed.text());
 }

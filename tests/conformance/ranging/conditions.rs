@@ -8,7 +8,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::conformance::coding::{coded, page, text};
 use crate::conformance::file::{File, bytes};
@@ -80,7 +80,7 @@ async fn conditions_apply_to_misses_and_hits_with_every_fill() {
         let fetches = origin.count("/cached");
         check_conditions(&edge, "/cached").await;
         let several = get_range(&edge, "/cached", "0-9,70000-70009", &FAILING).await;
-        assert_eq!((several.status.as_u16(), &*several.code()), (412, "precondition_failed"));
+        assert_eq!((several.status.as_u16(), &*several.problem_code()), (412, "precondition_failed"));
         assert_eq!(origin.count("/cached"), fetches, "{fill:?}: the cache decides");
     }
 }
@@ -113,10 +113,10 @@ async fn collapsed_requests_keep_their_own_conditions() {
     for fill in FILLS {
         let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
         let (file, held) = (serve_file(&origin, "/a", "max-age=3600"), gate.clone());
-        origin.script_fn("/a", move |seen| file.answer(seen).behind(&held));
+        origin.script_fn("/a", move |seen| file.answer(seen).wait_for(&held));
         let edge = EdgeProcess::start(&origin, set_fill(fill)).await;
         let release = async {
-            eventually("both requests wait", PATIENCE, async || {
+            eventually("both requests wait", WAIT_TIMEOUT, async || {
                 (edge.metric("edge_requests_in_flight").await >= 2.0).then_some(())
             })
             .await;
@@ -166,7 +166,7 @@ async fn conditions_apply_to_responses_on_disk() {
 }
 
 async fn wait_for_disk(edge: &EdgeProcess) {
-    eventually("the file is on disk", PATIENCE, async || {
+    eventually("the file is on disk", WAIT_TIMEOUT, async || {
         (edge.metric("edge_disk_urls").await >= 1.0).then_some(())
     })
     .await;

@@ -9,7 +9,7 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 /// Clients are who they say they are, failures are not shared, and what is open stays so.
@@ -90,11 +90,11 @@ async fn forty_quiet_long_polls_open_no_breaker() {
     let mut polls = JoinSet::new();
     for n in 0..40 {
         let path = format!("/poll/{n}");
-        origin.script(&path, ok("news").header("cache-control", "no-store").behind(&gate));
+        origin.script(&path, ok("news").header("cache-control", "no-store").wait_for(&gate));
         let url = format!("{}{path}", edge.url());
         polls.spawn(async move { Client::get(&url).await });
     }
-    eventually("all of them wait", PATIENCE, async || {
+    eventually("all of them wait", WAIT_TIMEOUT, async || {
         (edge.metric("edge_upstream_in_flight").await == 40.0).then_some(())
     })
     .await;

@@ -5,7 +5,7 @@
 use meridian_config::edge::Edge;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 fn enable_checks(edge: &mut Edge) {
     edge.origin[0].health.path = Some("/healthz".to_owned());
@@ -30,7 +30,7 @@ async fn checks_send_the_host_of_requests() {
         })
         .await;
         let check =
-            eventually("a check arrives", PATIENCE, async || origin.requests("/healthz").pop())
+            eventually("a check arrives", WAIT_TIMEOUT, async || origin.requests("/healthz").pop())
                 .await;
         assert_eq!(check.header("host"), Some(want), "{keys}");
     }
@@ -45,7 +45,7 @@ async fn rejected_checks_name_the_keys_in_the_log() {
         edge.origin[0].health.timeout = "1m".parse().unwrap();
     })
     .await;
-    eventually("the log has the cause", PATIENCE, async || {
+    eventually("the log has the cause", WAIT_TIMEOUT, async || {
         edge.process()
             .stderr()
             .contains("status 400: see origin.health.path and host")

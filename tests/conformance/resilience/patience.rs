@@ -9,11 +9,11 @@ use meridian_config::edge::Upstream;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply, get};
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
-use meridian_tests::raw_origin::{RawOrigin, close};
+use meridian_tests::raw_origin::{RawOrigin, send_and_close};
 use meridian_tests::variant::keep_origins_direct;
-use meridian_tests::wait::{PATIENCE, eventually, pause, scaled, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::task::JoinSet;
 
 const STALE: &str = "max-age=0";
@@ -45,7 +45,7 @@ async fn head_requests_get_stale_responses_on_failure() {
     }
     origin.script("/fails", status(503));
     origin.script("/strict", status(503));
-    origin.script("/hangs", ok("late").behind(&gate));
+    origin.script("/hangs", ok("late").wait_for(&gate));
     for (path, detail) in [("/fails", "fwd-status=503"), ("/hangs", "detail=slow-upstream")] {
         let reply = send(&edge, Method::HEAD, path).await;
         assert_eq!(reply.status, 200, "{path}: {reply:?}");
@@ -92,7 +92,7 @@ async fn waiting_requests_replace_abandoned_fetches() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
     for path in ["/1", "/2", "/3"] {
-        origin.script(path, ok("late").header("cache-control", "max-age=60").behind(&gate));
+        origin.script(path, ok("late").header("cache-control", "max-age=60").wait_for(&gate));
     }
     origin.script("/other", ok("other"));
     let edge = EdgeProcess::start(&origin, |edge| {
@@ -107,26 +107,26 @@ async fn waiting_requests_replace_abandoned_fetches() {
         let mut asking = JoinSet::new();
         asking.spawn(async move { client.send(get(path)).await });
         leaving.push(asking);
-        eventually("it is taken in", PATIENCE, async || {
+        eventually("it is taken in", WAIT_TIMEOUT, async || {
             let has_place = edge.metric("edge_upstream_in_flight").await == 1.0;
             (has_place && edge.metric("edge_upstream_queue").await == queued).then_some(())
         })
         .await;
     }
     drop(leaving.remove(1));
-    eventually("who waits for a place for nobody leaves the queue", PATIENCE, async || {
+    eventually("who waits for a place for nobody leaves the queue", WAIT_TIMEOUT, async || {
         (edge.metric("edge_upstream_queue").await == 1.0).then_some(())
     })
     .await;
     drop(leaving.remove(0));
-    eventually("the place goes to the one who is left", PATIENCE, async || {
+    eventually("the place goes to the one who is left", WAIT_TIMEOUT, async || {
         (origin.count("/3") == 1).then_some(())
     })
     .await;
     assert_eq!(origin.count("/2"), 0);
     drop(leaving);
     let url = format!("{}/other", edge.url());
-    let other = tokio::time::timeout(scaled(PATIENCE), Client::get(&url)).await.unwrap();
+    let other = tokio::time::timeout(scaled(WAIT_TIMEOUT), Client::get(&url)).await.unwrap();
     assert_eq!(other.text(), "other");
     assert_eq!(edge.metric("edge_breaker_changes_total").await, 0.0, "no origin has failed");
     gate.open();
@@ -141,7 +141,7 @@ async fn waiting_time_counts_across_fetches() {
     let asked = Arc::new(AtomicUsize::new(0));
     origin.script_fn("/a", move |_| {
         let mine = ok("mine").header("cache-control", "private");
-        mine.behind(if asked.fetch_add(1, Ordering::SeqCst) == 0 { &opened } else { &hangs })
+        mine.wait_for(if asked.fetch_add(1, Ordering::SeqCst) == 0 { &opened } else { &hangs })
     });
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].connect_timeout = timer(4_000);
@@ -156,17 +156,17 @@ async fn waiting_time_counts_across_fetches() {
         let url = url.clone();
         clients.spawn(async move { (Client::get(&url).await, began.elapsed()) });
     }
-    eventually("both wait for one answer", PATIENCE, async || {
+    eventually("both wait for one answer", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 2.0).then_some(())
     })
     .await;
     pause(scaled(Duration::from_secs(2))).await;
     // This request begins before the second fetch, so it would end first if that had a new timeout.
-    origin.script("/later", ok("never").behind(&never));
+    origin.script("/later", ok("never").wait_for(&never));
     let mut ended = tokio::select! {
         biased;
         ended = async {
-            eventually("the later request waits", PATIENCE, async || (origin.count("/later") > 0).then_some(())).await;
+            eventually("the later request waits", WAIT_TIMEOUT, async || (origin.count("/later") > 0).then_some(())).await;
             first.open();
             clients.join_all().await
         } => ended,
@@ -183,7 +183,7 @@ async fn waiting_time_counts_across_fetches() {
 async fn requests_end_when_their_clients_leave() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.origin[0].max_requests = 2.try_into().unwrap();
         edge.origin[0].queue_timeout = HumanDuration::secs(60);
@@ -194,7 +194,7 @@ async fn requests_end_when_their_clients_leave() {
     for (in_flight, queued) in [(1.0, 0.0), (2.0, 0.0), (2.0, 1.0)] {
         let url = url.clone();
         clients.spawn(async move { Client::request(Method::POST, &url, &[], "x".into()).await });
-        eventually("it is taken in", PATIENCE, async || {
+        eventually("it is taken in", WAIT_TIMEOUT, async || {
             let taken = edge.metric("edge_upstream_in_flight").await == in_flight
                 && edge.metric("edge_upstream_queue").await == queued;
             taken.then_some(())
@@ -210,7 +210,7 @@ async fn requests_end_when_their_clients_leave() {
         "edge_request_bodies_bytes",
     ];
     for name in names {
-        eventually(name, PATIENCE, async || (edge.metric(name).await == 0.0).then_some(())).await;
+        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == 0.0).then_some(())).await;
     }
     assert_eq!(edge.metric("edge_fetch_errors_total").await, 0.0, "the origin has not failed");
     gate.open();
@@ -220,11 +220,11 @@ async fn requests_end_when_their_clients_leave() {
 async fn post_uses_another_origin_only_if_the_first_got_nothing() {
     keep_origins_direct();
     // It reads the request, and closes the connection without an answer.
-    let mute = RawOrigin::start(|_| close("")).await;
+    let mute = RawOrigin::start(|_| send_and_close("")).await;
     let next = ScriptedOrigin::start().await;
     next.script("/a", ok("next"));
-    let closed = port();
-    let gone = bound(&closed).to_string();
+    let closed = reserve_port();
+    let gone = bound_address(&closed).to_string();
     let key: &[_] = &[("idempotency-key", "\"k\"")];
     // The first origin, the fields, the client's status, and the number of requests at the first
     // origin.
@@ -254,7 +254,7 @@ async fn post_uses_another_origin_only_if_the_first_got_nothing() {
 async fn sites_can_shorten_the_deadline() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         edge.site[0].total_timeout = Some(HumanDuration::millis(300)); // the origin's own is 65 s
         edge.origin[0].deadline_header = Some("request-timeout".to_owned());
@@ -263,7 +263,7 @@ async fn sites_can_shorten_the_deadline() {
     for method in [Method::GET, Method::POST] {
         let url = format!("{}/a", edge.url());
         let reply = Client::request(method.clone(), &url, &[], "".into()).await;
-        assert_eq!(reply.code(), "upstream_http_response_timeout", "{method}");
+        assert_eq!(reply.problem_code(), "upstream_http_response_timeout", "{method}");
         assert!(reply.header("proxy-status").unwrap().contains("within 300ms"), "{reply:?}");
     }
     for seen in origin.requests("/a") {
@@ -278,7 +278,7 @@ async fn sites_can_shorten_the_deadline() {
 async fn clients_wait_as_long_as_for_the_first_origin() {
     let origin = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    origin.script("/a", ok("late").behind(&gate));
+    origin.script("/a", ok("late").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |edge| {
         let (first, second) = (edge.origin[0].clone(), "origin-2".parse().unwrap());
         edge.peers.insert("origin-2".parse().unwrap(), edge.peers[&first.name].clone());
@@ -291,7 +291,7 @@ async fn clients_wait_as_long_as_for_the_first_origin() {
     })
     .await;
     let reply = edge.get("/a").await;
-    assert_eq!(reply.code(), "upstream_http_response_timeout");
+    assert_eq!(reply.problem_code(), "upstream_http_response_timeout");
     assert!(reply.header("proxy-status").unwrap().contains("origin-1"), "{reply:?}");
     gate.open();
 }

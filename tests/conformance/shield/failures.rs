@@ -64,7 +64,7 @@ fn hurried(edge: &mut Edge) {
 async fn shields_respect_and_forward_the_deadline() {
     let tiers = tiers(hurried).await;
     let gate = Gate::closed();
-    tiers.origin.script("/hangs", ok("late").behind(&gate));
+    tiers.origin.script("/hangs", ok("late").wait_for(&gate));
     let url = format!("{}/hangs", tiers.child.url());
     let send = |method: Method| Client::request(method, &url, &[], "".into());
     let (got, posted) = tokio::join!(send(Method::GET), send(Method::POST));

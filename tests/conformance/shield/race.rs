@@ -140,7 +140,7 @@ fn serve(tiers: &Tiers, seed: u64) -> Arc<[AtomicUsize; 6]> {
             let mut rng = StdRng::seed_from_u64(seed ^ (n << 8) ^ (at as u64));
             let millis = [0, 0, 1, 10, 60].choose(&mut rng).copied().unwrap();
             let body = versions[at].load(Ordering::SeqCst).to_string();
-            let script = ok(body).after(Duration::from_millis(millis));
+            let script = ok(body).with_delay(Duration::from_millis(millis));
             script.header("cache-control", "max-age=60").header("surrogate-key", TAGS[at])
         });
     }

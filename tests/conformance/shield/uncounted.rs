@@ -22,7 +22,7 @@ async fn counts(edge: &EdgeProcess) -> [f64; 2] {
 #[tokio::test]
 async fn edges_without_tokens_tell_requests_of_the_console_apart() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page").header("cache-control", "no-store"));
+    origin.script_default(ok("page").header("cache-control", "no-store"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let own = mark(&edge).await;
     let other = own.replace(|digit: char| digit.is_ascii_digit(), "a");
@@ -32,14 +32,14 @@ async fn edges_without_tokens_tell_requests_of_the_console_apart() {
         assert_eq!(reply.text(), "page");
         assert_eq!(counts(&edge).await, want, "{mark:?}");
     }
-    let seen = origin.all();
+    let seen = origin.all_requests();
     assert!(seen.iter().all(|seen| seen.header("meridian-uncounted").is_none()));
 }
 
 #[tokio::test]
 async fn shields_do_not_count_them_either() {
     let tiers = tiers(|_| {}).await;
-    tiers.origin.otherwise(ok("page").header("cache-control", "no-store"));
+    tiers.origin.script_default(ok("page").header("cache-control", "no-store"));
     let mark = mark(&tiers.child).await;
     let ask = async |fields: &[(&str, &str)]| {
         let reply = Client::get_with(&format!("{}/a", tiers.child.url()), fields).await;

@@ -11,7 +11,7 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_client::RawClient;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 use crate::conformance::shield::tiers;
@@ -68,10 +68,10 @@ async fn all_ways(edge: &EdgeProcess) -> Vec<(String, Reply)> {
     }
     for url in [edge.url(), edge.https()] {
         let mut http2 = Client::http2(url).await.unwrap();
-        replies.push((format!("HTTP/2 at {url}"), http2.path(PAGE).await));
+        replies.push((format!("HTTP/2 at {url}"), http2.get_path(PAGE).await));
     }
     replies.push(("HTTPS".to_owned(), Client::get(&format!("{}{PAGE}", edge.https())).await));
-    let mut http3 = Http3::to(edge.https(), "127.0.0.1").await.unwrap();
+    let mut http3 = Http3::connect(edge.https(), "127.0.0.1").await.unwrap();
     replies.push(("HTTP/3".to_owned(), http3.send(get(PAGE)).await.unwrap()));
     replies
 }
@@ -82,7 +82,7 @@ async fn no_way_leads_around_a_limit() {
     let limit = rules(
         "[[rule]]\nname = 'page'\nwhen = { path = ['/page'] }\nrate_limits = [{ rate = '17/h' }]",
     );
-    let edge = EdgeProcess::over_http3(&origin.address(), &[&["127.0.0.1"]], limit).await;
+    let edge = EdgeProcess::with_http3(&origin.address(), &[&["127.0.0.1"]], limit).await;
     for (way, reply) in all_ways(&edge).await {
         assert_ne!(reply.status, StatusCode::TOO_MANY_REQUESTS, "{way}: {reply:?}");
     }
@@ -105,7 +105,7 @@ async fn clients_see_what_is_left() {
         assert!(told.starts_with(&format!("\"all\";a={left};w=")), "{told}");
     }
     let refused = edge.get(PAGE).await;
-    assert_eq!((refused.status.as_u16(), refused.code().as_str()), (429, "too_many_requests"));
+    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (429, "too_many_requests"));
     let seconds: u64 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=1_200).contains(&seconds), "{seconds}");
     let told = format!("\"all\";a=0;w={seconds};r=0;t={seconds}");
@@ -182,7 +182,7 @@ async fn shields_do_not_count_the_clients_of_other_edges() {
 
 /// Waits until a request is let in.
 async fn is_free(edge: &EdgeProcess, path: &str) {
-    eventually("a place is free", PATIENCE, async || {
+    eventually("a place is free", WAIT_TIMEOUT, async || {
         (edge.get(path).await.status == StatusCode::OK).then_some(())
     })
     .await;
@@ -192,7 +192,7 @@ async fn is_free(edge: &EdgeProcess, path: &str) {
 async fn requests_in_flight_are_counted_until_they_end() {
     let (origin, gate) = (origin().await, Gate::closed());
     for path in ["/slow-1", "/slow-2"] {
-        origin.script(path, ok("slow").behind(&gate));
+        origin.script(path, ok("slow").wait_for(&gate));
     }
     let edge = EdgeProcess::start(
         &origin,
@@ -203,7 +203,7 @@ async fn requests_in_flight_are_counted_until_they_end() {
     for path in ["/slow-1", "/slow-2"] {
         let url = format!("{}{path}", edge.url());
         slow.spawn(async move { Client::get(&url).await.status });
-        eventually("the origin is asked", PATIENCE, async || {
+        eventually("the origin is asked", WAIT_TIMEOUT, async || {
             (origin.count(path) == 1).then_some(())
         })
         .await;
@@ -246,7 +246,7 @@ async fn a_response_that_a_client_does_not_read_is_in_flight() {
         // The second is answered by the library.
         let mut slow = RawClient::connect(edge.url()).await;
         slow.send(format!("GET /large HTTP/1.1\r\nHost: h\r\n{fields}\r\n").as_bytes()).await;
-        slow.begun().await;
+        slow.wait_for_head().await;
         let reply = edge.get(PAGE).await;
         assert_eq!(reply.status, StatusCode::TOO_MANY_REQUESTS, "{fields}");
         drop(slow);

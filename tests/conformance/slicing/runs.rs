@@ -10,7 +10,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -90,7 +90,7 @@ async fn only_files_with_ranges_and_a_strong_validator_are_sliced() {
     }
     publish(&origin, "/text", &content.slice(..20 * SLICE), "\"v1\"")
         .says("content-type", "text/plain");
-    eventually("a compressible file stays whole", PATIENCE, async || {
+    eventually("a compressible file stays whole", WAIT_TIMEOUT, async || {
         let reply =
             Client::get_with(&format!("{}/text", edge.url()), &[("accept-encoding", "gzip")]).await;
         reply.header("content-encoding").map(drop)
@@ -156,10 +156,10 @@ async fn seeking_clients_fetch_each_slice_once() {
 #[tokio::test]
 async fn a_client_far_ahead_does_not_wait_for_a_slow_run() {
     let (origin, edge, content, file) = start(60).await;
-    let slow = begin_file(&content, 100).then_behind(&Gate::closed(), content.slice(100..));
+    let slow = begin_file(&content, 100).then_wait_for(&Gate::closed(), content.slice(100..));
     answer_first(&origin, slow, &file);
     let mut client = Client::http1(edge.url()).await.unwrap();
-    let _download = client.open(get("/a")).await.unwrap();
+    let _download = client.send_streaming(get("/a")).await.unwrap();
     for index in [10, 50] {
         assert!(get_slice(&edge, index).await == content.slice(index * SLICE..(index + 1) * SLICE));
     }
@@ -175,9 +175,9 @@ async fn a_purge_covers_slices_that_arrive_after_it() {
         // The validator is unchanged, so only the content shows an old slice.
         let (old, new, gate) = (bytes(SLICE * 20, 1), bytes(SLICE * 20, 2), Gate::closed());
         let file = publish(&origin, "/a", &new, "\"v1\"");
-        answer_first(&origin, begin_file(&old, 100).then_behind(&gate, old.slice(100..)), &file);
+        answer_first(&origin, begin_file(&old, 100).then_wait_for(&gate, old.slice(100..)), &file);
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let download = client.open(get("/a")).await.unwrap();
+        let download = client.send_streaming(get("/a")).await.unwrap();
         replica.purged("purge", selector, false).await;
         gate.open();
         assert!(download.into_body().collect().await.unwrap().to_bytes() == old, "{selector}");
@@ -192,9 +192,9 @@ async fn a_running_download_keeps_its_version_while_the_next_one_is_cached() {
         let Followed { origin, replica, edge, .. } = followed(scale_down).await;
         let (old, new, gate) = (bytes(SLICE * 20, 1), bytes(SLICE * 20, 2), Gate::closed());
         let file = publish(&origin, "/a", &new, etag);
-        answer_first(&origin, begin_file(&old, 100).then_behind(&gate, old.slice(100..)), &file);
+        answer_first(&origin, begin_file(&old, 100).then_wait_for(&gate, old.slice(100..)), &file);
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let download = client.open(get("/a")).await.unwrap();
+        let download = client.send_streaming(get("/a")).await.unwrap();
         replica.purged("purge", r#"{"tag":"red"}"#, false).await;
         assert!(edge.get("/a").await.body == new, "{etag}");
         gate.open();
@@ -209,10 +209,10 @@ async fn a_broken_run_resumes_unless_the_file_has_changed() {
         let (origin, edge, old, file) = start(20).await;
         let (new, gate) = (bytes(old.len(), 2), Gate::closed());
         let broken =
-            begin_file(&old, 100).then_behind(&gate, old.slice(100..3 * SLICE + 9)).then_cut();
+            begin_file(&old, 100).then_wait_for(&gate, old.slice(100..3 * SLICE + 9)).then_abort();
         answer_first(&origin, broken, &file);
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let download = client.open(get("/a")).await.unwrap();
+        let download = client.send_streaming(get("/a")).await.unwrap();
         if has_changed {
             file.becomes(new.clone(), "\"v2\"");
         }
@@ -297,7 +297,7 @@ async fn a_crowd_is_served_without_memory_for_a_slice() {
     let (origin, content, hog) =
         (ScriptedOrigin::start().await, bytes(SLICE * 20, 1), bytes(SLICE * 4, 2));
     publish(&origin, "/a", &content, "\"v1\"");
-    origin.script("/hog", begin_file(&hog, 1).then_behind(&Gate::closed(), hog.slice(1..)));
+    origin.script("/hog", begin_file(&hog, 1).then_wait_for(&Gate::closed(), hog.slice(1..)));
     let edge = EdgeProcess::start(&origin, |edge| {
         scale_down(edge);
         edge.cache.in_flight = ByteSize::kib(256);
@@ -305,7 +305,7 @@ async fn a_crowd_is_served_without_memory_for_a_slice() {
     .await;
     get_slice(&edge, 18).await;
     let mut client = Client::http1(edge.url()).await.unwrap();
-    let _hog = client.open(get("/hog")).await.unwrap();
+    let _hog = client.send_streaming(get("/hog")).await.unwrap();
     for reply in join_all((0..10).map(|_| edge.get("/a"))).await {
         assert!(!is_hit(&reply) && reply.body == content, "{}", reply.cache_status());
     }
@@ -348,9 +348,9 @@ async fn both_tiers_cache_slices() {
 async fn blocked_playlist_requests_collapse() {
     let (origin, edge, ..) = start(1).await;
     let (path, gate) = ("/live.m3u8?_HLS_msn=7&_HLS_part=2", Gate::closed());
-    origin.script(path, ok("#EXTM3U").header("cache-control", "max-age=600").behind(&gate));
+    origin.script(path, ok("#EXTM3U").header("cache-control", "max-age=600").wait_for(&gate));
     let next_part = async {
-        eventually("the origin blocks", PATIENCE, async || (origin.count(path) > 0).then_some(()))
+        eventually("the origin blocks", WAIT_TIMEOUT, async || (origin.count(path) > 0).then_some(()))
             .await;
         gate.open();
     };

@@ -3,8 +3,8 @@
 use futures_util::future::join_all;
 use meridian_config::edge::RangeFill;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, Seen, ok, status};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::mismatches::Mismatches;
 use crate::buckets::send;
@@ -13,7 +13,7 @@ use crate::conformance::shield::tiers;
 const RETURNING: (&str, &str) = ("cookie", "visitor=known");
 
 /// Like Flask's `send_file` with a hook that gives each new visitor a cookie, also on a 304.
-fn send_file(seen: &Seen, cache_control: &str) -> Script {
+fn send_file(seen: &ReceivedRequest, cache_control: &str) -> Script {
     let file = if seen.header("if-none-match").is_some() { status(304) } else { ok("file") };
     let file = file.header("etag", "\"1\"").header("cache-control", cache_control);
     let file = file.header("age", "100");
@@ -71,12 +71,12 @@ async fn concurrent_clients_each_get_the_cookie_of_their_own_304() {
     send(&edge, "GET /", &[RETURNING]).await;
     origin.script_fn("/", {
         let gate = gate.clone();
-        move |seen| send_file(seen, "max-age=60").behind(&gate)
+        move |seen| send_file(seen, "max-age=60").wait_for(&gate)
     });
     let names = ["anna", "ben", "cleo", "dan"];
     let visits = names.map(async |name| send(&edge, "GET /", &[("x-visitor", name)]).await);
     let (replies, ()) = tokio::join!(join_all(visits), async {
-        eventually("a revalidation arrives", PATIENCE, async || {
+        eventually("a revalidation arrives", WAIT_TIMEOUT, async || {
             (origin.count("/") > 1).then_some(())
         })
         .await;

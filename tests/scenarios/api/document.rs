@@ -6,7 +6,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::api::schema::Document;
@@ -87,7 +87,7 @@ impl Node {
     async fn check(&self, method: Method, path: &str, target: &str, body: Option<Value>) -> Value {
         let word = method.as_str().to_lowercase();
         let text = body.as_ref().map(Value::to_string).unwrap_or_default();
-        let reply = eventually(format!("{word} {target} is decided"), PATIENCE, async || {
+        let reply = eventually(format!("{word} {target} is decided"), WAIT_TIMEOUT, async || {
             let reply = self.ask(method.clone(), target, &text).await;
             (!reply.is_undecided()).then_some(reply)
         })
@@ -149,7 +149,7 @@ impl Node {
 #[tokio::test]
 async fn control_replicas_match_their_document() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let replica = Node::of(control.bearer(), control.url(), "control").await;
     replica.check_routes(CONTROL).await;
 
@@ -191,7 +191,7 @@ async fn control_replicas_match_their_document() {
 #[tokio::test]
 async fn edges_match_their_document() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let node = cluster.edge("fra");
     let edge = Node::of(control.bearer(), node.admin(), "edge").await;
     edge.check_routes(EDGE).await;
@@ -242,7 +242,7 @@ async fn consoles_match_their_document() {
     let (bearer, url) = (format!("Bearer {}", key.trim()), cluster.file().console.unwrap().url);
     let console = Node::of(&bearer, &url, "console").await;
     console.check_routes(CONSOLE).await;
-    eventually("it knows the nodes", PATIENCE, async || {
+    eventually("it knows the nodes", WAIT_TIMEOUT, async || {
         let stores = console.ask(Method::GET, "/v1/stores", "").await.json();
         stores["stores"]["fra-1"].is_number().then_some(())
     })

@@ -8,7 +8,7 @@ use http::{Method, Request};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::raw_origin::{RawOrigin, keep, plain};
+use meridian_tests::raw_origin::{RawOrigin, send_and_keep_open, ok_response};
 
 const ANONYMOUS: &str = "anonymous";
 
@@ -19,19 +19,19 @@ async fn start_origin() -> RawOrigin {
     RawOrigin::start(move |request| {
         let mut users = users.lock().unwrap();
         let user: &mut Option<String> = users.entry(request.connection).or_default();
-        match request.values("authorization").first().and_then(|value| value.split_once(' ')) {
+        match request.header_values("authorization").first().and_then(|value| value.split_once(' ')) {
             Some(("NTLM", "hello")) => {
                 *user = Some(ANONYMOUS.to_owned());
-                return keep("HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM challenge\r\nContent-Length: 2\r\n\r\nno");
+                return send_and_keep_open("HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM challenge\r\nContent-Length: 2\r\n\r\nno");
             }
             Some(("NTLM", _)) if user.is_none() => {
-                return keep("HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n");
+                return send_and_keep_open("HTTP/1.1 401 No\r\nWWW-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n");
             }
             Some((_, name)) => *user = Some(name.to_owned()),
             None => {}
         }
         let fields = format!("Cache-Control: public, max-age=600\r\nContent-Location: {}\r\n", request.target());
-        plain(&fields, user.as_deref().unwrap_or(ANONYMOUS))
+        ok_response(&fields, user.as_deref().unwrap_or(ANONYMOUS))
     })
     .await
 }
@@ -67,7 +67,7 @@ async fn assert_logins_stay_with_their_clients(url: &str, round: &str) {
     let mut clients = [(log_in(url, "ann").await, "ann"), (log_in(url, "bob").await, "bob")];
     for step in ["uncached", "cached"] {
         for (client, user) in &mut clients {
-            assert_eq!(client.path("/page").await.text(), *user, "{round}, {step}");
+            assert_eq!(client.get_path("/page").await.text(), *user, "{round}, {step}");
             assert_eq!(send(client, Method::POST, "/posted", &[]).await.text(), *user);
         }
         assert_others_are_anonymous(url, &format!("{round}-{step}")).await;
@@ -77,7 +77,7 @@ async fn assert_logins_stay_with_their_clients(url: &str, round: &str) {
 #[tokio::test]
 async fn a_login_stays_with_its_client_connection() {
     let origin = start_origin().await;
-    let edge = EdgeProcess::before(&origin.address(), |_| {}).await;
+    let edge = EdgeProcess::in_front_of(&origin.address(), |_| {}).await;
     assert_logins_stay_with_their_clients(edge.url(), "edge").await;
 }
 
@@ -93,15 +93,15 @@ async fn a_login_stays_with_its_client_through_the_front_door_and_a_shield() {
 
     let mut multiplexed = Client::http2(&site).await.unwrap();
     assert_eq!(get_as(&mut multiplexed, "/once", "Negotiate eve").await.text(), "eve");
-    assert_eq!(multiplexed.path("/once").await.text(), ANONYMOUS);
+    assert_eq!(multiplexed.get_path("/once").await.text(), ANONYMOUS);
     assert_others_are_anonymous(&site, "http2").await;
 }
 
 #[tokio::test]
 async fn a_connection_that_may_carry_several_clients_gets_no_login() {
     let origin = start_origin().await;
-    let direct = EdgeProcess::before(&origin.address(), |_| {}).await;
-    let proxied = EdgeProcess::before(&origin.address(), |edge| {
+    let direct = EdgeProcess::in_front_of(&origin.address(), |_| {}).await;
+    let proxied = EdgeProcess::in_front_of(&origin.address(), |edge| {
         edge.accept.trusted_proxies = vec!["127.0.0.1".parse().unwrap()].into();
     })
     .await;
@@ -115,7 +115,7 @@ async fn a_connection_that_may_carry_several_clients_gets_no_login() {
         let (mut client, path) = (client.unwrap(), format!("/{number}"));
         let headers = [header, ("authorization", "Negotiate ann")];
         assert_eq!(send(&mut client, Method::GET, &path, &headers).await.text(), "ann");
-        assert_eq!(client.path(&path).await.text(), ANONYMOUS, "{header:?}");
+        assert_eq!(client.get_path(&path).await.text(), ANONYMOUS, "{header:?}");
     }
 }
 
@@ -126,7 +126,7 @@ async fn a_client_does_not_inherit_the_login_of_a_rule_or_a_function() {
     let script = "export default { fetch: (request) => \
                   fetch(request.url, { headers: { authorization: 'Negotiate function' } }) }";
     std::fs::write(&code, script).unwrap();
-    let edge = EdgeProcess::before(&origin.address(), |edge| {
+    let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
         let rule = "name = 'service'\nwhen.path = ['/rule']\nrequest_set = ['Authorization: Negotiate rule']";
         edge.site[0].rule.push(toml::from_str(rule).unwrap());
         let function = format!("file = {code:?}\nwhen.path = ['/function']");
@@ -135,8 +135,8 @@ async fn a_client_does_not_inherit_the_login_of_a_rule_or_a_function() {
     .await;
     let mut client = log_in(edge.url(), "ann").await;
     for user in ["rule", "function"] {
-        assert_eq!(client.path(&format!("/{user}")).await.text(), user);
-        assert_eq!(client.path("/page").await.text(), "ann", "after the {user}");
+        assert_eq!(client.get_path(&format!("/{user}")).await.text(), user);
+        assert_eq!(client.get_path("/page").await.text(), "ann", "after the {user}");
         assert_others_are_anonymous(edge.url(), &format!("after-{user}")).await;
     }
 }
@@ -144,22 +144,22 @@ async fn a_client_does_not_inherit_the_login_of_a_rule_or_a_function() {
 #[tokio::test]
 async fn a_login_outlasts_a_crowd_of_newer_connections() {
     let origin = start_origin().await;
-    let edge = EdgeProcess::before(&origin.address(), |_| {}).await;
+    let edge = EdgeProcess::in_front_of(&origin.address(), |_| {}).await;
     let mut client = log_in(edge.url(), "ann").await;
     // After 128 newer connections, an idle one would lose its task and its state.
     let mut crowd = Vec::new();
     for _ in 0..140 {
         let mut other = Client::http1(edge.url()).await.unwrap();
-        assert_eq!(other.path("/page").await.text(), ANONYMOUS);
+        assert_eq!(other.get_path("/page").await.text(), ANONYMOUS);
         crowd.push(other);
     }
-    assert_eq!(client.path("/page").await.text(), "ann");
+    assert_eq!(client.get_path("/page").await.text(), "ann");
 }
 
 #[tokio::test]
 async fn the_oldest_pinned_connection_makes_room() {
     let origin = start_origin().await;
-    let edge = EdgeProcess::before(&origin.address(), |edge| {
+    let edge = EdgeProcess::in_front_of(&origin.address(), |edge| {
         edge.origin[0].max_requests = 4.try_into().unwrap();
     })
     .await;
@@ -169,7 +169,7 @@ async fn the_oldest_pinned_connection_makes_room() {
     }
     let mut users = Vec::new();
     for client in &mut clients {
-        users.push(client.path("/page").await.text().to_owned());
+        users.push(client.get_path("/page").await.text().to_owned());
     }
     assert_eq!(users, [ANONYMOUS, "b", "c", "d", "e"]);
 }

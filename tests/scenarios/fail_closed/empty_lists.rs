@@ -7,8 +7,8 @@ use meridian_control_tls::encrypted_sites::encrypt_secrets;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::fail_closed::run;
@@ -43,11 +43,11 @@ basic_auth = {}
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     origin.script("/auth", status(401));
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     origin
 }
 
-async fn put_site(cluster: &Cluster, site: &Value) -> Ended {
+async fn put_site(cluster: &Cluster, site: &Value) -> ProcessOutput {
     let (site, dir) = (site.to_string(), cluster.dir().to_str().unwrap());
     Process::run(&["config", "put", "site/default", &site, "--dir", dir]).await
 }
@@ -113,7 +113,7 @@ async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
         json!({"meridian_backup": 1, "at": "", "drained": [], "config": {"site/old": site}});
     fs::write(&file, backup.to_string()).unwrap();
     run(&cluster, &["restore", file.to_str().unwrap()]).await;
-    eventually("the edge has the site", PATIENCE, async || {
+    eventually("the edge has the site", WAIT_TIMEOUT, async || {
         (read_status(&cluster, "old.example", "/staff/pay").await == 401).then_some(())
     })
     .await;

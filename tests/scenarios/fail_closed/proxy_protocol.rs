@@ -3,8 +3,8 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::raw_client::{Next, RawClient};
-use meridian_tests::raw_origin::{RawOrigin, plain};
+use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
 use crate::fail_closed::{edit_node, restart_front};
 
@@ -13,7 +13,7 @@ const OF_CLIENT: &str = "PROXY TCP4 10.0.0.1 127.0.0.1 4711 80\r\n";
 
 async fn start_origin() -> RawOrigin {
     RawOrigin::start(|request| {
-        plain("Cache-Control: no-store\r\n", &request.values("x-forwarded-for").concat())
+        ok_response("Cache-Control: no-store\r\n", &request.header_values("x-forwarded-for").concat())
     })
     .await
 }
@@ -22,7 +22,7 @@ async fn start_origin() -> RawOrigin {
 async fn address_after(url: &str, start: &str) -> Option<String> {
     let mut client = RawClient::connect(url).await;
     client.send(format!("{start}GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes()).await;
-    let Next::Answer(answer) = client.next().await else { return None };
+    let RawEvent::Response(answer) = client.next_event().await else { return None };
     (answer.status == 200).then(|| answer.text())
 }
 
@@ -34,7 +34,7 @@ async fn assert_header_is_required(url: &str) {
 
 async fn start_edge(origin: &RawOrigin, trusted: &str, mode: &str) -> EdgeProcess {
     let accept = format!("trusted_proxies = ['{trusted}']\nproxy_protocol = '{mode}'");
-    EdgeProcess::before(&origin.address(), |edge| edge.accept = toml::from_str(&accept).unwrap())
+    EdgeProcess::in_front_of(&origin.address(), |edge| edge.accept = toml::from_str(&accept).unwrap())
         .await
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::fail_closed::{edit_node, reconfigure, restart_front, run};
@@ -109,7 +109,7 @@ async fn reads_need_a_token_and_commands_and_the_console_send_one() {
     for path in
         ["/v1/nodes/control/v1/edges", "/v1/nodes/fra-1/v1/status", "/v1/origins", "/v1/stores"]
     {
-        eventually(format!("the console shows {path}"), PATIENCE, async || {
+        eventually(format!("the console shows {path}"), WAIT_TIMEOUT, async || {
             let bearer = format!("Bearer {}", key.trim());
             let reply =
                 Client::get_with(&format!("{console}{path}"), &[("authorization", &bearer)]).await;
@@ -128,7 +128,7 @@ async fn nodes_without_certificates_read_with_their_secrets() {
         let url = format!("{}/v1/edges", replica.url);
         assert_eq!(Client::get(&url).await.status, 401);
         for level in ["linearizable", "local"] {
-            eventually("the replica has the observations of all", PATIENCE, async || {
+            eventually("the replica has the observations of all", WAIT_TIMEOUT, async || {
                 let headers = [("authorization", bearer.as_str()), ("consistency", level)];
                 let edges = Client::get_with(&url, &headers).await.json();
                 (edges["observers"]["heard"] == 3).then_some(())

@@ -6,8 +6,8 @@ use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::fail_closed::{edit_node, reconfigure, run};
 
@@ -40,7 +40,7 @@ async fn start() -> Cluster {
 }
 
 async fn wait_for_hit(cluster: &Cluster) {
-    eventually("the edge serves from its cache", PATIENCE, async || {
+    eventually("the edge serves from its cache", WAIT_TIMEOUT, async || {
         let reply = Client::get(&format!("{}/styles.css", cluster.edge("fra").url)).await;
         let status = reply.cache_status();
         (status.contains("; hit") && !status.contains("control-lag")).then_some(())
@@ -48,7 +48,7 @@ async fn wait_for_hit(cluster: &Cluster) {
     .await;
 }
 
-async fn reload(cluster: &Cluster, node: &str) -> Ended {
+async fn reload(cluster: &Cluster, node: &str) -> ProcessOutput {
     let file = cluster.dir().join(format!("nodes/{node}.toml"));
     Process::run_with(&[("MERIDIAN_TOKEN", &cluster.token())], &["reload", file.to_str().unwrap()])
         .await
@@ -59,7 +59,7 @@ async fn rotate_at_replica(cluster: &Cluster) {
     fs::write(cluster.home().join("accepted"), NEW).unwrap();
     let reloaded = reload(cluster, "control-1").await;
     assert!(reloaded.status.success(), "{reloaded:?}");
-    let removed = Control::of(cluster).send(Method::DELETE, "/v1/edges/fra-1", &[], "").await;
+    let removed = Control::for_cluster(cluster).send(Method::DELETE, "/v1/edges/fra-1", &[], "").await;
     assert_eq!(removed.unwrap().status, 204);
 }
 
@@ -80,7 +80,7 @@ async fn a_reload_takes_the_new_control_token() {
     let reloaded = reload(&cluster, "fra-1").await;
     assert!(reloaded.status.success() && !reloaded.stdout.contains("restart"), "{reloaded:?}");
     rotate_at_replica(&cluster).await;
-    eventually("the edge registers again", PATIENCE, async || {
+    eventually("the edge registers again", WAIT_TIMEOUT, async || {
         (metric(&admin, "edge_registrations_total").await > before).then_some(())
     })
     .await;
@@ -91,16 +91,16 @@ async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_vali
     let cluster = start().await;
     let edge = cluster.edge("fra");
     rotate_at_replica(&cluster).await;
-    let unready = eventually("the edge is not ready", PATIENCE, async || {
+    let unready = eventually("the edge is not ready", WAIT_TIMEOUT, async || {
         Some(Client::get(&format!("{}/readyz", edge.admin())).await).filter(|it| it.status == 503)
     })
     .await;
-    assert_eq!(unready.code(), "refused");
+    assert_eq!(unready.problem_code(), "refused");
     assert!(metric(edge.admin(), "edge_control_refused").await > 0.0);
     let page = Client::get(&format!("{}/styles.css", edge.url)).await;
     assert!(!page.cache_status().contains("; hit"), "{page:?}");
 
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let status = run(&cluster, &["status", "--control", control.url()]).await;
     assert!(status.contains("the control plane refuses fra-1"), "{status}");
     let said = run(&cluster, &["purge", "--all", "--timeout", "30s"]).await;

@@ -9,7 +9,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::process::{ProcessOutput, Process};
 use serde_json::{Value, json};
 
 use crate::fail_closed::{edit_node, reconfigure, run};
@@ -23,7 +23,7 @@ const BLOG_HOST: &str = "blog.shop.example";
 
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page").header("cache-control", "max-age=600").header("cache-tag", "t"));
+    origin.script_default(ok("page").header("cache-control", "max-age=600").header("cache-tag", "t"));
     origin
 }
 
@@ -51,12 +51,12 @@ async fn start(origin: &ScriptedOrigin, mode: &str) -> Cluster {
 
 async fn send(node: &str, token: &str, line: &str, body: &Value) -> Reply {
     let (method, target) = line.split_once(' ').unwrap();
-    let (method, node) = (method.parse().unwrap(), Control::at(node, token));
+    let (method, node) = (method.parse().unwrap(), Control::for_url(node, token));
     let body = if method == Method::GET { String::new() } else { body.to_string() };
     node.send(method, target, &[], body).await.unwrap()
 }
 
-async fn run_as_shop(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn run_as_shop(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let url = cluster.file().controls[0].url.clone();
     Process::run_with(&[("MERIDIAN_TOKEN", SHOP)], &[words, &["--control", &url]].concat()).await
 }
@@ -113,7 +113,7 @@ async fn assert_purges_are_confined(node: &str, line: &str, edge: &str) {
         assert_eq!(reply.status != 403, is_accepted, "{order}: {reply:?}");
         assert_eq!(read_hits(edge).await, [!is_accepted, true], "{order}");
     }
-    let (edge, method) = (Control::at(edge, SHOP), Method::from_bytes(b"PURGE").unwrap());
+    let (edge, method) = (Control::for_url(edge, SHOP), Method::from_bytes(b"PURGE").unwrap());
     for (host, status) in [(BLOG_HOST, 403), ("shop.example", 200)] {
         let reply = edge.send(method.clone(), "/a", &[("host", host)], "").await.unwrap();
         assert_eq!(reply.status, status, "{reply:?}");
@@ -124,7 +124,7 @@ async fn assert_purges_are_confined(node: &str, line: &str, edge: &str) {
 async fn every_route_refuses_a_token_of_another_site() {
     let origin = start_origin().await;
     let cluster = start(&origin, "cp").await;
-    let (control, edge) = (Control::of(&cluster), cluster.edge("fra"));
+    let (control, edge) = (Control::for_cluster(&cluster), cluster.edge("fra"));
     let line = "POST /v1/purges?ack=effective&timeout=10s";
     assert_purges_are_confined(control.url(), line, &edge.url).await;
     let purge = control.purge(&json!({"host": BLOG_HOST}), "").await;
@@ -169,7 +169,7 @@ async fn a_site_token_changes_rules_but_not_routing() {
     for mode in ["cp", "ap"] {
         let origin = start_origin().await;
         let cluster = start(&origin, mode).await;
-        let (file, control) = (cluster.home().join("shop.toml"), Control::of(&cluster));
+        let (file, control) = (cluster.home().join("shop.toml"), Control::for_cluster(&cluster));
         let site = run_as_shop(&cluster, &["site", "get", "shop"]).await.stdout;
         fs::write(&file, format!("default_ttl = \"1m\"\n{site}")).unwrap();
         for words in [
@@ -229,7 +229,7 @@ async fn a_site_token_changes_rules_but_not_routing() {
 async fn a_site_token_cannot_choose_the_host_at_a_shared_server() {
     let origin = start_origin().await;
     let cluster = start(&origin, "cp").await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let put = async |token, site: &Value| {
         send(control.url(), token, "PUT /v1/config/site/shop", &json!({"value": site})).await
     };
@@ -257,7 +257,7 @@ async fn a_site_token_cannot_choose_the_host_at_a_shared_server() {
 async fn a_site_token_cannot_move_a_bucket() {
     let origin = start_origin().await;
     let cluster = start(&origin, "cp").await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     for (token, path, status) in [(UNLIMITED, "", 200), (SHOP, "", 200), (SHOP, "/other", 403)] {
         let s3 = json!({"endpoint": format!("{}{path}", origin.url()), "key": "ID:SECRET"});
         let site = json!({"value": {"hosts": ["shop.example"], "origin": "s3://media", "s3": s3}});

@@ -6,20 +6,20 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Ended, Process, freeze};
+use meridian_tests::process::{ProcessOutput, Process, freeze};
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// Runs a command for `cluster`.
-async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
 }
 
 /// The same for a command that must succeed; returns its output. It is repeated if the replicas could not decide in
 /// time.
 async fn done(cluster: &Cluster, words: &[&str]) -> String {
-    let ended = eventually(format!("{words:?} is decided"), PATIENCE, async || {
+    let ended = eventually(format!("{words:?} is decided"), WAIT_TIMEOUT, async || {
         let ended = run(cluster, words).await;
         let codes = ["(no_quorum)", "(outcome_unknown)"];
         let is_undecided = codes.iter().any(|code| ended.stderr.contains(code));
@@ -41,7 +41,7 @@ async fn cached(cluster: &Cluster, path: &str) -> String {
 async fn put(cluster: &Cluster, key: &str, value: Value) {
     let (target, body) = (format!("/v1/config/{key}"), json!({ "value": value }).to_string());
     let headers = [("content-type", "application/json")];
-    let reply = Control::of(cluster).call(Method::PUT, &target, &headers, body).await;
+    let reply = Control::for_cluster(cluster).call(Method::PUT, &target, &headers, body).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
 }
 
@@ -69,11 +69,11 @@ async fn lose_control(cluster: &mut Cluster) {
         cluster.file().controls.iter().map(|control| cluster.kill(&control.name)).collect();
     for control in &killed {
         let data = cluster.dir().join("data").join(&control.name);
-        eventually("its data is removed", PATIENCE, async || fs::remove_dir_all(&data).ok()).await;
+        eventually("its data is removed", WAIT_TIMEOUT, async || fs::remove_dir_all(&data).ok()).await;
     }
     drop(up);
     for control in &killed {
-        cluster.restarted(control).await;
+        cluster.wait_for_restart(control).await;
     }
 }
 
@@ -95,24 +95,24 @@ async fn a_new_control_plane_gets_the_copy(options: &[&str]) {
     assert!(cached(&cluster, "/style.css").await.contains("; hit"));
     let pid = cluster.edge("fra").pid;
     let edge = freeze(pid.unwrap());
-    Control::of(&cluster).purge(&json!({"all": true}), "").await;
+    Control::for_cluster(&cluster).purge(&json!({"all": true}), "").await;
     lose_control(&mut cluster).await;
     drop(edge);
 
-    eventually("the edge has dropped what it stored", PATIENCE, async || {
+    eventually("the edge has dropped what it stored", WAIT_TIMEOUT, async || {
         cached(&cluster, "/style.css").await.contains("fwd=uri-miss").then_some(())
     })
     .await;
     assert_eq!(cluster.edge("fra").pid, pid, "a restarted edge would be empty anyway");
     done(&cluster, &["restore", file]).await;
-    eventually("every replica has the copy", PATIENCE, async || {
+    eventually("every replica has the copy", WAIT_TIMEOUT, async || {
         values(&cluster, "notes").await.iter().all(|found| *found == notes).then_some(())
     })
     .await;
     assert!(done(&cluster, &["region", "fra"]).await.contains("drained"));
     let again = done(&cluster, &["restore", file]).await;
     assert!(again.contains("has all of"), "{again}");
-    Control::of(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
     assert!(cached(&cluster, "/style.css").await.contains("fwd="));
 }
 
@@ -147,7 +147,7 @@ async fn a_running_control_plane_returns_to_the_copy_and_keeps_its_purges() {
     put(&cluster, "banner", json!("new")).await;
     put(&cluster, "notes", json!(1)).await;
     cached(&cluster, "/style.css").await;
-    Control::of(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
 
     let refused = run(&cluster, &["restore", file]).await;
     assert_eq!(refused.status.code(), Some(1));
@@ -156,8 +156,8 @@ async fn a_running_control_plane_returns_to_the_copy_and_keeps_its_purges() {
 
     done(&cluster, &["restore", file, "--replace"]).await;
     assert_eq!(values(&cluster, "banner").await, [json!(["old"])]);
-    let gone = Client::get(&format!("{}/v1/config/notes", Control::of(&cluster).url())).await;
+    let gone = Client::get(&format!("{}/v1/config/notes", Control::for_cluster(&cluster).url())).await;
     assert_eq!(gone.status, 404);
     assert!(!cached(&cluster, "/style.css").await.contains("; hit"));
-    assert_eq!(Control::of(&cluster).history().await.len(), 1);
+    assert_eq!(Control::for_cluster(&cluster).history().await.len(), 1);
 }

@@ -11,7 +11,7 @@ use meridian_config::network::Network;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 fn site(name: &str) -> String {
@@ -20,7 +20,7 @@ fn site(name: &str) -> String {
 
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
     origin
 }
 
@@ -111,7 +111,7 @@ async fn a_reload_and_watch_reread_included_files() {
     for name in ["a", "b"] {
         fs::remove_file(edge.home().join(format!("{name}.site"))).unwrap();
         let is_removed = async || (get_status(&edge, name).await == 421).then_some(());
-        eventually("the site is removed", PATIENCE, is_removed).await;
+        eventually("the site is removed", WAIT_TIMEOUT, is_removed).await;
     }
 }
 
@@ -142,7 +142,7 @@ async fn overflow_metrics_keep_totals_and_report_the_worst_state() {
         let count = edge.metric("edge_request_duration_seconds_count").await;
         (count >= 5.0).then_some(())
     };
-    eventually("all responses are counted", PATIENCE, is_counted).await;
+    eventually("all responses are counted", WAIT_TIMEOUT, is_counted).await;
 
     fs::remove_file(edge.home().join("b.site")).unwrap();
     assert_eq!(reload(&edge).await.status, 200);

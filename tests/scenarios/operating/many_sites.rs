@@ -4,11 +4,11 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::many_sites::{format_host, put_sites, start_new_edge};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 async fn check_new_edge(consistency: &str, sites: usize) {
     let cluster = Cluster::start(&["--direct", "--consistency", consistency]).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     put_sites(&control, 0..sites, "1m").await;
     let mut edge = start_new_edge(&cluster, "new-1").await;
     for number in [0, sites - 1] {
@@ -19,7 +19,7 @@ async fn check_new_edge(consistency: &str, sites: usize) {
     assert_eq!(log.matches("sites changed").count(), 1, "swaps of the sites");
 
     put_sites(&control, sites..sites + 1, "1m").await;
-    eventually("the edge has the next site, and gets clients", PATIENCE, async || {
+    eventually("the edge has the next site, and gets clients", WAIT_TIMEOUT, async || {
         let reply = Client::get_with(edge.url(), &[("host", &format_host(sites))]).await;
         let edges = Client::get(&format!("{}/v1/edges", control.url())).await.json();
         let view = edges["edges"].as_array()?.iter().find(|view| view["name"] == "new-1")?;

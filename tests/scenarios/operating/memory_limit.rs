@@ -10,7 +10,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, measure_memory, raise_open_files};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -23,7 +23,7 @@ const FILE: usize = 8 << 20;
 /// An origin that answers every unscripted path with a file.
 async fn files() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok(Bytes::from(vec![b'x'; FILE])).header("cache-control", "max-age=600"));
+    origin.script_default(ok(Bytes::from(vec![b'x'; FILE])).header("cache-control", "max-age=600"));
     origin
 }
 
@@ -79,7 +79,7 @@ async fn download_past_the_cache(edge: &EdgeProcess) -> (Vec<Paused>, usize) {
     for number in 0..24 {
         let download = Paused::start(edge, &format!("/{number}")).await;
         cached += usize::from(!download.head.contains("no-room"));
-        eventually("the file is cached or passed through", PATIENCE, async || {
+        eventually("the file is cached or passed through", WAIT_TIMEOUT, async || {
             (edge.metric("edge_fetches").await == 0.0).then_some(())
         })
         .await;
@@ -107,16 +107,16 @@ async fn evicted_bodies_that_clients_read_use_up_the_in_flight_limit() {
     assert_eq!(cached, 6, "two in the cache, and four evicted");
     let growth = measure_memory(pid) - before;
     assert!(growth < 100 * MIB, "{growth} bytes");
-    eventually("the status shows them", PATIENCE, async || {
+    eventually("the status shows them", WAIT_TIMEOUT, async || {
         (read_status(&bounded).await["evicted_bytes"] == 32 * MIB).then_some(())
     })
     .await;
-    client.path("/page").await;
-    assert!(client.path("/page").await.cache_status().contains("hit"));
+    client.get_path("/page").await;
+    assert!(client.get_path("/page").await.cache_status().contains("hit"));
     for download in downloads {
         download.finish().await;
     }
-    eventually("the memory is released", PATIENCE, async || {
+    eventually("the memory is released", WAIT_TIMEOUT, async || {
         (bounded.metric("edge_in_flight_bytes").await == 0.0).then_some(())
     })
     .await;
@@ -164,7 +164,7 @@ async fn new_connections_wait_while_nothing_can_be_freed() {
     const CLIENTS: usize = 300;
     raise_open_files();
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin.script("/upload", ok("stored").behind(&gate));
+    origin.script("/upload", ok("stored").wait_for(&gate));
     let edge = edge(&origin, |edge| {
         edge.memory.limit = Some(ByteSize::mib(128));
         edge.accept.body_memory = ByteSize::mib(256);
@@ -177,7 +177,7 @@ async fn new_connections_wait_while_nothing_can_be_freed() {
         let (url, body) = (format!("{}/upload", edge.url()), body.clone());
         uploads.spawn(async move { Client::request(Method::PUT, &url, &[], body).await });
     }
-    eventually("the uploads fill the memory", PATIENCE, async || {
+    eventually("the uploads fill the memory", WAIT_TIMEOUT, async || {
         let is_critical = read_status(&edge).await["pressure"] == "critical";
         (origin.count("/upload") == 8 && is_critical).then_some(())
     })
@@ -187,16 +187,16 @@ async fn new_connections_wait_while_nothing_can_be_freed() {
         clients.push(Client::http1(edge.url()).await.unwrap());
     }
     let count_open = async || edge.metric("edge_connections").await;
-    eventually("the first are accepted", PATIENCE, async || {
+    eventually("the first are accepted", WAIT_TIMEOUT, async || {
         (count_open().await >= 250.0).then_some(())
     })
     .await;
     origin.script("/page", ok("page"));
-    assert_eq!(clients[0].path("/page").await.text(), "page");
+    assert_eq!(clients[0].get_path("/page").await.text(), "page");
     assert!(count_open().await < CLIENTS as f64, "the others wait");
     gate.open();
     assert!(uploads.join_all().await.iter().all(|reply| reply.text() == "stored"));
-    assert_eq!(clients[CLIENTS - 1].path("/page").await.text(), "page");
+    assert_eq!(clients[CLIENTS - 1].get_path("/page").await.text(), "page");
 }
 
 /// More slow downloads than twice `origin.max_requests`, next to a client with misses.
@@ -210,9 +210,9 @@ async fn hundreds_of_slow_downloads_leave_the_origin_to_other_clients() {
         downloads.push(Paused::start(&edge, &format!("/{number}")).await);
         let page = format!("/page/{number}");
         origin.script(&page, ok("page").header("cache-control", "max-age=600"));
-        assert_eq!(client.path(&page).await.text(), "page");
+        assert_eq!(client.get_path(&page).await.text(), "page");
     }
-    assert!(client.path("/page/599").await.cache_status().contains("hit"));
+    assert!(client.get_path("/page/599").await.cache_status().contains("hit"));
     let used = measure_memory(edge.process().pid());
     assert!(used < 256 * MIB, "{used} bytes: {}", read_status(&edge).await);
     for download in downloads.into_iter().step_by(100) {

@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use meridian_config::units::HumanDuration;
-use meridian_tests::binary::meridian;
+use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Signal, raise_open_files};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::net::TcpStream;
 
 const IDLE: usize = 1_100;
@@ -24,12 +24,12 @@ async fn crowd_edge(origin: &ScriptedOrigin, ulimit: &str) -> (EdgeProcess, Vec<
     })
     .await;
     edge.process().signal(Signal::TERM);
-    edge.process().end().await;
+    edge.process().wait().await;
     let script = edge.home().join("limited");
     fs::write(&script, format!("#!/bin/sh\nulimit {ulimit} && exec \"$PROGRAM\" \"$@\"\n"))
         .unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    edge.again_as(&script, &[("PROGRAM", meridian().to_str().unwrap())]).await;
+    edge.start_again_as(&script, &[("PROGRAM", meridian_binary().to_str().unwrap())]).await;
     let mut idle = Vec::new();
     for _ in 0..IDLE {
         idle.push(TcpStream::connect(edge.url().split_once("://").unwrap().1).await.unwrap());
@@ -41,7 +41,7 @@ async fn crowd_edge(origin: &ScriptedOrigin, ulimit: &str) -> (EdgeProcess, Vec<
 async fn the_soft_limit_is_raised() {
     let origin = ScriptedOrigin::start().await;
     let (edge, _idle) = crowd_edge(&origin, "-Sn 1024").await;
-    eventually("all are accepted", PATIENCE, async || {
+    eventually("all are accepted", WAIT_TIMEOUT, async || {
         (edge.metric("edge_connections").await == IDLE as f64).then_some(())
     })
     .await;
@@ -73,7 +73,7 @@ async fn the_status_reports_that_all_connections_are_in_use() {
         clients.push(TcpStream::connect(edge.url().split_once("://").unwrap().1).await.unwrap());
     }
     for want in [true, false] {
-        eventually(format!("connections_full is {want}"), PATIENCE, async || {
+        eventually(format!("connections_full is {want}"), WAIT_TIMEOUT, async || {
             (Client::get(&status).await.text().contains("connections_full") == want).then_some(())
         })
         .await;

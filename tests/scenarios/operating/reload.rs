@@ -12,10 +12,10 @@ use meridian_config::edge::{Edge, Site, Upstream};
 use meridian_config::site_rule::SiteRule;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply, get};
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually, scaled};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::json;
 use tokio::net::UnixDatagram;
 use tokio::task::JoinSet;
@@ -64,9 +64,9 @@ async fn ask(url: String, client: usize, stop: Arc<AtomicBool>, asked: Arc<Atomi
 #[tokio::test]
 async fn reloads_under_load_lose_no_request() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("whole").header("cache-control", "max-age=600"));
+    origin.script_default(ok("whole").header("cache-control", "max-age=600"));
     let gate = Gate::closed();
-    origin.script("/long", ok("begun, ").then_behind(&gate, "and ended"));
+    origin.script("/long", ok("begun, ").then_wait_for(&gate, "and ended"));
     let edge = EdgeProcess::start(&origin, |config| {
         config.origin[0].between_bytes_timeout = HumanDuration::secs(3_600);
         config.origin[0].min_rate = ByteSize::bytes(0);
@@ -75,7 +75,7 @@ async fn reloads_under_load_lose_no_request() {
     assert_eq!(edge.get("/hit").await.status, 200);
 
     let mut long = Client::http1(edge.url()).await.unwrap();
-    let answer = long.open(get("/long")).await.unwrap();
+    let answer = long.send_streaming(get("/long")).await.unwrap();
     assert_eq!(answer.status(), 200);
     let (stop, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();
@@ -98,7 +98,7 @@ async fn reloads_under_load_lose_no_request() {
         );
         let seen = edge.get(&format!("/fresh/{round}")).await;
         assert_eq!(seen.header("x-round"), Some(&*round.to_string()), "{seen:?}");
-        eventually("clients go on", PATIENCE, async || {
+        eventually("clients go on", WAIT_TIMEOUT, async || {
             (asked.load(Ordering::Relaxed) > before + 10 * CLIENTS).then_some(())
         })
         .await;
@@ -117,7 +117,7 @@ async fn reloads_under_load_lose_no_request() {
 #[tokio::test]
 async fn a_broken_file_changes_nothing() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("whole"));
+    origin.script_default(ok("whole"));
     let mut edge = EdgeProcess::start(&origin, |_| {}).await;
     let file = edge.home().join("edge.toml");
     let good = fs::read_to_string(&file).unwrap();
@@ -126,12 +126,12 @@ async fn a_broken_file_changes_nothing() {
     for text in [broken.as_str(), &format!("{good}[[si"), ""] {
         fs::write(&file, text).unwrap();
         let refused = reload(&edge).await;
-        assert_eq!((refused.status.as_u16(), refused.code()), (422, "invalid_value".into()));
+        assert_eq!((refused.status.as_u16(), refused.problem_code()), (422, "invalid_value".into()));
         assert!(!refused.json()["violations"].as_array().unwrap().is_empty(), "{refused:?}");
         assert_eq!(edge.get("/").await.text(), "whole");
     }
     edge.process().signal(Signal::HUP);
-    eventually("the signal is answered in the log", PATIENCE, async || {
+    eventually("the signal is answered in the log", WAIT_TIMEOUT, async || {
         edge.process().stderr().contains("configuration not reloaded").then_some(())
     })
     .await;
@@ -148,8 +148,8 @@ async fn a_broken_file_changes_nothing() {
 #[tokio::test]
 async fn what_was_removed_is_gone_and_the_rest_is_named() {
     let (first, second) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
-    first.otherwise(ok("first").header("cache-control", "no-store"));
-    second.otherwise(ok("second").header("cache-control", "no-store"));
+    first.script_default(ok("first").header("cache-control", "no-store"));
+    second.script_default(ok("second").header("cache-control", "no-store"));
     let edge = EdgeProcess::start(&first, |config| {
         config
             .site
@@ -185,7 +185,7 @@ async fn what_was_removed_is_gone_and_the_rest_is_named() {
 #[tokio::test]
 async fn a_watched_file_counts_when_it_is_saved() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("whole"));
+    origin.script_default(ok("whole"));
     let edge = EdgeProcess::start(&origin, |config| config.watch = true).await;
     write(&edge, |config| config.site[0].rule = vec![says("X-Saved: yes")]);
     eventually("the change counts", Duration::from_secs(60), async || {
@@ -198,14 +198,14 @@ async fn a_watched_file_counts_when_it_is_saved() {
 async fn a_service_manager_hears_of_reloads() {
     let home = tempfile::tempdir().unwrap();
     let (file, socket) = (home.path().join("edge.toml"), home.path().join("notify"));
-    let ports = [port(), port()];
-    let [listen, admin] = ports.each_ref().map(bound);
+    let ports = [reserve_port(), reserve_port()];
+    let [listen, admin] = ports.each_ref().map(bound_address);
     let text = format!("name = 'e'\nregion = 'fra'\nlisten = '{listen}'\nadmin = '{admin}'\n");
     fs::write(&file, text).unwrap();
     let manager = UnixDatagram::bind(&socket).unwrap();
     let heard = async || {
         let mut message = [0; 512];
-        let length = timeout(scaled(PATIENCE), manager.recv(&mut message)).await.unwrap().unwrap();
+        let length = timeout(scaled(WAIT_TIMEOUT), manager.recv(&mut message)).await.unwrap().unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap()
     };
     let arguments = ["edge", "--config", file.to_str().unwrap()];

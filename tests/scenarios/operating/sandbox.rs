@@ -5,7 +5,7 @@ use std::fs;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{IS_PORTABLE, Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const KEY: &str = "functions.allow_unsandboxed";
 
@@ -27,13 +27,13 @@ async fn functions_need_a_sandbox_or_consent() {
 
         // A reload avoids the check at startup, as a site from the control plane does.
         edge.process().signal(Signal::HUP);
-        let reply = eventually("the site has its function", PATIENCE, async || {
+        let reply = eventually("the site has its function", WAIT_TIMEOUT, async || {
             Some(edge.get("/").await).filter(|reply| reply.text() != "origin")
         })
         .await;
         assert_eq!(reply.text() != "ran", is_refused, "{reply:?}");
         edge.process().signal(Signal::TERM);
-        let log = edge.process().end().await.stderr;
+        let log = edge.process().wait().await.stderr;
         assert_eq!(log.contains("without a sandbox"), IS_PORTABLE && is_allowed, "{log}");
         if is_refused {
             let started = Process::run(&["edge", "--config", file]).await;

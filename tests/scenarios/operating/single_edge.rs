@@ -16,7 +16,7 @@ const TOKEN: &str = "operator-0123456789abcdef";
 
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    origin.script_default(ok("page").header("cache-control", "max-age=600"));
     origin
 }
 
@@ -78,9 +78,9 @@ async fn commands_find_an_edge_by_its_address_file_or_directory() {
 async fn commands_use_tokens_and_tls() {
     let (origin, home) = (start_origin().await, tempfile::tempdir().unwrap());
     let [own, authority, file] = ["fra-1", "ca.pem", "token"].map(|name| home.path().join(name));
-    fs::write(&authority, tls::root()).unwrap();
+    fs::write(&authority, tls::root_pem()).unwrap();
     fs::write(&file, TOKEN).unwrap();
-    let identity = tls::identity(&["fra-1", "edge.meridian.internal"], 365);
+    let identity = tls::issue_identity(&["fra-1", "edge.meridian.internal"], 365);
     tls::write_files(home.path(), "fra-1", identity);
     let edge = EdgeProcess::start(&origin, |edge| {
         let scopes = vec![Scope::Read, Scope::Purge, Scope::Operate];
@@ -103,7 +103,7 @@ async fn commands_use_tokens_and_tls() {
         !ended.status.success() && ended.stderr.contains("not the admin listener"),
         "{ended:?}"
     );
-    assert!(origin.all().iter().all(|seen| seen.header("authorization").is_none()));
+    assert!(origin.all_requests().iter().all(|seen| seen.header("authorization").is_none()));
     assert!(is_hit(&edge).await);
 }
 

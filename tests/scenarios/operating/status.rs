@@ -7,10 +7,10 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal, freeze};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::fail_closed::{reconfigure, run};
@@ -28,11 +28,11 @@ async fn check(target: &[&str]) -> Vec<String> {
 
 async fn wait_for_exactly(target: &[&str], want: &[&str]) {
     let is_equal = async || (check(target).await == want).then_some(());
-    eventually(format!("the problems are {want:?}"), PATIENCE, is_equal).await;
+    eventually(format!("the problems are {want:?}"), WAIT_TIMEOUT, is_equal).await;
 }
 
 async fn wait_for_all(target: &[&str], want: &[&str]) {
-    eventually(format!("the problems include {want:?}"), PATIENCE, async || {
+    eventually(format!("the problems include {want:?}"), WAIT_TIMEOUT, async || {
         let found = check(target).await;
         want.iter().all(|one| found.iter().any(|found| found == one)).then_some(())
     })
@@ -51,10 +51,10 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     let dir = cluster.dir().to_str().unwrap().to_owned();
     assert_eq!(check(&["--dir", &dir]).await, [""; 0], "just after `up`");
 
-    let closed = port();
+    let closed = reserve_port();
     reconfigure(&mut cluster, |node| {
         if node.contains_key("control") {
-            node.insert("admin_url".to_owned(), format!("http://{}", bound(&closed)).into());
+            node.insert("admin_url".to_owned(), format!("http://{}", bound_address(&closed)).into());
         }
     })
     .await;
@@ -66,7 +66,7 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     let put_site = async |origin: &str| {
         let body = json!({"value": {"hosts": ["shop.example"], "origins": [origin]}}).to_string();
         let reply =
-            Control::of(&cluster).call(Method::PUT, "/v1/config/site/shop", &[], body).await;
+            Control::for_cluster(&cluster).call(Method::PUT, "/v1/config/site/shop", &[], body).await;
         assert!(reply.status.is_success(), "{}", reply.text());
     };
     put_site("nowhere").await;
@@ -182,14 +182,14 @@ async fn an_edge_reports_its_files_and_breakers_until_they_are_fixed() {
         wait_for_exactly(&target, want).await;
     }
     edge.process().signal(Signal::KILL);
-    edge.process().end().await;
+    edge.process().wait().await;
     assert_eq!(check(&target).await, [format!("{} node_down", edge.admin())]);
 }
 
 #[tokio::test]
 async fn an_edge_reports_a_disk_and_an_access_log_that_it_cannot_use() {
     let (origin, home) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     let disk = format!("folder = {:?}\ncapacity = '1GiB'", home.path().join("disk"));
     let _owner = EdgeProcess::start(&origin, |edge| edge.disk = toml::from_str(&disk).ok()).await;
     let edge = EdgeProcess::start(&origin, |edge| {

@@ -8,7 +8,7 @@ use meridian_config::shared::traces::ClientTraces;
 use meridian_config::units::{HumanDuration, Ratio};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::collector::{Collector, PATH, Span};
+use meridian_tests::collector::{Collector, TRACES_PATH, Span};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};
@@ -41,7 +41,7 @@ async fn misses_and_purges_are_traced_through_all_nodes() {
     assert_eq!(reply.status, 200);
     // The edge, its request to the shield, the shield, its request to the origin, and the origin.
     let nodes = ["fra-1", "fra-1", "iad-1", "iad-1", "origin-1"];
-    let way = collector.until("the miss is recorded", |spans| {
+    let way = collector.wait_for("the miss is recorded", |spans| {
         let mut way: Vec<Span> = Vec::new();
         for node in nodes {
             let parent = way.last().map_or(PARENT, |span| &span.id);
@@ -65,7 +65,7 @@ async fn misses_and_purges_are_traced_through_all_nodes() {
     Client::get_with(&link, &[("traceparent", &traceparent())]).await;
     let is_stripped = |span: &Span| span.node == "fra-1" && span.get("url.path") == "/film";
     collector
-        .until("a path is recorded without its signature", |spans| {
+        .wait_for("a path is recorded without its signature", |spans| {
             spans.iter().any(is_stripped).then_some(())
         })
         .await;
@@ -75,7 +75,7 @@ async fn misses_and_purges_are_traced_through_all_nodes() {
     let ended = Process::run_with(&variables, &words).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
     collector
-        .until("the purge is recorded up to both edges", |spans| {
+        .wait_for("the purge is recorded up to both edges", |spans| {
             let command = spans.iter().find(|span| span.name == "meridian purge")?;
             let is_part =
                 |span: &&Span| span.trace == command.trace && is_below(spans, span, &command.id);
@@ -108,7 +108,7 @@ async fn nodes_follow_the_decision_at_the_beginning() {
     let url = format!("{}/a", edge.url());
     let fields = [("traceparent", &*traceparent()), ("tracestate", "a=1")];
     assert_eq!(Client::get_with(&url, &fields).await.status, 200);
-    let call = collector.until("the last request is recorded", |spans| {
+    let call = collector.wait_for("the last request is recorded", |spans| {
         spans.iter().find(|span| !span.get("meridian.upstream").is_empty()).cloned()
     });
     let call = call.await;
@@ -138,12 +138,12 @@ async fn each_attempt_is_a_span_of_its_own() {
     .await;
     let url = format!("{}/a", edge.url());
     assert_eq!(Client::get_with(&url, &[("traceparent", &traceparent())]).await.status, 200);
-    let server = collector.until("the request is recorded", |spans| {
+    let server = collector.wait_for("the request is recorded", |spans| {
         spans.iter().find(|span| span.links == [TRACE]).cloned()
     });
     let server = server.await;
     assert_ne!(server.trace, TRACE);
-    let calls = collector.until("both attempts are recorded", |spans| {
+    let calls = collector.wait_for("both attempts are recorded", |spans| {
         let calls = spans.iter().filter(|span| span.parent == server.id);
         let about = |span: &Span| {
             ["http.response.status_code", "http.request.resend_count"]
@@ -160,26 +160,26 @@ async fn each_attempt_is_a_span_of_its_own() {
 async fn a_hanging_collector_harms_nothing() {
     let (origin, collector) = (ScriptedOrigin::start().await, Collector::start().await);
     let gate = Gate::closed();
-    collector.server().script(PATH, ok("").behind(&gate));
+    collector.server().script(TRACES_PATH, ok("").wait_for(&gate));
     origin.script("/a", ok("a").header("cache-control", "max-age=600"));
     let mut edge = EdgeProcess::start(&origin, |edge| record(edge, &collector, 1.0)).await;
     // More than may wait.
     for _ in 0..10 {
         let mut client = Client::http1(edge.url()).await.unwrap();
         for _ in 0..300 {
-            assert_eq!(client.path("/a").await.status, 200);
+            assert_eq!(client.get_path("/a").await.status, 200);
         }
     }
     assert!(edge.metric("edge_trace_spans_lost_total").await > 0.0);
     edge.process().signal(Signal::TERM);
-    let ended = edge.process().end().await;
+    let ended = edge.process().wait().await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
 }
 
 #[tokio::test]
 async fn edges_without_a_collector_pass_traces_on() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("a").header("cache-control", "max-age=600"));
+    origin.script_default(ok("a").header("cache-control", "max-age=600"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let (valid, free) = (traceparent(), "a=<free text>");
     let rows = [

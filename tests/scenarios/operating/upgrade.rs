@@ -13,8 +13,8 @@ mod service;
 use std::path::Path;
 
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::process::{Signal, all_gone, runs_meridian, send};
-use meridian_tests::wait::{PATIENCE, eventually, soon};
+use meridian_tests::process::{Signal, wait_for_exits, is_meridian_process, send_signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, poll_blocking};
 
 /// An edge that was replaced, perhaps: its process is not a child of this one then.
 struct Service {
@@ -31,17 +31,17 @@ impl Service {
     /// Has a new process take over, and waits until the old one has ended.
     async fn upgrade(&mut self) {
         let old = std::mem::take(&mut self.pid);
-        send(old, Signal::USR2);
+        send_signal(old, Signal::USR2);
         // From the log, because it is a child of the old process only until that ends.
-        let new = eventually("there is a new process", PATIENCE, async || {
+        let new = eventually("there is a new process", WAIT_TIMEOUT, async || {
             let log = self.edge.process().stderr();
             let line = log.lines().rfind(|line| line.contains("upgraded; this process drains"))?;
             line.rsplit_once("process=")?.1.parse::<u32>().ok().filter(|pid| *pid != old)
         })
         .await;
         self.pid = new;
-        all_gone(&[old]).await;
-        assert!(runs_meridian(self.pid), "{}", self.edge.process().stderr());
+        wait_for_exits(&[old]).await;
+        assert!(is_meridian_process(self.pid), "{}", self.edge.process().stderr());
     }
 }
 
@@ -49,8 +49,8 @@ impl Drop for Service {
     fn drop(&mut self) {
         // 0: a test has ended before the new process was known.
         if self.pid != 0 && self.pid != self.edge.process().pid() {
-            send(self.pid, Signal::TERM);
-            let has_ended = soon(PATIENCE, || !runs_meridian(self.pid));
+            send_signal(self.pid, Signal::TERM);
+            let has_ended = poll_blocking(WAIT_TIMEOUT, || !is_meridian_process(self.pid));
             assert!(has_ended || std::thread::panicking(), "process {} goes on", self.pid);
         }
     }

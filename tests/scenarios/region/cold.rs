@@ -8,14 +8,14 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::process::{ProcessOutput, Process};
 use serde_json::json;
 use tokio::task::JoinSet;
 
 /// How long a removed region still answers clients that were sent there.
 const DRAIN: Duration = Duration::from_secs(1);
 
-async fn region(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn region(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
     Process::run(&[&["region"], words, &["--dir", dir]].concat()).await
 }
@@ -45,7 +45,7 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     let front = cluster.file().front;
     assert_eq!(from_sydney(&front).await.1, "old");
     origin.script("/page", page("new"));
-    Control::of(&cluster).purge_everywhere(&json!({"url": "/page"})).await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/page"})).await;
     from_sydney(&front).await; // stored again in the nearest region
 
     let (stop, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
@@ -72,7 +72,7 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     }
     meridian_tests::wait::eventually(
         "clients from Sydney are served there",
-        meridian_tests::wait::PATIENCE,
+        meridian_tests::wait::WAIT_TIMEOUT,
         async || is_there(&from_sydney(&front).await.0).then_some(()),
     )
     .await;

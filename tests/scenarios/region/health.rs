@@ -10,7 +10,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::process::Process;
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 /// Concurrent clients.
@@ -31,7 +31,7 @@ async fn steered(front: &str, from: &str) -> Option<String> {
 
 async fn is_steered_to(cluster: &Cluster, from: &str, region: &str) {
     let (front, want) = (cluster.file().front, format!("{}/style.css", cluster.edge(region).url));
-    eventually(format!("clients of {from} are sent to {region}"), PATIENCE, async || {
+    eventually(format!("clients of {from} are sent to {region}"), WAIT_TIMEOUT, async || {
         (steered(&front, from).await? == want).then_some(())
     })
     .await;
@@ -49,7 +49,7 @@ async fn stays_steered_to(cluster: &Cluster, from: &str, region: &str) {
         sum
     };
     let before = asked().await;
-    eventually("the front door has asked again", PATIENCE, async || {
+    eventually("the front door has asked again", WAIT_TIMEOUT, async || {
         assert_eq!(steered(&front, from).await.as_ref(), Some(&there));
         (asked().await > before + 3.0).then_some(())
     })
@@ -59,7 +59,7 @@ async fn stays_steered_to(cluster: &Cluster, from: &str, region: &str) {
 /// Makes `name` the leader, and waits until this is known.
 async fn lead(cluster: &Cluster, name: &str) {
     let controls = Control::all(cluster);
-    eventually(format!("{name} leads"), PATIENCE, async || {
+    eventually(format!("{name} leads"), WAIT_TIMEOUT, async || {
         let first = controls.first()?;
         let status = first.send(Method::GET, "/v1/status", &[], "").await.ok()?.json();
         if status.get("leader")?.as_str()? == name {
@@ -100,8 +100,8 @@ async fn one_replica_cannot_mark_an_edge_as_down() {
         Cluster::with_default_timeouts(&["--regions", "iad,fra", "--replicas", "3"]).await;
     is_steered_to(&cluster, "fra", "fra").await;
     net(&cluster, &["cut", "fra-1", "control-1"]).await;
-    let first = Control::of(&cluster);
-    eventually("control-1 does not hear fra-1", PATIENCE, async || {
+    let first = Control::for_cluster(&cluster);
+    eventually("control-1 does not hear fra-1", WAIT_TIMEOUT, async || {
         let seen = first.send(Method::GET, "/v1/observations", &[], "").await.ok()?.json();
         (seen.pointer("/edges/fra-1/state")? == "unhealthy").then_some(())
     })
@@ -122,8 +122,8 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     region("nrt", "drain").await;
     is_steered_to(&cluster, "nrt", "iad").await;
     net(&cluster, &["cut", "edge", "control"]).await;
-    let (front, first) = (cluster.file().front, Control::of(&cluster));
-    eventually("no edge is healthy", PATIENCE, async || {
+    let (front, first) = (cluster.file().front, Control::for_cluster(&cluster));
+    eventually("no edge is healthy", WAIT_TIMEOUT, async || {
         assert!(steered(&front, "fra").await.is_some(), "a client was refused");
         let edges = first.send(Method::GET, "/v1/edges", &[], "").await.ok()?.json();
         let edges = edges["edges"].as_array()?;
@@ -162,7 +162,7 @@ async fn killed_edges_fail_only_requests_in_flight() {
         });
     }
     let served_more = async |than: usize| {
-        eventually("clients are served", PATIENCE, async || {
+        eventually("clients are served", WAIT_TIMEOUT, async || {
             assert_eq!(clients.len(), CLIENTS);
             (served.load(Ordering::Relaxed) > than).then_some(())
         })
@@ -171,7 +171,7 @@ async fn killed_edges_fail_only_requests_in_flight() {
     served_more(50).await;
     let killed = cluster.kill("fra-1");
     served_more(served.load(Ordering::Relaxed) + 200).await;
-    cluster.restarted(&killed).await;
+    cluster.wait_for_restart(&killed).await;
     served_more(served.load(Ordering::Relaxed) + 200).await;
     // Requests in flight, and those sent in the milliseconds before the failure is noticed. A front
     // door that waits for missing heartbeats would send hundreds there.

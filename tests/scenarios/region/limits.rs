@@ -5,7 +5,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::site::Site;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// Requests an hour: more than a test sends while it waits, so that only the other edge uses them up.
@@ -31,7 +31,7 @@ async fn edges_of_a_region_count_together() {
     let site = Site::small();
     let words = [site.argument(), "--regions", "fra", "--edges", "2", "--replicas", "1"];
     let cluster = Cluster::start(&words).await;
-    let control = Control::of(&cluster);
+    let control = Control::for_cluster(&cluster);
     let rules = [rule("together", "/style.css", true), rule("apart", "/empty.txt", false)];
     let site = json!({ "default": true, "origins": ["origin-1"], "rule": rules });
     let body = json!({ "value": site }).to_string();
@@ -45,11 +45,11 @@ async fn edges_of_a_region_count_together() {
     let mut client = Client::http1(&one.url).await.unwrap();
     for path in ["/style.css", "/empty.txt"] {
         for _ in 0..ASKED {
-            assert_eq!(client.path(path).await.status, 200, "{path}");
+            assert_eq!(client.get_path(path).await.status, 200, "{path}");
         }
     }
     let mut own = 0;
-    eventually("the other edge knows of these requests", PATIENCE, async || {
+    eventually("the other edge knows of these requests", WAIT_TIMEOUT, async || {
         own += 1;
         (left(other, "/style.css").await + own + ASKED / 2 < RATE).then_some(())
     })

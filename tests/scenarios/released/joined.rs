@@ -4,10 +4,10 @@ use std::fs;
 use std::time::SystemTime;
 
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::edge::{bound, port};
+use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use socket2::Socket;
 use tempfile::TempDir;
@@ -31,8 +31,8 @@ impl Joined {
     async fn start() -> Self {
         let home = unpack(&released("../00dd6080/joined.tar.gz")).await;
         let dir = home.path().join("meridian");
-        let (origin, ports) = (ScriptedOrigin::start().await, [(); 4].map(|()| port()));
-        let addresses = ports.iter().map(|port| bound(port).to_string()).chain([origin.address()]);
+        let (origin, ports) = (ScriptedOrigin::start().await, [(); 4].map(|()| reserve_port()));
+        let addresses = ports.iter().map(|port| bound_address(port).to_string()).chain([origin.address()]);
         let moves: Vec<_> =
             [18480, 18481, 18482, 18443, 18470].into_iter().zip(addresses).collect();
         for file in ["control/control.toml", "control/replicas.json", "edge/edge.toml"] {
@@ -46,14 +46,14 @@ impl Joined {
         for role in ["control", "edge"] {
             let config = format!("{}/{role}/{role}.toml", dir.display());
             let mut node = Process::start(&dir.join(role), &[role, "--config", &config]);
-            eventually(format!("the {role} is ready"), PATIENCE, async || {
-                assert!(node.runs(), "the {role} has ended:\n{}", node.stderr());
+            eventually(format!("the {role} is ready"), WAIT_TIMEOUT, async || {
+                assert!(node.is_running(), "the {role} has ended:\n{}", node.stderr());
                 Process::run(&["check", "--ready", &config]).await.status.success().then_some(())
             })
             .await;
             nodes.push(node);
         }
-        let edge_url = format!("http://{}", bound(&ports[0]));
+        let edge_url = format!("http://{}", bound_address(&ports[0]));
         Self { origin, edge_url, _nodes: nodes, _ports: ports, home }
     }
 
@@ -80,7 +80,7 @@ impl Joined {
     /// Waits until the edge serves this version of the site.
     async fn wait_for_version(&self, version: &str) {
         self.origin.script("/version", ok("").header("cache-control", "no-store"));
-        eventually(format!("the edge has version {version}"), PATIENCE, async || {
+        eventually(format!("the edge has version {version}"), WAIT_TIMEOUT, async || {
             (self.get("/version").await.header("x-version") == Some(version)).then_some(())
         })
         .await;
@@ -96,12 +96,12 @@ async fn a_joined_edge_returns_with_its_disk() {
     if humantime::parse_rfc3339(expires.as_str().unwrap()).unwrap() <= SystemTime::now() {
         *expires = Value::Null;
     }
-    eventually("the nodes are listed as before", PATIENCE, async || {
+    eventually("the nodes are listed as before", WAIT_TIMEOUT, async || {
         cluster.list_differences("node list", &nodes).await.is_empty().then_some(())
     })
     .await;
     cluster.wait_for_version("2").await;
-    eventually("the edge has read its disk", PATIENCE, async || {
+    eventually("the edge has read its disk", WAIT_TIMEOUT, async || {
         let explained = cluster.run_command("explain http://shop.example/film.bin").await;
         explained.to_string().contains(r#""disk":{"#).then_some(())
     })
@@ -133,7 +133,7 @@ async fn the_site_history_can_be_read_and_rolled_back() {
     cluster.run_command("site rollback shop").await;
     cluster.wait_for_version("1").await;
     // The recorded rules have the empty lists that 0.3.0 wrote, and keep their meaning.
-    cluster.origin.otherwise(ok("menu"));
+    cluster.origin.script_default(ok("menu"));
     assert_eq!(cluster.get("/staff/menu.bin").await.status, 200);
     assert_eq!(cluster.get("/staff/pay.bin").await.status, 403);
 }

@@ -52,7 +52,7 @@ impl Seen {
             let mut client = Client::http1(edge).await.unwrap();
             for _ in 0..IN_A_ROW {
                 let before = self.allowed();
-                let reply = client.path("/").await;
+                let reply = client.get_path("/").await;
                 let got = reply.text().to_owned();
                 let right = before.contains(&got) || self.allowed().contains(&got);
                 assert!(right, "{got} from {edge}, not one of {before:?}: {reply:?}");
@@ -67,7 +67,7 @@ impl Seen {
 
 #[tokio::test]
 async fn requests_after_a_release_never_get_the_old_page() {
-    let site = Site::of([("/index.html", page(0).into_bytes())]);
+    let site = Site::from_files([("/index.html", page(0).into_bytes())]);
     let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra,nrt"]).await;
     let dir = cluster.dir().to_str().unwrap();
     let publish = ["publish", site.argument(), "--dir", dir];
@@ -82,7 +82,7 @@ async fn requests_after_a_release_never_get_the_old_page() {
         clients.spawn(async move { seen.look(&edge.url).await });
     }
     for (old, new, words) in [(0, 1, &publish), (1, 0, &back)] {
-        fs::write(site.folder().join("index.html"), page(new)).unwrap();
+        fs::write(site.dir().join("index.html"), page(new)).unwrap();
         seen.allow(&[old, new]);
         let ended = Process::run(words).await;
         assert!(ended.status.success(), "{ended:?}");

@@ -9,7 +9,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::process::{Process, freeze};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
 use super::{Conditions, World, first, get, is_hit, loaded};
@@ -39,7 +39,7 @@ async fn an_edge_that_is_cut_off_does_as_control_loss_says() {
         net(&world.cluster, &["cut", "fra-1", "control"]).await;
         let receipt = world.control.purge(&json!({"url": "/missed"}), "ack=none").await;
         let killed = world.cluster.kill("fra-1");
-        edge = world.cluster.restarted(&killed).await;
+        edge = world.cluster.wait_for_restart(&killed).await;
         loaded(&edge).await;
 
         assert_eq!(get(&edge, "/known").await.text(), new, "{loss}");
@@ -48,14 +48,14 @@ async fn an_edge_that_is_cut_off_does_as_control_loss_says() {
             assert_eq!(missed.text(), old, "{}", missed.cache_status());
         } else {
             // Within `max_control_lag` the old content may be used.
-            eventually(format!("{loss} counts"), PATIENCE, async || {
+            eventually(format!("{loss} counts"), WAIT_TIMEOUT, async || {
                 (get(&edge, "/missed").await.text() == new).then_some(())
             })
             .await;
         }
 
         net(&world.cluster, &["heal"]).await;
-        world.control.applied_everywhere(receipt["id"].as_str().unwrap(), PATIENCE).await;
+        world.control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
         assert_eq!(get(&edge, "/missed").await.text(), new, "{loss}, healed");
     }
 }
@@ -80,7 +80,7 @@ async fn a_restarted_shield_gives_nothing_that_was_purged() {
     drop(away);
     loaded(&shield).await;
     assert_eq!(first(&shield, "/three").await.text(), new, "the shield itself");
-    world.cluster.restarted(&killed).await;
+    world.cluster.wait_for_restart(&killed).await;
     for path in pages {
         let reply = get(&edge, path).await;
         assert_eq!(reply.text(), new, "{path}: {}", reply.cache_status());
@@ -120,13 +120,13 @@ async fn a_folder_from_an_older_copy_brings_nothing_back() {
         assert_eq!(reply.text(), new, "{path}: {}", reply.cache_status());
         assert!(!is_hit(&reply), "{path}: {}", reply.cache_status());
     }
-    world.cluster.restarted(&killed).await;
+    world.cluster.wait_for_restart(&killed).await;
 }
 
 /// Waits until the control plane knows that the edge has invalidated something itself.
 async fn reported(world: &World) {
     let edges = format!("{}/v1/edges", world.control.url());
-    eventually("the edge has reported its own purges", PATIENCE, async || {
+    eventually("the edge has reported its own purges", WAIT_TIMEOUT, async || {
         let edges = Client::get(&edges).await.json();
         (edges.pointer("/edges/0/own_purges")?.as_u64()? > 0).then_some(())
     })

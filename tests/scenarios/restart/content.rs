@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_tests::client::{Client, metric};
 use meridian_tests::origin::ok;
-use meridian_tests::process::{all_gone, freeze};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{wait_for_exits, freeze};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -67,17 +67,17 @@ async fn a_killed_edge_answers_from_what_it_had() {
             }
         });
     }
-    eventually("clients are served", PATIENCE, async || {
+    eventually("clients are served", WAIT_TIMEOUT, async || {
         (served.load(Ordering::Relaxed) > ENOUGH).then_some(())
     })
     .await;
     let fetches = || -> usize { all.iter().map(|path| world.origin.count(path)).sum() };
     let before = fetches();
     let killed = world.cluster.kill("fra-1");
-    all_gone(&[killed.pid.unwrap()]).await;
+    wait_for_exits(&[killed.pid.unwrap()]).await;
     loaded(&edge).await;
     has_loaded.cancel();
-    let back = world.cluster.restarted(&killed).await;
+    let back = world.cluster.wait_for_restart(&killed).await;
     for path in &all {
         let reply = get(&back, path).await;
         assert!(is_hit(&reply), "{path}: {}", reply.cache_status());
@@ -104,7 +104,7 @@ async fn old_content_answers_without_the_control_plane() {
     let control = world.cluster.file().node("control-1");
     let silent = freeze(control.pid.unwrap());
     let killed = world.cluster.kill("fra-1");
-    let back = world.cluster.restarted(&killed).await;
+    let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
     let old = get(&back, "/page").await;
     assert!(is_hit(&old) && old.text() == "version 0", "{old:?}");
@@ -124,10 +124,10 @@ async fn old_content_answers_after_everything_was_killed() {
     world.keep(&world.cluster.edge("fra"), &["/page", "/purged"]).await;
     world.control.purge_everywhere(&serde_json::json!({"url": "/purged"})).await;
     let (new, origin) = (world.change(), world.origin.url());
-    world.cluster.crash(&[&[origin.as_str()], &words[..]].concat()).await;
+    world.cluster.crash_and_restart(&[&[origin.as_str()], &words[..]].concat()).await;
     let edge = world.cluster.edge("fra");
     loaded(&edge).await;
-    eventually("the edge knows all purges", PATIENCE, async || {
+    eventually("the edge knows all purges", WAIT_TIMEOUT, async || {
         (metric(edge.admin(), r#"edge_disk_gate{state="current"}"#).await > 0.0).then_some(())
     })
     .await;

@@ -99,13 +99,13 @@ async fn play(when: When) {
         drop(away);
         loaded(&edge).await;
         if when == When::Back {
-            world.cluster.restarted(&killed).await;
+            world.cluster.wait_for_restart(&killed).await;
             purge(&world, &orders).await;
         }
         for (path, _) in PAGES {
             check(&world, &edge, path, effect(path), &old, &new, &orders).await;
         }
-        edge = world.cluster.restarted(&killed).await;
+        edge = world.cluster.wait_for_restart(&killed).await;
     }
 }
 
@@ -179,7 +179,7 @@ async fn what_an_edge_has_invalidated_itself_stays_invalid() {
         assert!(reply.status.is_success(), "{reply:?}");
     }
     let killed = world.cluster.kill("fra-1"); // at once after the answers
-    let back = world.cluster.restarted(&killed).await;
+    let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
     assert_eq!(get(&back, "/form").await.text(), new);
     assert_eq!(get(&back, "/member").await.text(), new);
@@ -199,7 +199,7 @@ async fn a_site_with_other_keys_drops_what_it_had() {
     let new = world.change();
     world.configure(&edge, json!({"preserve_host": true})).await;
     let killed = world.cluster.kill("fra-1");
-    let back = world.cluster.restarted(&killed).await;
+    let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
     world.configure(&back, json!({"preserve_host": false})).await;
     let reply = get(&back, "/page").await;

@@ -2,7 +2,7 @@
 
 use meridian_tests::origin::{Gate, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::fail_closed::run;
 use crate::restart::{World, get, loaded};
@@ -35,7 +35,7 @@ async fn a_rollback_purges_memory_and_disk() {
         run(&world.cluster, &[&["site", "rollback", "default"], flags].concat()).await;
         assert_eq!(get(&world.cluster.edge("fra"), "/account").await.text(), want, "{mode}");
         let killed = world.cluster.kill("fra-1");
-        let edge = world.cluster.restarted(&killed).await;
+        let edge = world.cluster.wait_for_restart(&killed).await;
         loaded(&edge).await;
         assert_eq!(get(&edge, "/account").await.text(), want, "{mode}, from disk");
     }
@@ -48,7 +48,7 @@ async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
     // The last row is the broken variant.
     for (path, flags, want) in [("/a", &[][..], "Bob"), ("/b", &["--keep-cached"], "Ann")] {
         let (gate, auth) = (Gate::closed(), format!("/auth{path}"));
-        world.origin.script(&auth, ok("").behind(&gate));
+        world.origin.script(&auth, ok("").wait_for(&gate));
         let rule = format!(
             "[[rule]]\nforward_auth = {{ url = '{}{auth}', timeout = '1m' }}",
             world.origin.url()
@@ -59,7 +59,7 @@ async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
         }
         world.origin.script(path, ok("Ann"));
         let (first, ()) = tokio::join!(get(&edge, path), async {
-            eventually("the request is admitted", PATIENCE, async || {
+            eventually("the request is admitted", WAIT_TIMEOUT, async || {
                 world.origin.requests(&auth).pop()
             })
             .await;
@@ -82,7 +82,7 @@ async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
     assert!(ended.stderr.contains("not yet applied at fra-1"), "{ended:?}");
     let killed = away.killed.clone();
     drop(away);
-    let edge = world.cluster.restarted(&killed).await;
+    let edge = world.cluster.wait_for_restart(&killed).await;
     loaded(&edge).await;
     assert_eq!(get(&edge, "/account").await.text(), "Bob");
 }

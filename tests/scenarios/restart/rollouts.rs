@@ -5,9 +5,9 @@ use std::pin::pin;
 
 use http::Method;
 use meridian_tests::cluster::Node;
-use meridian_tests::origin::{Seen, ok, status};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::origin::{ReceivedRequest, ok, status};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::fail_closed::run;
@@ -21,13 +21,13 @@ async fn start_regions(more: &[&str]) -> (World, [Node; 3]) {
         &[&["--regions", "nrt,fra,iad", "--replicas", "1", "--direct"], more].concat(),
     )
     .await;
-    world.origin.otherwise(ok("page").header("cache-control", "max-age=600"));
+    world.origin.script_default(ok("page").header("cache-control", "max-age=600"));
     let edges = REGIONS.map(|region| world.cluster.edge(region));
     (world, edges)
 }
 
 /// Runs `site put` for a default site with one rule. Its responses name `version`.
-async fn put_site(world: &World, version: &str, rule: &str, flags: &str) -> Ended {
+async fn put_site(world: &World, version: &str, rule: &str, flags: &str) -> ProcessOutput {
     let file = world.cluster.home().join("site.toml");
     let named = format!(
         "[[rule]]\nwhen = {{ path = ['/version'] }}\nrespond = {{ status = 200, body = '{version}' }}"
@@ -47,7 +47,7 @@ async fn put_site(world: &World, version: &str, rule: &str, flags: &str) -> Ende
 
 async fn await_version(edge: &Node, version: &str) {
     let has_it = async || (get(edge, "/version").await.text() == version).then_some(());
-    eventually(format!("{} has {version}", edge.name), PATIENCE, has_it).await;
+    eventually(format!("{} has {version}", edge.name), WAIT_TIMEOUT, has_it).await;
 }
 
 /// Starts a rollout, and waits until the edge of its first stage has it.
@@ -59,7 +59,7 @@ async fn stage_site(world: &World, version: &str, rule: &str, stages: &str) {
 }
 
 async fn await_status(world: &World, text: &str) -> Value {
-    eventually(text, PATIENCE, async || {
+    eventually(text, WAIT_TIMEOUT, async || {
         let reply =
             world.control.send(Method::GET, "/v1/sites/default/rollout", &[], "").await.ok()?;
         reply.text().contains(text).then(|| reply.json())
@@ -122,7 +122,7 @@ async fn an_origin_outage_rolls_nothing_back() {
 async fn a_shield_never_mixes_two_versions() {
     let (world, [nrt, fra, iad]) = start_regions(&["--shield", "iad"]).await;
     for path in ["/a", "/b", "/c"] {
-        world.origin.script_fn(path, |seen: &Seen| {
+        world.origin.script_fn(path, |seen: &ReceivedRequest| {
             ok(seen.header("x-version").unwrap_or("old").to_owned())
                 .header("cache-control", "max-age=600")
         });
@@ -162,7 +162,7 @@ async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_d
             run(&world.cluster, &["site", verb, "default"]).await;
             let killed = away.killed.clone();
             drop(away);
-            let edge = world.cluster.restarted(&killed).await;
+            let edge = world.cluster.wait_for_restart(&killed).await;
             loaded(&edge).await;
             assert_eq!(get(&edge, &path).await.text(), want, "{end} {verb}");
         }

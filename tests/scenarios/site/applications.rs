@@ -5,7 +5,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 async fn run(cluster: &Cluster, words: &[&str]) -> String {
     let ended = Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await;
@@ -34,7 +34,7 @@ async fn wait_for_purges(cluster: &Cluster) {
 async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
     for consistency in ["cp", "ap"] {
         let origin = ScriptedOrigin::start().await;
-        origin.otherwise(ok("page").header("xkey", "home").header("cache-control", "max-age=3600"));
+        origin.script_default(ok("page").header("xkey", "home").header("cache-control", "max-age=3600"));
         let words = [
             "--preset",
             "wordpress",
@@ -88,7 +88,7 @@ async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
         }
         run(&cluster, &["purge", "--url", "/blog/.*"]).await;
         check([false, true, false]).await;
-        assert!(origin.all().iter().all(|seen| seen.method == Method::GET));
+        assert!(origin.all_requests().iter().all(|seen| seen.method == Method::GET));
     }
 }
 
@@ -133,7 +133,7 @@ async fn up_suggests_a_preset_and_notices_a_redirect_out_of_the_cdn() {
     );
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
     for text in ["--preset wordpress", "redirects / to blog.example, so visitors leave the CDN"] {
-        eventually(text, PATIENCE, async || cluster.up().stderr().contains(text).then_some(()))
+        eventually(text, WAIT_TIMEOUT, async || cluster.up().stderr().contains(text).then_some(()))
             .await;
     }
 }

@@ -5,14 +5,14 @@ use std::path::Path;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::edge::{bound, port};
+use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
 
-async fn run(cluster: &Cluster, words: &[&str]) -> Ended {
+async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
 }
 
@@ -24,7 +24,7 @@ async fn run_ok(cluster: &Cluster, words: &[&str]) -> String {
 
 async fn start_origin(text: &'static str) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok(text).header("cache-control", "max-age=3600"));
+    origin.script_default(ok(text).header("cache-control", "max-age=3600"));
     origin
 }
 
@@ -36,7 +36,7 @@ fn save(path: &Path, text: &str) {
 
 async fn wait_for_output(process: &Process, text: &str, count: usize) {
     let is_printed = async || (process.stderr().matches(text).count() >= count).then_some(());
-    eventually(text, PATIENCE, is_printed).await;
+    eventually(text, WAIT_TIMEOUT, is_printed).await;
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn up_applies_each_valid_save() {
     let site = cluster.file().site;
     let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
     assert_eq!(visit("/api/a").await.text(), "web");
-    assert_eq!(web.all()[0].header("host"), site.strip_prefix("http://"));
+    assert_eq!(web.all_requests()[0].header("host"), site.strip_prefix("http://"));
 
     save(&table, "/old,/new\n");
     let route = format!(
@@ -123,7 +123,7 @@ async fn sites_come_and_go_without_a_change_to_any_edge() {
 
     run_ok(&cluster, &["site", "remove", "blog"]).await;
     let is_gone = async || (visit("/").await.text() != "blog").then_some(());
-    eventually("the edge has removed the site", PATIENCE, is_gone).await;
+    eventually("the edge has removed the site", WAIT_TIMEOUT, is_gone).await;
     assert!(run(&cluster, &["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
 }
 
@@ -139,20 +139,20 @@ async fn edges_refuse_origins_outside_their_networks() {
     run_ok(&cluster, &["site", "add", "b", "b.example", "--origin", &by_name]).await;
     let reply = Client::get_with(&cluster.edge("fra").url, &[("host", "b.example")]).await;
     assert_eq!(reply.status, 502, "{reply:?}");
-    assert!(origin.all().is_empty());
+    assert!(origin.all_requests().is_empty());
 }
 
 #[tokio::test]
 async fn a_single_edge_serves_and_watches_site_files() {
     let (shop, blog) = (start_origin("shop").await, start_origin("blog").await);
-    let (folder, listen, admin) = (tempfile::tempdir().unwrap(), port(), port());
+    let (folder, listen, admin) = (tempfile::tempdir().unwrap(), reserve_port(), reserve_port());
     let files = ["shop.toml", "blog.toml"].map(|name| folder.path().join(name));
     let text = |name: &str, origin: &ScriptedOrigin| {
         format!("name = '{name}'\nhosts = ['{name}.example']\norigin = '{}'\n", origin.url())
     };
     save(&files[0], &text("shop", &shop));
     save(&files[1], &text("blog", &blog));
-    let [listen, admin] = [&listen, &admin].map(|socket| bound(socket).to_string());
+    let [listen, admin] = [&listen, &admin].map(|socket| bound_address(socket).to_string());
     let [first, second] = files.each_ref().map(|file| file.to_str().unwrap());
     let edge = Process::start(
         folder.path(),
@@ -165,7 +165,7 @@ async fn a_single_edge_serves_and_watches_site_files() {
                 Client::try_request(http::Method::GET, &url, &[("host", host)], "".into()).await;
             reply.ok().filter(|reply| reply.text() == want)
         };
-        eventually(want, PATIENCE, is_served).await;
+        eventually(want, WAIT_TIMEOUT, is_served).await;
     };
     wait_for("shop.example", "shop").await;
     wait_for("blog.example", "blog").await;

@@ -6,17 +6,17 @@ use std::os::unix::fs::PermissionsExt;
 use http::StatusCode;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 /// `/` loads two assets, `/news` must be revalidated, and `/cart` is private.
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     let cacheable = |body| ok(body).header("cache-control", "max-age=7200, must-revalidate");
-    origin.otherwise(cacheable("text"));
+    origin.script_default(cacheable("text"));
     let page = cacheable("<link rel=stylesheet href=/site.css><script src=/app.js></script>");
     origin.script("/", page.header("content-type", "text/html"));
     origin.script("/news", ok("news").header("cache-control", "no-cache").header("etag", "\"1\""));
@@ -31,7 +31,7 @@ async fn request_paths(base: &str, paths: &[&str]) {
 }
 
 /// Runs `line` for the cluster or edge that `target` selects.
-async fn run(target: [&str; 2], line: &str) -> Ended {
+async fn run(target: [&str; 2], line: &str) -> ProcessOutput {
     Process::run(&line.split(' ').chain(target).collect::<Vec<_>>()).await
 }
 
@@ -45,7 +45,7 @@ async fn assert_fails(target: [&str; 2], line: &str, code: i32, message: &str) {
 
 /// An edge may store and count a response just after the client has it.
 async fn wait_for_report(target: [&str; 2], line: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    eventually(line, PATIENCE, async || {
+    eventually(line, WAIT_TIMEOUT, async || {
         let ended = run(target, &format!("{line} --json")).await;
         assert!(ended.status.success(), "{line}: {ended:?}");
         Some(serde_json::from_str(&ended.stdout).unwrap()).filter(&holds)
@@ -64,7 +64,7 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     assert_fails(target, "outage --min 0%", 1, "no URLs").await;
     request_paths(edge.url(), &["/", "/cart", "/site.css", "/"]).await;
     let report = wait_for_report(target, "outage", |report| report["share"] == 0.75).await;
-    let requests = origin.all().len();
+    let requests = origin.all_requests().len();
     let shares = ["now", "after_1h", "after_1d"].map(|time| report["regions"][0][time].clone());
     assert_eq!(shares, [0.75, 0.75, 0.0], "{report:#}");
     assert_eq!(report["failures"][0]["reason"], "private");
@@ -81,7 +81,7 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     fs::write(&trace, "\u{feff}path\r\n/\r\n/new\r\n/new\r\n/new\r\n").unwrap();
     let line = format!("outage --trace {} --min 26%", trace.display());
     assert_fails(target, &line, 1, "answers 25.0 %").await;
-    assert_eq!((origin.all().len(), origin.count("/app.js"), origin.count("/")), (requests, 0, 1));
+    assert_eq!((origin.all_requests().len(), origin.count("/app.js"), origin.count("/")), (requests, 0, 1));
 }
 
 #[tokio::test]
@@ -100,8 +100,8 @@ async fn counts_the_shield_and_never_passes_without_an_edge() {
     assert_eq!(report["incomplete_pages"], pages);
 
     // `up` would restart a killed edge, so the description names a closed port instead.
-    let (file, closed) = (cluster.dir().join("cluster.json"), port());
-    let [open, address] = [cluster.edge("fra").admin(), &format!("http://{}", bound(&closed))]
+    let (file, closed) = (cluster.dir().join("cluster.json"), reserve_port());
+    let [open, address] = [cluster.edge("fra").admin(), &format!("http://{}", bound_address(&closed))]
         .map(|url| format!("{url:?}"));
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&open, &address)).unwrap();
     assert_fails(target, "outage --url /", 0, "warning: fra-1").await;
@@ -135,7 +135,7 @@ async fn the_advised_rule_and_seed_make_urls_survive() {
 #[tokio::test]
 async fn urls_from_clients_stay_text() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page"));
+    origin.script_default(ok("page"));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let target = ["--edge", edge.admin()];
     // HTTP forbids ESC and < in a path, but not CSI, bidi overrides or quotes.

@@ -9,9 +9,9 @@ use meridian_config::site_secrets::{SECRETS, replace_secrets};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, Seen, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::fail_closed::{reconfigure, run};
@@ -76,7 +76,7 @@ fn with(folder: &Path, text: &str) -> Vec<PathBuf> {
 /// Waits until the edge shows the origin its credentials.
 async fn is_served(cluster: &Cluster) {
     let url = format!("{}/page", cluster.edge("fra").url);
-    eventually("the origin gets its credentials", PATIENCE, async || {
+    eventually("the origin gets its credentials", WAIT_TIMEOUT, async || {
         let reply = Client::try_request(Method::GET, &url, &[("host", HOST)], "".into()).await;
         (reply.ok()?.status == 200).then_some(())
     })
@@ -143,7 +143,7 @@ async fn by_commands(cluster: &Cluster, good: &Value) -> Vec<String> {
 
 /// What the APIs of a replica and an edge answer.
 async fn by_requests(cluster: &Cluster) -> Vec<String> {
-    let (control, edge) = (Control::of(cluster), cluster.edge("fra"));
+    let (control, edge) = (Control::for_cluster(cluster), cluster.edge("fra"));
     let of_control =
         ["/v1/config", "/v1/config/site/shop", "/v1/conflicts", "/v1/status", "/metrics"];
     let explained = format!("/v1/explain?url=http://{HOST}/private/a");
@@ -161,7 +161,7 @@ async fn by_requests(cluster: &Cluster) -> Vec<String> {
 
 async fn no_output_or_file_has_a_secret(arguments: &[&str]) {
     let origin = ScriptedOrigin::start().await;
-    origin.script_fn("/page", |seen: &Seen| match seen.header("authorization") {
+    origin.script_fn("/page", |seen: &ReceivedRequest| match seen.header("authorization") {
         Some(CREDENTIALS) => ok("page").header("cache-control", "no-store"),
         _ => status(401),
     });
@@ -179,7 +179,7 @@ async fn no_output_or_file_has_a_secret(arguments: &[&str]) {
 
     // The edge begins with the sites on its disk.
     let edge = cluster.kill("fra-1");
-    cluster.restarted(&edge).await;
+    cluster.wait_for_restart(&edge).await;
     is_served(&cluster).await;
     assert!(said.iter().any(|text| text.contains(HOST)) && !with(cluster.home(), HOST).is_empty());
     said.push(cluster.up().stderr());

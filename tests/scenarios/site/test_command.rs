@@ -4,7 +4,7 @@ use std::fs;
 
 use meridian_config::preset::Preset;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::{Ended, Process};
+use meridian_tests::process::{ProcessOutput, Process};
 
 async fn start_shop() -> ScriptedOrigin {
     let shop = ScriptedOrigin::start().await;
@@ -23,7 +23,7 @@ async fn start_shop() -> ScriptedOrigin {
 }
 
 /// Runs `tests` for a site file next to them, and returns the `JUnit` report, too.
-async fn run_tests(shop: &ScriptedOrigin, tests: &str) -> (Ended, String) {
+async fn run_tests(shop: &ScriptedOrigin, tests: &str) -> (ProcessOutput, String) {
     let folder = tempfile::tempdir().unwrap();
     let [file, site, junit] =
         ["tests.toml", "site.toml", "junit.xml"].map(|name| folder.path().join(name));
@@ -147,13 +147,13 @@ async fn refuses_tests_that_cannot_fail() {
         let (ended, _) = run_tests(&shop, &format!("[[test]]\nname = 'a'\n{keys}")).await;
         assert!(ended.status.code() == Some(2) && ended.stderr.contains(want), "{ended:?}");
     }
-    assert!(shop.all().is_empty());
+    assert!(shop.all_requests().is_empty());
 }
 
 #[tokio::test]
 async fn each_preset_passes_its_tests_with_a_careless_application() {
     let (origin, folder) = (ScriptedOrigin::start().await, tempfile::tempdir().unwrap());
-    origin.otherwise(ok("page").header("cache-control", "public, max-age=600"));
+    origin.script_default(ok("page").header("cache-control", "public, max-age=600"));
     let (url, file) = (origin.url(), folder.path().join("tests.toml"));
     for preset in Preset::ALL.map(Preset::name) {
         let ended = Process::run(&["site", "test", "--preset", preset, "--origin", &url]).await;

@@ -8,8 +8,8 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Ended, Process, Signal};
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::process::{ProcessOutput, Process, Signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -28,7 +28,7 @@ struct Shop {
 impl Shop {
     async fn start() -> Self {
         let origin = ScriptedOrigin::start().await;
-        origin.otherwise(ok("page").header("cache-control", "max-age=3600"));
+        origin.script_default(ok("page").header("cache-control", "max-age=3600"));
         let cluster = Cluster::start(&["--regions", "fra,iad", "--replicas", "1"]).await;
         let shop = Self { cluster, origin, folder: tempfile::tempdir().unwrap() };
         shop.run_json(&["site", "put", "shop", &shop.write_file("")]).await;
@@ -43,7 +43,7 @@ impl Shop {
         file.to_str().unwrap().to_owned()
     }
 
-    async fn run(&self, words: &[&str]) -> Ended {
+    async fn run(&self, words: &[&str]) -> ProcessOutput {
         Process::run(&[words, &["--dir", self.cluster.dir().to_str().unwrap()]].concat()).await
     }
 
@@ -66,7 +66,7 @@ impl Shop {
 
     /// The row with `detail`, once the edges have counted a whole workload.
     async fn find_cause(&self, detail: &str) -> Value {
-        let report = eventually("all requests are counted", PATIENCE, async || {
+        let report = eventually("all requests are counted", WAIT_TIMEOUT, async || {
             let report = self.run_json(&["traffic", "misses", "shop"]).await;
             (report["requests"] == REQUESTS).then_some(report)
         })
@@ -87,7 +87,7 @@ impl Shop {
 }
 
 async fn wait_for_notice(process: &Process, text: &str) {
-    eventually(text, PATIENCE, async || process.stderr().contains(text).then_some(())).await;
+    eventually(text, WAIT_TIMEOUT, async || process.stderr().contains(text).then_some(())).await;
 }
 
 /// Five pages; three requests in five have a unique click id.
@@ -110,7 +110,7 @@ async fn advice_gives_the_hit_ratio_that_the_trial_predicts() {
     let file = shop.write_file(advice);
     let mut trial = shop.start_trial(&file).await;
     shop.send_requests(|number| make_clicked_path(1, number)).await;
-    let ended = trial.end().await;
+    let ended = trial.wait().await;
     assert!(ended.status.success(), "{ended:?}");
     let predicted: Value = serde_json::from_str(&ended.stdout).unwrap();
 
@@ -141,12 +141,12 @@ async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
     let second = shop.run(&["site", "try", "shop", &file]).await;
     assert!(second.status.code() == Some(1) && second.stderr.contains("409"), "{second:?}");
     interrupted.signal(Signal::INT);
-    let ended = interrupted.end().await;
+    let ended = interrupted.wait().await;
     assert!(ended.status.code() == Some(1) && ended.stderr.contains("no request"), "{ended:?}");
 
     let mut trial = shop.start_trial(&file).await;
     shop.send_requests(|number| format!("/item?v={}", REQUESTS + number)).await;
-    let ended = trial.end().await;
+    let ended = trial.wait().await;
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     let result: Value = serde_json::from_str(&ended.stdout).unwrap();
     assert_eq!(result["conflicts"], REQUESTS / 50, "{result:#}");
@@ -157,7 +157,7 @@ async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
 async fn urls_and_user_agents_stay_text() {
     const PATH: &str = "/%3Cimg%20onerror=alert(1)%3E";
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("page").header("cache-control", "max-age=3600"));
+    origin.script_default(ok("page").header("cache-control", "max-age=3600"));
     let (edge, logs) = (EdgeProcess::start(&origin, |_| {}).await, tempfile::tempdir().unwrap());
     let words = ["traffic", "tail", "--path", "/%3C", "--lines", "1", "--edge", edge.admin()];
     let mut tail = Process::start(logs.path(), &words);
@@ -170,14 +170,14 @@ async fn urls_and_user_agents_stay_text() {
         let request = Request::get(path).header("host", HOST).header("user-agent", &agent);
         client.send(request.body(Bytes::new()).unwrap()).await.unwrap();
     }
-    let ended = tail.end().await;
+    let ended = tail.wait().await;
     assert!(ended.stdout.ends_with(&format!("GET {HOST}{PATH}?token\n")), "{ended:?}");
 
     for (list, want) in [("misses", PATH), ("user-agents", "bot")] {
         for format in [&[][..], &["--json"]] {
             let words =
                 [&["traffic", "top", "--by", list, "--edge", edge.admin()], format].concat();
-            let text = eventually(want, PATIENCE, async || {
+            let text = eventually(want, WAIT_TIMEOUT, async || {
                 Some(Process::run(&words).await.stdout).filter(|text| text.contains(want))
             })
             .await;

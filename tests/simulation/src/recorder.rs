@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::time::Duration;
 
-use meridian_tests::linear::{LogCall, Recorded, RegisterCall};
+use meridian_tests::linear::{LogCall, RecordedCall, RegisterCall};
 
 use crate::oracle::Written;
 
@@ -16,9 +16,9 @@ pub(crate) struct Recorder {
     moment: Cell<u64>,
     trace: RefCell<DefaultHasher>,
     /// Calls to registers, by key.
-    pub(crate) registers: RefCell<BTreeMap<String, Vec<Recorded<RegisterCall>>>>,
+    pub(crate) registers: RefCell<BTreeMap<String, Vec<RecordedCall<RegisterCall>>>>,
     /// Purges without a repetition, and reads of the last position.
-    pub(crate) log: RefCell<Vec<Recorded<LogCall>>>,
+    pub(crate) log: RefCell<Vec<RecordedCall<LogCall>>>,
     /// Accepted purges: position and tag by id.
     pub(crate) accepted: RefCell<BTreeMap<String, Purged>>,
     /// Registers with possible conflicts.

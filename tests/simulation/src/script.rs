@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::header::ETAG;
 use meridian_config::control::consistency::{Consistency, Engine};
 use meridian_control_wire::cursor::Position;
-use meridian_tests::linear::{LogCall, Recorded, RegisterCall, Written};
+use meridian_tests::linear::{LogCall, RecordedCall, RegisterCall, WriteOutcome};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
@@ -171,7 +171,7 @@ impl Writer {
         }
         let answered = accepted.map(|_| self.recorder.moment("its position is known"));
         let call = LogCall::Append(accepted.map(|(position, _)| position));
-        self.recorder.log.borrow_mut().push(Recorded { call, sent, answered });
+        self.recorder.log.borrow_mut().push(RecordedCall { call, sent, answered });
     }
 
     /// Repeats a purge with one key until the result is known: the position, and whether every edge
@@ -266,18 +266,18 @@ impl Writer {
         let what = format!("{key} is set to {value}, if it has {expected:?}, at {replica}");
         let sent = self.recorder.moment(&what);
         let outcome = match became(asking.body(&json!({"value": value})).send(PATIENCE).await) {
-            Became::Unknown => Written::Unknown,
-            Became::Done(answer) => revision(&answer).map_or(Written::Unknown, Written::Revision),
-            Became::Refused(answer) if answer.status == 412 => Written::Conflict,
+            Became::Unknown => WriteOutcome::Unknown,
+            Became::Done(answer) => revision(&answer).map_or(WriteOutcome::Unknown, WriteOutcome::Revision),
+            Became::Refused(answer) if answer.status == 412 => WriteOutcome::Conflict,
             Became::Refused(answer) => return self.refused(replica, &answer).await,
         };
-        if outcome == Written::Unknown {
+        if outcome == WriteOutcome::Unknown {
             count(&self.recorder.counts.unknown);
         }
         let moment = self.recorder.moment(&format!("{key} = {value}: {outcome:?}"));
-        let answered = (outcome != Written::Unknown).then_some(moment);
+        let answered = (outcome != WriteOutcome::Unknown).then_some(moment);
         let call = RegisterCall::Write { expected, value, outcome };
-        self.note(key, Recorded { call, sent, answered });
+        self.note(key, RecordedCall { call, sent, answered });
     }
 
     async fn look(&mut self) {
@@ -298,10 +298,10 @@ impl Writer {
             _ => return self.refused(replica, &answer).await,
         };
         let answered = Some(self.recorder.moment(&format!("{key} is {found:?} at {replica}")));
-        self.note(key, Recorded { call: RegisterCall::Read(found), sent, answered });
+        self.note(key, RecordedCall { call: RegisterCall::Read(found), sent, answered });
     }
 
-    fn note(&self, key: String, call: Recorded<RegisterCall>) {
+    fn note(&self, key: String, call: RecordedCall<RegisterCall>) {
         self.recorder.registers.borrow_mut().entry(key).or_default().push(call);
     }
 
@@ -329,10 +329,10 @@ impl Writer {
 }
 
 /// The highest revision seen by any client.
-fn known(calls: &[Recorded<RegisterCall>]) -> Option<u64> {
+fn known(calls: &[RecordedCall<RegisterCall>]) -> Option<u64> {
     let seen = calls.iter().filter_map(|recorded| match &recorded.call {
         RegisterCall::Read(found) => found.map(|(revision, _)| revision),
-        RegisterCall::Write { outcome: Written::Revision(revision), .. } => Some(*revision),
+        RegisterCall::Write { outcome: WriteOutcome::Revision(revision), .. } => Some(*revision),
         RegisterCall::Write { .. } => None,
     });
     seen.max()

@@ -9,7 +9,7 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, status};
 use meridian_tests::variant::keep_clients_on_http;
-use meridian_tests::wait::{PATIENCE, eventually};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 use tokio::process::Command;
 
@@ -22,7 +22,7 @@ fn shrink_memory(edge: &mut Edge) {
 }
 
 async fn wait_for_writes(edge: &EdgeProcess) {
-    eventually("the write queue is empty", PATIENCE, async || {
+    eventually("the write queue is empty", WAIT_TIMEOUT, async || {
         (edge.metric("edge_disk_queue_bytes").await == 0.0).then_some(())
     })
     .await;
@@ -38,11 +38,11 @@ async fn a_catalogue_of_twenty_times_the_memory_reaches_the_disk() {
                 min_uses.map(|uses: u16| uses.try_into().unwrap());
         })
         .await;
-        origin.otherwise(lasting(vec![b'x'; 30_000]));
+        origin.script_default(lasting(vec![b'x'; 30_000]));
         let count_misses = async |first: usize| {
             let (mut client, mut misses) = (Client::http1(edge.url()).await.unwrap(), 0);
             for number in (first..URLS).step_by(20) {
-                let reply = client.path(&format!("/{number}")).await;
+                let reply = client.get_path(&format!("/{number}")).await;
                 misses += usize::from(reply.cache_status().contains("fwd="));
             }
             misses

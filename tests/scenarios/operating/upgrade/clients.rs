@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use meridian_tests::binary::meridian;
-use meridian_tests::client::{Client, Failure, get};
-use meridian_tests::edge::{EdgeProcess, Way};
+use meridian_tests::binary::meridian_binary;
+use meridian_tests::client::{Client, ClientError, get};
+use meridian_tests::edge::{EdgeProcess, ClientProtocol};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Signal, send};
-use meridian_tests::wait::{PATIENCE, eventually, pause, timer};
+use meridian_tests::process::{Signal, send_signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, timer};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +21,7 @@ const SOME: usize = 20;
 
 /// Clients of one kind, one after the other.
 struct Visitor {
-    way: Way,
+    way: ClientProtocol,
     /// Whether it keeps its connections.
     keeps: bool,
     url: String,
@@ -46,7 +46,7 @@ async fn origin() -> ScriptedOrigin {
             path,
             match path {
                 "/slow" => {
-                    script.header("cache-control", "no-store").after(Duration::from_millis(20))
+                    script.header("cache-control", "no-store").with_delay(Duration::from_millis(20))
                 }
                 _ => script.header("cache-control", "max-age=600"),
             },
@@ -56,7 +56,7 @@ async fn origin() -> ScriptedOrigin {
 }
 
 async fn edge(origin: &ScriptedOrigin) -> EdgeProcess {
-    EdgeProcess::secured(origin, &[&["127.0.0.1"]], |edge| {
+    EdgeProcess::with_tls(origin, &[&["127.0.0.1"]], |edge| {
         edge.cores = Some(2.try_into().unwrap());
         edge.accept.drain_timeout = timer(10_000); // a busy machine answers late
         edge.disk = Some(toml::from_str("folder = \"disk\"\nkeep_free = \"0B\"").unwrap());
@@ -65,16 +65,16 @@ async fn edge(origin: &ScriptedOrigin) -> EdgeProcess {
 }
 
 /// Whether the client knew before its request that the connection has ended. Then it uses another one.
-fn was_not_sent(error: &Failure) -> bool {
+fn was_not_sent(error: &ClientError) -> bool {
     let error = error.downcast_ref::<hyper::Error>();
     error.is_some_and(|error| error.is_canceled() || error.is_closed())
 }
 
 impl Visitor {
-    async fn connect(&self) -> Result<Client, Failure> {
+    async fn connect(&self) -> Result<Client, ClientError> {
         match self.way {
-            Way::ClearText | Way::Tls => Client::http1(&self.url).await,
-            Way::Http2 => Client::http2(&self.url).await,
+            ClientProtocol::ClearText | ClientProtocol::Tls => Client::http1(&self.url).await,
+            ClientProtocol::Http2 => Client::http2(&self.url).await,
         }
     }
 
@@ -84,7 +84,7 @@ impl Visitor {
         open: Option<Client>,
         path: &str,
         want: &[u8],
-    ) -> Result<Option<Client>, Failure> {
+    ) -> Result<Option<Client>, ClientError> {
         let was_open = open.is_some();
         let mut client = match open {
             Some(client) => client,
@@ -130,15 +130,15 @@ struct Visitors {
 impl Visitors {
     fn of(edge: &EdgeProcess) -> Self {
         let kinds = [
-            (Way::ClearText, true),
-            (Way::ClearText, false),
-            (Way::Tls, true),
-            (Way::Tls, false),
-            (Way::Http2, true),
+            (ClientProtocol::ClearText, true),
+            (ClientProtocol::ClearText, false),
+            (ClientProtocol::Tls, true),
+            (ClientProtocol::Tls, false),
+            (ClientProtocol::Http2, true),
         ];
         let (mut visiting, stop) = (JoinSet::new(), CancellationToken::new());
         let visitor = |(way, keeps)| {
-            let url = if way == Way::ClearText { edge.url() } else { edge.https() }.to_owned();
+            let url = if way == ClientProtocol::ClearText { edge.url() } else { edge.https() }.to_owned();
             let (answers, errors) = (AtomicUsize::default(), Mutex::default());
             let visitor = Arc::new(Visitor { way, keeps, url, answers, errors });
             visiting.spawn(Arc::clone(&visitor).visit(stop.clone()));
@@ -153,7 +153,7 @@ impl Visitors {
         for visitor in &self.all {
             let before = visitor.answers.load(Ordering::Relaxed);
             let what = format!("{:?} has got some more answers", visitor.way);
-            eventually(what, PATIENCE, async || {
+            eventually(what, WAIT_TIMEOUT, async || {
                 (visitor.answers.load(Ordering::Relaxed) >= before + SOME).then_some(())
             })
             .await;
@@ -206,24 +206,24 @@ async fn the_old_process_goes_on_if_the_new_one_fails() {
     let origin = origin().await;
     let mut edge = edge(&origin).await;
     edge.process().signal(Signal::TERM);
-    edge.process().end().await;
+    edge.process().wait().await;
     let program = edge.home().join("meridian");
-    symlink(meridian(), &program).unwrap();
-    edge.again_as(&program, &[]).await;
+    symlink(meridian_binary(), &program).unwrap();
+    edge.start_again_as(&program, &[]).await;
     let mut service = Service::of(edge);
     let mut kept = Client::http1(service.edge.url()).await.unwrap();
-    kept.path("/small").await;
+    kept.get_path("/small").await;
 
     let file = service.edge.home().join("edge.toml");
     let config = std::fs::read_to_string(&file).unwrap();
     let failed = async |service: &mut Service, times: usize| {
-        send(service.pid, Signal::USR2);
-        eventually("the old process goes on", PATIENCE, async || {
+        send_signal(service.pid, Signal::USR2);
+        eventually("the old process goes on", WAIT_TIMEOUT, async || {
             let log = service.edge.process().stderr();
             (log.matches("not upgraded").count() == times).then_some(())
         })
         .await;
-        assert!(service.edge.process().runs());
+        assert!(service.edge.process().is_running());
     };
     std::fs::write(&file, "nonsense = true").unwrap();
     failed(&mut service, 1).await;
@@ -232,11 +232,11 @@ async fn the_old_process_goes_on_if_the_new_one_fails() {
     failed(&mut service, 2).await;
     std::fs::remove_file(&program).unwrap();
     failed(&mut service, 3).await;
-    let reply = kept.path("/small").await;
+    let reply = kept.get_path("/small").await;
     assert_eq!((reply.status.as_u16(), reply.header("connection")), (200, None));
     assert_eq!(service.edge.get("/small").await.status, 200);
 
-    symlink(meridian(), &program).unwrap();
+    symlink(meridian_binary(), &program).unwrap();
     service.upgrade().await;
     assert_eq!(service.edge.get("/small").await.status, 200);
 }

@@ -3,7 +3,7 @@
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, all_gone, runs_meridian};
+use meridian_tests::process::{Process, wait_for_exits, is_meridian_process};
 use serde_json::Value;
 
 use super::Service;
@@ -11,7 +11,7 @@ use super::Service;
 #[tokio::test]
 async fn the_command_tells_the_new_process_or_why_there_is_none() {
     let origin = ScriptedOrigin::start().await;
-    origin.otherwise(ok("whole"));
+    origin.script_default(ok("whole"));
     let mut service = Service::of(EdgeProcess::start(&origin, |_| {}).await);
     let (file, old) = (service.edge.home().join("edge.toml"), service.pid);
     let good = std::fs::read_to_string(&file).unwrap();
@@ -20,15 +20,15 @@ async fn the_command_tells_the_new_process_or_why_there_is_none() {
     let said = Process::run(&["upgrade", service.edge.admin()]).await;
     assert_eq!(said.status.code(), Some(1), "{said:?}");
     assert!(said.stderr.contains("the new process has exited"), "{said:?}");
-    assert!(runs_meridian(old));
+    assert!(is_meridian_process(old));
 
     std::fs::write(&file, good).unwrap();
     let said = Process::run(&["upgrade", file.to_str().unwrap(), "--json"]).await;
     assert_eq!(said.status.code(), Some(0), "{said:?}");
     let said: Value = serde_json::from_str(&said.stdout).unwrap();
     service.pid = said["process"].as_u64().unwrap().try_into().unwrap();
-    all_gone(&[old]).await;
-    assert!(runs_meridian(service.pid));
+    wait_for_exits(&[old]).await;
+    assert!(is_meridian_process(service.pid));
     assert_eq!(service.edge.get("/").await.text(), "whole");
 }
 

@@ -7,11 +7,11 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::control::Control;
-use meridian_tests::edge::{EdgeProcess, bound, port};
+use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::wait::{PATIENCE, eventually, timer};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -29,7 +29,7 @@ fn with_disk(edge: &mut Edge) {
 /// Waits until the running process has the disk.
 async fn has_disk(edge: &EdgeProcess) {
     let status = format!("{}/v1/status", edge.admin());
-    eventually("the edge has its disk", PATIENCE, async || {
+    eventually("the edge has its disk", WAIT_TIMEOUT, async || {
         let status = Client::try_get(&status).await.ok()?.json();
         (status.pointer("/disk/state")? == "on").then_some(())
     })
@@ -41,7 +41,7 @@ async fn the_disk_and_http3_pass_on() {
     let origin = ScriptedOrigin::start().await;
     origin.script("/kept", ok("kept").header("cache-control", "max-age=600"));
     origin.script("/http3", ok("over HTTP/3"));
-    let edge = EdgeProcess::over_http3(&origin.address(), &[&["127.0.0.1"]], with_disk).await;
+    let edge = EdgeProcess::with_http3(&origin.address(), &[&["127.0.0.1"]], with_disk).await;
     let mut service = Service::of(edge);
     for _ in 0..REQUESTS {
         assert_eq!(service.edge.get("/kept").await.text(), "kept");
@@ -51,8 +51,8 @@ async fn the_disk_and_http3_pass_on() {
         has_disk(&service.edge).await;
         let reply = service.edge.get("/kept").await;
         assert!(reply.cache_status().contains("; hit"), "{reply:?}");
-        let reply = eventually("HTTP/3 is served", PATIENCE, async || {
-            let mut client = Http3::to(service.edge.https(), "127.0.0.1").await.ok()?;
+        let reply = eventually("HTTP/3 is served", WAIT_TIMEOUT, async || {
+            let mut client = Http3::connect(service.edge.https(), "127.0.0.1").await.ok()?;
             client.send(get("/http3")).await.ok()
         })
         .await;
@@ -63,8 +63,8 @@ async fn the_disk_and_http3_pass_on() {
 
 /// A control replica, and an edge that follows it.
 async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tempfile::TempDir) {
-    let (home, own, token) = (tempfile::tempdir().unwrap(), port(), "a-token-for-everything");
-    let (address, secret) = (bound(&own), home.path().join("token"));
+    let (home, own, token) = (tempfile::tempdir().unwrap(), reserve_port(), "a-token-for-everything");
+    let (address, secret) = (bound_address(&own), home.path().join("token"));
     std::fs::write(&secret, token).unwrap();
     let config = home.path().join("control.toml");
     let text = format!(
@@ -76,8 +76,8 @@ async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tem
     );
     std::fs::write(&config, text).unwrap();
     let replica = Process::start(home.path(), &["control", "--config", config.to_str().unwrap()]);
-    let control = Control::at(&format!("http://{address}"), token);
-    eventually("the replica is ready", PATIENCE, async || {
+    let control = Control::for_url(&format!("http://{address}"), token);
+    eventually("the replica is ready", WAIT_TIMEOUT, async || {
         let reply = Client::try_get(&format!("{}/readyz", control.url())).await.ok()?;
         (reply.status == 200).then_some(())
     })
@@ -110,7 +110,7 @@ impl Publisher {
             return (client, reply);
         }
         let mut client = Client::http1(&self.url).await.unwrap();
-        let reply = client.path("/page").await;
+        let reply = client.get_path("/page").await;
         (client, reply)
     }
 
@@ -150,7 +150,7 @@ async fn purges_and_the_register_pass_on() {
     publishing.spawn(Arc::clone(&publisher).publish(stop.clone()));
     let goes_on = async || {
         let before = publisher.rounds.load(Ordering::Relaxed);
-        eventually("more is published", PATIENCE, async || {
+        eventually("more is published", WAIT_TIMEOUT, async || {
             (publisher.rounds.load(Ordering::Relaxed) > before + 3).then_some(())
         })
         .await;
