@@ -49,15 +49,16 @@ use std::time::Duration;
 
 use http::{Method, Request};
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::boxed::BoxFuture;
-use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::api::ApiHandler;
-use meridian_control_node::listener::connection::Connection;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::api::ApiHandler;
+use meridian_edge_http::listener::connection::Connection;
 use meridian_control_node::response::{ApiResponse, without_body};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::RouteMatch;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_replication::store::{Barrier, ReadLevel};
 
 use crate::api::forward::ForwardResult;
 use crate::api::consistency::{Level, empty_barrier, write_barrier, store_error, local_barrier};
@@ -65,7 +66,6 @@ use crate::api::consistency_cost::Measurement;
 use crate::api::route::{Call, Levels, Route, method_not_allowed};
 use crate::api::routes::{ROUTES, UNKNOWN};
 use crate::context::Context;
-use crate::replication::store::{Barrier, ReadLevel};
 
 /// The request handler of the control API.
 #[derive(Debug, Clone)]

@@ -33,14 +33,14 @@ pub(crate) mod status;
 
 use std::sync::Arc;
 
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::acme::Acme;
 use meridian_control_tls::encryption::Keyring;
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::error::RunError;
 
 use crate::certificates::ca::Ca;
 use crate::certificates::renewal::Renewer;
 use crate::context::Context;
-use crate::error::RunError;
 
 /// Orders and renews certificates while this replica is the leader, until `stop`.
 ///

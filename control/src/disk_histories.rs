@@ -17,14 +17,14 @@ use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use meridian_config::control::consistency::DataClass;
-use meridian_control_wire::DiskHistory;
 use serde_json::Value;
 use tokio::task::JoinSet;
+use meridian_config::control::consistency::DataClass;
+use meridian_control_wire::DiskHistory;
+use meridian_control_replication::command::{RegisterChange, Condition};
+use meridian_control_replication::store::OperationError;
 
 use crate::context::Context;
-use crate::replication::command::{RegisterChange, Condition};
-use crate::replication::store::OperationError;
 
 /// Prefix of the register keys, followed by the name of the edge.
 pub(crate) const PREFIX: &str = "edge-disk-history/";

@@ -16,6 +16,8 @@ use std::fmt::Display;
 use std::fs;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 use meridian_config::control::Control;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
@@ -25,14 +27,12 @@ use meridian_control_tls::certificate::{read_file, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::join::JoinRole;
-use parking_lot::Mutex;
-use serde_json::{Value, json};
+use meridian_control_replication::error::RunError;
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use meridian_control_replication::store::{ControlStore, OperationError, ReadLevel};
 
-use crate::error::RunError;
 use crate::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory};
 use crate::joins::roster::{JoinError, Roster};
-use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use crate::replication::store::{ControlStore, OperationError, ReadLevel};
 
 /// The key of the register.
 pub(crate) const ROSTER: &str = "tls/joins";

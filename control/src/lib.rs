@@ -1,4 +1,5 @@
-//! The control plane: replicas that order purges and configuration changes.
+//! The control plane: replicas that order purges and configuration changes. The engines that
+//! replicate them are in `control/replication`.
 //!
 //! Each module only imports from those below it in this list, which `tests/tidy` checks:
 //! - [`replica`] runs a control replica
@@ -14,10 +15,7 @@
 //! - [`rollout_plan`] decides whether a staged rollout continues
 //! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams
-//! - [`replication`] orders, replicates and stores changes
 //! - [`metrics`] all metrics, and the cost of consistency
-//! - [`net`] connects to other replicas
-//! - [`error`] startup and runtime errors
 //!
 //! # Invariants
 //! - Every change needs a token or the edge's own secret, and is logged with the name of its
@@ -33,17 +31,11 @@ mod certificates;
 mod context;
 mod disk_histories;
 mod edges;
-pub mod error;
 pub mod joins;
 mod membership;
 mod metrics;
-mod net;
 mod observers;
 pub mod replica;
-#[cfg(not(feature = "simulation"))]
-mod replication;
-#[cfg(feature = "simulation")]
-pub mod replication;
 mod rollout_plan;
 mod reencryption;
 mod seeding;
@@ -53,10 +45,10 @@ use std::sync::Arc;
 
 use meridian_config::control::Control;
 use meridian_control_node::reload::Reloader;
+use meridian_control_replication::error::RunError;
 use tokio_util::sync::CancellationToken;
 
 pub use crate::certificates::single_edge::EdgeAcmeClient;
-use crate::error::RunError;
 
 /// The control API as an OpenAPI document.
 pub fn openapi() -> serde_json::Value {

@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::join::JoinRole;
 use meridian_control_wire::members::MemberChange;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::raft::engine::Replication;
+use meridian_control_replication::raft::members::MembershipError;
 
 use crate::context::Context;
 use crate::joins::directory::write_text;
 use crate::joins::roster::JoinError;
 use crate::joins::{Joins, ROSTER, internal_error};
-use crate::replication::raft::engine::Replication;
-use crate::replication::raft::members::{self, MembershipError};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -130,7 +130,7 @@ async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
             }
             let (add, limit) =
                 (MemberChange::Add(name.clone()), context.config.raft.snapshot_timeout.get());
-            match timeout(limit, members::apply_change(&raft.raft, &raft.client, &add)).await {
+            match timeout(limit, raft.try_change_members(&add)).await {
                 Ok(Ok(())) => tracing::info!(target: "event", replica = %name, "replica added"),
                 Ok(Err(MembershipError::Unreachable(_))) | Err(_) => {
                     tracing::debug!(replica = %name, "waiting for a joined replica")

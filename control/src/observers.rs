@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::observation::Observations;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::net::replica_client::CallError;
 
 use crate::context::Context;
-use crate::net::replica_client::CallError;
 
 /// Max size of a report: enough for 100,000 edges.
 const MAX_REPORT_SIZE: usize = 16 << 20;

@@ -12,17 +12,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::sys;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::encrypted_sites::reencrypt_secrets;
 use meridian_control_wire::frame::Mode;
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection};
+use meridian_control_replication::store::{ControlStore, OperationError};
 
 use crate::context::Context;
-use crate::replication::command::{RegisterChange, Condition, CommandRejection};
-use crate::replication::store::{ControlStore, OperationError};
 use crate::site_history::HistoryReencryptor;
 
 /// Prefix of the registers with sites.

@@ -11,20 +11,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Engine as Choice};
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Address;
-use meridian_control_front::error::NodeError;
-use meridian_control_front::start::{require_token_or_loopback, join_tasks, listener_limits, listen, with_progress_log};
-use meridian_control_front::steering::settings::SteeringSettings;
+use meridian_control_node::error::NodeError;
+use meridian_edge_http::start::{require_token_or_loopback, join_tasks, listener_limits, listen, with_progress_log};
+use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
-use meridian_control_node::listener::api::{ApiHandler, serve_api};
-use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::loopback::Guarded;
-use meridian_control_node::sys;
-use meridian_control_node::sys::TcpListener;
+use meridian_edge_http::listener::api::{ApiHandler, serve_api};
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::loopback::Guarded;
+use meridian_control_node::sys::{self, TcpListener};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_tls::node_role::NodeRole;
@@ -32,14 +33,23 @@ use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::secret::Secret;
-use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::error::{RunError, RunFuture};
+use meridian_control_replication::net::replica_client::ReplicaClient;
+use meridian_control_replication::{ap, raft};
+use meridian_control_replication::ap::store::ApStore;
+use meridian_control_replication::ap::writer::Writer as ApWriter;
+use meridian_control_replication::data_classes::Stores;
+use meridian_control_replication::edge_observer::FilteredWatcher;
+use meridian_control_replication::raft::engine::Replication;
+use meridian_control_replication::raft::open::{RaftDependencies, RaftTasks};
+use meridian_control_replication::single::{self, SingleStore, Writer};
+use meridian_control_replication::store::ControlStore;
 
 use crate::api::Api;
 use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ReplicaApi;
 use crate::api::routes::resource_labels;
-use crate::certificates;
+use crate::{certificates, membership, reencryption, seeding};
 use crate::context::Context;
 use crate::disk_histories::HistoryWriter;
 use crate::edges::ack_gossip::AckGossip;
@@ -47,26 +57,10 @@ use crate::edges::feed::Broadcaster;
 use crate::edges::edge_registry::EdgeRegistry;
 use crate::edges::limit_relay::LimitRelay;
 use crate::edges::edge_table::{Member, StateChange};
-use crate::error::{RunError, RunFuture};
 use crate::joins::Joins;
-use crate::membership;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
-use crate::net::replica_client::ReplicaClient;
 use crate::observers::poll_replicas;
-use crate::replication::ap;
-use crate::replication::ap::store::ApStore;
-use crate::replication::ap::writer::Writer as ApWriter;
-use crate::replication::data_classes::Stores;
-use crate::replication::edge_observer::FilteredWatcher;
-use crate::replication::raft;
-use crate::replication::raft::engine::Replication;
-use crate::replication::raft::open::{RaftDependencies, RaftTasks};
-use crate::replication::single;
-use crate::replication::single::{SingleStore, Writer};
-use crate::replication::store::ControlStore;
-use crate::reencryption;
-use crate::seeding;
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
 const CP_DIR: &str = "agreed";
@@ -93,7 +87,7 @@ enum Engine {
     Ap(Arc<ApStore>, ApWriter),
     Raft(Arc<Replication>, Box<RaftTasks>),
     #[cfg(feature = "etcd")]
-    Etcd(Box<crate::replication::etcd::open::EtcdTasks>),
+    Etcd(Box<meridian_control_replication::etcd::open::EtcdTasks>),
 }
 
 /// The stores of a replica, and the engines to run for them.
@@ -276,7 +270,7 @@ async fn open_cp_store(config: &Control, parts: RaftDependencies) -> Result<Open
         #[cfg(feature = "etcd")]
         CpEngine::Etcd => {
             let (store, runners) =
-                crate::replication::etcd::open::open(config, parts.watcher).await?;
+                meridian_control_replication::etcd::open::open(config, parts.watcher).await?;
             Ok(OpenedStores::new(store as _, Engine::Etcd(Box::new(runners))))
         }
         #[cfg(not(feature = "etcd"))]

@@ -125,8 +125,8 @@ impl Reports<'_> {
 
     fn find_rise(&self, offsets: &Offsets, stage: usize, signal: Signal) -> Option<Rise> {
         #[cfg(feature = "simulation")]
-        if crate::replication::fault_injection::is_active(
-            crate::replication::fault_injection::InjectedFault::BlindRollouts,
+        if meridian_control_replication::fault_injection::is_active(
+            meridian_control_replication::fault_injection::InjectedFault::BlindRollouts,
         ) {
             return None;
         }

@@ -13,19 +13,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::seed::{Digest, Timestamp, SeedOrder, SeedState, SeedView};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use meridian_control_replication::store::OperationError;
 
 use crate::context::Context;
 use crate::edges::edge_table::EdgeTable;
 use crate::edges::seed_schedule::{SeedJob, Worker};
-use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use crate::replication::store::OperationError;
 
 /// Prefix of the registers' keys.
 pub(crate) const PREFIX: &str = "seeds/";

@@ -13,18 +13,18 @@ pub(crate) mod revisions;
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
+use tokio::sync::MutexGuard;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
-use serde_json::json;
-use tokio::sync::MutexGuard;
+use meridian_control_replication::ap::draft::WriteCondition;
+use meridian_control_replication::ap::vector::Vector;
+use meridian_control_replication::command::{RegisterChange, Condition};
+use meridian_control_replication::store::OperationError;
 
 use crate::context::Context;
-use crate::replication::ap::draft::WriteCondition;
-use crate::replication::ap::vector::Vector;
-use crate::replication::command::{RegisterChange, Condition};
-use crate::replication::store::OperationError;
 use crate::site_history::revisions::Revisions;
 
 /// Max size of a history in bytes, well below what etcd accepts.

@@ -17,18 +17,18 @@ use http::header::{
     ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, USER_AGENT,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use meridian_control_node::client::error_body::ErrorBody;
-use meridian_control_node::client::request::{BuilderExt, CONSISTENCY};
-use meridian_control_node::client::{ApiClient, CallError, ClusterCa};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use meridian_control_client::client::error_body::ErrorBody;
+use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
+use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;

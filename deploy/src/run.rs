@@ -19,21 +19,21 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
-use meridian_control_front as front;
+use meridian_edge_front as front;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{handover, platform};
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::Notify;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
 use crate::error::CommandError;
@@ -185,7 +185,7 @@ where
         }
     });
     runtime.shutdown_timeout(BLOCKING_GRACE);
-    meridian_control_node::traces::finish(traces::FLUSH_TIMEOUT);
+    meridian_control_client::traces::finish(traces::FLUSH_TIMEOUT);
     if outcome.is_ok() {
         tracing::info!("drained");
     }

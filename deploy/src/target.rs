@@ -10,7 +10,7 @@ use meridian_config::control::Control;
 use meridian_config::load::load;
 use meridian_config::units::{NodeName, Region};
 use meridian_control::joins::directory::NodeDirectory;
-use meridian_control_node::client::ClusterCa;
+use meridian_control_client::client::ClusterCa;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::Edges;
 use meridian_control_wire::join::JoinRole;

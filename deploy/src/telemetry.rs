@@ -1,6 +1,6 @@
 //! The log of a node: one line per event on standard error.
 //!
-//! `2026-01-31T12:00:00.000000Z WARN  meridian_edge::fetch: origin refused upstream=origin-1`
+//! `2026-01-31T12:00:00.000000Z WARN  meridian_edge_proxy::fetch: origin refused upstream=origin-1`
 //!
 //! [`LineFormat`] formats a line and [`LogLine`] reads it again, so that `up` can select the important
 //! ones.

@@ -39,21 +39,21 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
-use meridian_control_node::client_body::ClientBody;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
-use meridian_control_node::interim::Interims;
-use meridian_control_node::loopback;
+use meridian_edge_http::interim::Interims;
+use meridian_edge_http::loopback;
 use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Endpoint, RouteMatch};
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::downstream::connection::Connection;
+use meridian_edge_proxy::downstream::serve::Handler;
+use meridian_edge_proxy::request::response_future::ResponseFuture;
+use meridian_edge_proxy::respond::problem;
 
 use crate::admin::handlers::{Admin, SyncCall, AsyncCall, auth_error_response};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
-use crate::downstream::body::Body;
-use crate::downstream::connection::Connection;
-use crate::downstream::serve::Handler;
-use crate::request::response_future::ResponseFuture;
-use crate::respond::problem;
 
 impl Handler for Admin {
     const IS_ADMIN: bool = true;

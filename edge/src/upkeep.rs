@@ -12,17 +12,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control_node::sys;
-use meridian_control_node::sys::handover::{self, Step};
-use meridian_control_node::tasks::Tasks;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use meridian_control_node::sys::{self};
+use meridian_control_node::sys::handover::{self, Step};
+use meridian_control_node::tasks::Tasks;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::functions::file_watcher::watch_function_files;
+use meridian_edge_proxy::state::{Edge, problems};
+use meridian_edge_proxy::tls::unix_time;
 
-use crate::error::RunError;
-use crate::functions::file_watcher::watch_function_files;
-use crate::state::Edge;
-use crate::state::problems;
-use crate::tls::unix_time;
 use crate::upkeep::origin_checks::OriginChecks;
 
 /// Interval of these tasks: a connection exceeds its idle timeout by no more than this.

@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use meridian_control_node::problem::{Code, Problem};
-use meridian_edge_rules::validate::Validators;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_semantics::validate::Validators;
 
 use crate::body::Source;
 use crate::error::RunError;

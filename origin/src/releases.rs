@@ -23,13 +23,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use http::header::HeaderValue;
-use meridian_config::origin::Releases as ReleasesConfig;
-use meridian_control_node::problem::{Code, Problem};
-use meridian_edge_rules::validate::{EntityTag, Validators};
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
+use meridian_config::origin::Releases as ReleasesConfig;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::body::Source;
 use crate::request_limits::to_usize;

@@ -2,7 +2,7 @@
 
 use http::header::HeaderValue;
 use meridian_control_node::problem::Problem;
-use meridian_edge_rules::validate::Validators;
+use meridian_edge_semantics::validate::Validators;
 
 use crate::body::Source;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_config::origin;
-use meridian_control_node::listener::limits::Limits;
+use meridian_edge_http::listener::limits::Limits;
 use meridian_control_node::open_files;
 
 /// Max headers per request: twice the limit of edges, because they add headers.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
-use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::traces::span::Span;
 use tokio::time::Instant;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_control_client::traces::span::Span;
 
 use crate::counts::Counters;
 use crate::metrics::{Metrics, Outcome};

@@ -12,9 +12,9 @@ use http::header::{
 };
 use http::{Method, Response, StatusCode};
 use meridian_config::hex;
-use meridian_edge_rules::ranges::{self, ByteRange, Multipart, RangeSelection, select_ranges};
-use meridian_edge_rules::time::HttpDate;
-use meridian_edge_rules::validate::{Precondition, Validators, not_modified_headers, precondition_at_origin};
+use meridian_edge_semantics::ranges::{self, ByteRange, Multipart, RangeSelection, select_ranges};
+use meridian_edge_semantics::time::HttpDate;
+use meridian_edge_semantics::validate::{Precondition, Validators, not_modified_headers, precondition_at_origin};
 
 use crate::body::{Body, Segment, Source};
 use crate::representation::Representation;

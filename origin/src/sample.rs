@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use sha2::{Digest, Sha256};
 use meridian_config::hex;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_edge_rules::validate::{EntityTag, Validators};
-use sha2::{Digest, Sha256};
+use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::body::Source;
 use crate::charset::CharsetDetector;

@@ -9,18 +9,18 @@ use std::time::{Duration, SystemTime};
 
 use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
-use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::identity::Identity;
-use meridian_control_node::listener::service::HttpService;
-use meridian_control_node::listener::connection::Connection;
-use meridian_control_node::listener::limits::TimeoutKind;
-use meridian_control_node::problem::{Code, ProblemBody, Problem, bare_response};
-use meridian_control_node::traces::span::Span;
-use meridian_control_node::traces::tracer;
-use meridian_control_tls::node_role::NodeRole;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_control_node::identity::Identity;
+use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::TimeoutKind;
+use meridian_control_node::problem::{Code, ProblemBody, Problem, bare_response};
+use meridian_control_client::traces::span::Span;
+use meridian_control_client::traces::tracer;
+use meridian_control_tls::node_role::NodeRole;
 
 use crate::request_tracker::{RequestTracker, LoggedRequest};
 use crate::response::{ContentRequest, build_response, error_page_response};

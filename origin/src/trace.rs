@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use http::header::HeaderValue;
+use sha2::{Digest, Sha256};
 use meridian_config::hex;
 use meridian_config::units::ByteSize;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_edge_rules::validate::{EntityTag, Validators};
+use meridian_edge_semantics::validate::{EntityTag, Validators};
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::{SkippedLines, Reader};
-use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::error::RunError;

@@ -4,7 +4,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
-use meridian_edge_rules::time::HttpDate;
+use meridian_edge_semantics::time::HttpDate;
 
 /// Minimum age of a change before its time is reliable: file systems use the kernel's tick (up to
 /// 10 ms), so two changes within one tick look alike.

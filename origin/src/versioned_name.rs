@@ -2,7 +2,7 @@
 //! version of such a file is a compression dictionary for the others (RFC 9842).
 
 use http::HeaderMap;
-use meridian_edge_rules::dictionary::set_pattern;
+use meridian_edge_semantics::dictionary::set_pattern;
 
 use crate::manifest::encode_path;
 

@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_replication::raft::engine::Replication;
+use meridian_control_replication::raft::members::MembershipError;
+use meridian_control_replication::raft::rpc::Rpc;
 
 use crate::api::input::read_json;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::raft::engine::Replication;
-use crate::replication::raft::members::MembershipError;
-use crate::replication::raft::rpc::Rpc;
 
 fn require_raft(context: &Context) -> Result<&Replication, ApiError> {
     context.raft.as_deref().ok_or_else(|| {

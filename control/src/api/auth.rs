@@ -9,9 +9,9 @@ pub(super) mod site_tokens;
 
 use http::HeaderMap;
 use meridian_config::shared::Scope;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::identity::{PLAINTEXT_TOKEN_ERROR, Identity};
-use meridian_control_node::listener::connection::Connection;
+use meridian_edge_http::listener::connection::Connection;
 use meridian_control_node::tokens::{Fingerprint, parse_bearer};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint};

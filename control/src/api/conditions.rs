@@ -2,11 +2,10 @@
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
-use meridian_control_front::api_error::ApiError;
-use meridian_control_wire::problem::ErrorCode;
 use sha2::{Digest, Sha256};
-
-use crate::replication::command::Condition;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_replication::command::Condition;
 
 /// Max length of an `Idempotency-Key`, in characters.
 const MAX_KEY_LEN: usize = 255;
@@ -98,9 +97,9 @@ pub(super) fn parse_condition(headers: &HeaderMap) -> Result<RequestCondition, A
 #[cfg(test)]
 mod tests {
     use http::{HeaderMap, HeaderName, HeaderValue};
+    use meridian_control_replication::command::Condition;
 
     use super::{parse_cp_condition, parse_key, idempotency_key};
-    use crate::replication::command::Condition;
 
     #[test]
     fn accepts_bare_and_quoted_keys() {

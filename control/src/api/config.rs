@@ -11,17 +11,19 @@ use std::time::Instant;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
+use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::trace_context::TraceContext;
 use meridian_control_tls::site_tls::TLS_PREFIX as SECRETS;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};
-use serde_json::Value;
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use meridian_control_replication::store::{OperationError, is_sent_to_edges};
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::parse_cp_condition;
@@ -33,8 +35,6 @@ use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
 use crate::certificates::records::is_reserved_key;
 use crate::context::Context;
 use crate::joins::ROSTER;
-use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use crate::replication::store::{OperationError, is_sent_to_edges};
 use crate::seeding::PREFIX;
 
 /// Max length of a key, in bytes.
@@ -237,9 +237,9 @@ fn reject_secret(key: &str, revision: &Revision) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use meridian_control_replication::config_registers::Registers;
 
     use super::{Condition, Revision, narrow_condition};
-    use crate::replication::config_registers::Registers;
 
     #[test]
     fn a_secret_that_comes_meanwhile_is_not_overwritten() {

@@ -8,26 +8,24 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
 use meridian_control_wire::site_history::HISTORY_PREFIX;
+use meridian_control_replication::ap::draft::WriteCondition;
+use meridian_control_replication::ap::operation::parse_key_part;
+use meridian_control_replication::store::EntryChange;
 
 use crate::api::conditions::{RequestCondition, parse_condition};
 use crate::api::config::check_key;
 use crate::api::input::read_json;
 use crate::api::consistency::store_error;
 use crate::api::route::Call;
-use crate::api::siblings::{
-    Precondition, RegisterWrite, conflict_view, to_precondition, format_etag, build_response, write_register,
-};
+use crate::api::siblings::{Precondition, RegisterWrite, conflict_view, to_precondition, format_etag, build_response, write_register};
 use crate::api::site_secrets::{SecretsMode, ValidatedValue};
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
-use crate::replication::ap::draft::WriteCondition;
-use crate::replication::ap::operation::parse_key_part;
-use crate::replication::store::EntryChange;
 
 /// `GET /v1/conflicts`.
 pub(super) async fn list_conflicts(context: &Context) -> Result<ApiResponse, ApiError> {

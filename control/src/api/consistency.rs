@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::units::HumanDuration;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
+use meridian_control_replication::command::CommandRejection;
+use meridian_control_replication::store::{Barrier, ControlStore, OperationError, LogPosition, ReadLevel};
 
 use crate::context::Context;
-use crate::replication::ap::store::{WriteAcks, WriteLevel};
-use crate::replication::command::CommandRejection;
-use crate::replication::store::{Barrier, ControlStore, OperationError, LogPosition, ReadLevel};
 
 /// The response header with the actual consistency.
 pub(super) const LEVEL_HEADER: HeaderName = HeaderName::from_static("meridian-consistency");
@@ -213,10 +213,10 @@ mod tests {
     use http::{HeaderMap, HeaderValue};
     use meridian_control_wire::frame::Mode;
     use meridian_control_wire::problem::ErrorCode;
+    use meridian_control_replication::ap::store::WriteLevel;
+    use meridian_control_replication::store::{Barrier, ReadLevel};
 
     use super::Level;
-    use crate::replication::ap::store::WriteLevel;
-    use crate::replication::store::{Barrier, ReadLevel};
 
     #[test]
     fn reports_the_level_of_an_answer() {

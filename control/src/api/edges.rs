@@ -4,16 +4,16 @@
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_front::api_error::ApiError;
-use meridian_control_node::client::{ApiClient, CallError};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_client::client::{ApiClient, CallError};
 use meridian_control_node::query::find_params;
 use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
-use meridian_control_node::sys;
-use meridian_control_node::sys::millis;
+use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tokens::{Denied, Fingerprint, parse_bearer};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
@@ -24,7 +24,8 @@ use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
 use meridian_control_wire::{Edges, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, RegistrationResponse, Registration};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
+use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition};
 
 use crate::api::admin::nodes::list_edges;
 use crate::api::forward::FORWARDED;
@@ -33,11 +34,8 @@ use crate::api::consistency::store_error;
 use crate::api::route::Call;
 use crate::api::status::problems;
 use crate::context::Context;
-use crate::disk_histories;
+use crate::{disk_histories, seeding};
 use crate::edges::edge_table::{EdgeAuthError, EdgeSignal};
-use crate::replication::ap::store::{WriteAcks, WriteLevel};
-use crate::replication::store::{Barrier, ControlStore as _, LogPosition};
-use crate::seeding;
 
 /// `GET /v1/edges`.
 pub(super) fn get_edges(context: &Context) -> ApiResponse {

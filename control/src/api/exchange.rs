@@ -5,15 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_control_replication::net::replica_secret::authenticate_replica;
+use meridian_control_replication::ap::exchange::ExchangeError;
+use meridian_control_replication::ap::message::Message;
 
 use crate::api::route::Call;
-use crate::net::replica_secret::authenticate_replica;
-use crate::replication::ap::exchange::ExchangeError;
-use crate::replication::ap::message::Message;
 
 /// The types of calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,16 +12,17 @@ use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCO
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_config::units::NodeName;
-use meridian_control_front::api_error::ApiError;
-use meridian_control_node::client_body::ClientBody;
+use meridian_control_steering::api_error::ApiError;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::response::{ApiResponse, Body};
-use meridian_control_node::{sys, traces};
+use meridian_control_node::sys;
+use meridian_control_client::traces;
+use meridian_control_replication::net::replica_client::CallError;
+use meridian_control_replication::store::{ControlStore, OperationError, LeaderLocation};
 
 use crate::api::input::read_body;
 use crate::api::consistency::{NOT_LEADER, store_error};
 use crate::context::Context;
-use crate::net::replica_client::CallError;
-use crate::replication::store::{ControlStore, OperationError, LeaderLocation};
 
 /// The replica that forwarded a request.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("meridian-forwarded");

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
+use sha2::{Digest, Sha256};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
-use meridian_control_front::api_error::ApiError;
-use meridian_control_node::client_body::ClientBody;
+use meridian_control_steering::api_error::ApiError;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Grant;
@@ -18,12 +19,10 @@ use meridian_control_wire::EdgeState;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::purge::{
-    Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeSpec,
-    PurgeReceipt, PurgeView,
-};
+use meridian_control_wire::purge::{Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeSpec, PurgeReceipt, PurgeView};
 use meridian_control_wire::wait::PurgeWait;
-use sha2::{Digest, Sha256};
+use meridian_control_replication::command::{AcceptedPurge, PurgeRequest, IdempotencyKey};
+use meridian_control_replication::store::{OperationError, Entry, LogPosition, EntryChange};
 
 use crate::api::auth::site_tokens::confine_purge;
 use crate::api::conditions::idempotency_key;
@@ -31,8 +30,6 @@ use crate::api::input::{read_json, check_params, query_param};
 use crate::api::consistency::{Level, store_error, wait_durable};
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::command::{AcceptedPurge, PurgeRequest, IdempotencyKey};
-use crate::replication::store::{OperationError, Entry, LogPosition, EntryChange};
 
 /// Purges per page of the history.
 const PAGE_SIZE: usize = 1_000;

@@ -4,18 +4,18 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::Region;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{IntentRequest, Regions};
+use meridian_control_replication::command::CommandRejection;
+use meridian_control_replication::store::OperationError;
 
 use crate::api::input::read_json;
 use crate::api::consistency::store_error;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::command::CommandRejection;
-use crate::replication::store::OperationError;
 
 /// `GET /v1/regions`.
 pub(super) fn list_regions(context: &Context) -> ApiResponse {

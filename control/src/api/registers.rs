@@ -8,15 +8,17 @@ pub(crate) mod rollouts;
 pub(super) mod sites;
 
 use http::StatusCode;
+use serde_json::json;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
-use serde_json::json;
+use meridian_control_replication::command::Revision;
+use meridian_control_replication::store::ControlStore;
 
 use crate::api::input::{check_params, query_param};
 use crate::api::consistency::store_error;
@@ -24,8 +26,6 @@ use crate::api::route::Call;
 use crate::api::site_secrets::SecretsMode;
 use crate::api::{config, siblings};
 use crate::disk_histories::PREFIX as DISKS;
-use crate::replication::command::Revision;
-use crate::replication::store::ControlStore;
 use crate::reencryption::SITE;
 use crate::seeding::PREFIX;
 use crate::site_history::revisions::Revisions;

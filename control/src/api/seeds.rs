@@ -5,14 +5,14 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::{RuleViolation, ErrorCode};
-use meridian_control_wire::seed::{
-    Timestamp, SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds,
-};
+use meridian_control_wire::seed::{Timestamp, SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds};
+use meridian_control_replication::command::{Condition, CommandRejection, Revision};
+use meridian_control_replication::store::OperationError;
 
 use crate::api::conditions::idempotency_key;
 use crate::api::edges::authenticate;
@@ -20,8 +20,6 @@ use crate::api::input::{read_json, query_param};
 use crate::api::consistency::store_error;
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::command::{Condition, CommandRejection, Revision};
-use crate::replication::store::OperationError;
 use crate::seeding::{self, PREFIX, SeedRecord};
 
 /// The total size of a seed that is split into several requests.

@@ -9,17 +9,20 @@ use std::time::Duration;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
+use serde_json::Value;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData, Position};
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::register::{
-    NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue,
-};
-use serde_json::Value;
+use meridian_control_wire::register::{NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue};
+use meridian_control_replication::ap::draft::WriteCondition;
+use meridian_control_replication::ap::siblings::{Register, Write};
+use meridian_control_replication::ap::store::ApStore;
+use meridian_control_replication::ap::vector::{Vector, replica_name};
+use meridian_control_replication::store::{ControlStore, OperationError, LogPosition};
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::{RequestCondition, parse_condition};
@@ -30,11 +33,6 @@ use crate::api::consistency::{Level, store_error, wait_durable};
 use crate::api::route::Call;
 use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
 use crate::context::Context;
-use crate::replication::ap::draft::WriteCondition;
-use crate::replication::ap::siblings::{Register, Write};
-use crate::replication::ap::store::ApStore;
-use crate::replication::ap::vector::{Vector, replica_name};
-use crate::replication::store::{ControlStore, OperationError, LogPosition};
 
 /// A change of a register.
 pub(super) struct RegisterWrite<'k> {

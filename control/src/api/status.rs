@@ -5,21 +5,18 @@ pub(super) mod problems;
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json, text};
-use meridian_control_node::sys;
-use meridian_control_node::sys::millis;
+use meridian_control_node::sys::{self, millis};
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::replica_status::{
-    DiskStatus, EdgeCount, JournalStatus, LogPositions, PeerStatus, RegionCount, ReplicaStatus,
-};
+use meridian_control_wire::replica_status::{DiskStatus, EdgeCount, JournalStatus, LogPositions, PeerStatus, RegionCount, ReplicaStatus};
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
+use meridian_control_replication::quorum_status::{ReplicationView, PeerView};
 
 use crate::certificates::status::list_certificates;
 use crate::context::Context;
-use crate::replication::quorum_status::{ReplicationView, PeerView};
 
 /// `GET /v1/status`.
 pub(super) fn get_status(context: &Context) -> ApiResponse {

@@ -9,21 +9,21 @@
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_front::api_error::ApiError;
-use meridian_control_front::steering::client_location::{ParsedLocation, parse_location};
-use meridian_control_front::steering::nearest_edge::{LocalHealth, EdgeMap};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::client_location::{ParsedLocation, parse_location};
+use meridian_control_steering::nearest_edge::{LocalHealth, EdgeMap};
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
+use meridian_control_replication::store::{Barrier, ReadLevel};
 
 use crate::api::admin::nodes::list_edges;
 use crate::api::input::query_param;
 use crate::api::consistency::{LEVEL_HEADER, Level, empty_barrier, store_error, local_barrier};
 use crate::api::route::Call;
 use crate::context::Context;
-use crate::replication::store::{Barrier, ReadLevel};
 
 /// Responds with the requested consistency, and reports the actual one.
 pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError> {

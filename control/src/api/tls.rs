@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
 use meridian_control_node::tokens::parse_bearer;
 use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, is_for_edges};
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::problem::ErrorCode;
-use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use crate::api::config::is_secret;
 use crate::api::route::Call;
@@ -106,9 +106,9 @@ fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use meridian_control_replication::command::Revision;
 
     use super::{Registers, Value, list_local_hosts, compute_etag, build_front_tls};
-    use crate::replication::command::Revision;
 
     fn registers(of: &[(&str, Value)]) -> Registers {
         let revision = |value: &Value| Revision { value: Some(value.clone()), seq: 7 };

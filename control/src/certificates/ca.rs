@@ -12,19 +12,19 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
     HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem,
 };
-use meridian_config::control::acme::{self, Acme, AcmeDns};
-use meridian_control_front::error::NodeError;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_tls::authority::create_csr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use meridian_config::control::acme::{self, Acme, AcmeDns};
+use meridian_control_node::error::NodeError;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_tls::authority::create_csr;
+use meridian_control_replication::error::RunError;
 
 use crate::certificates::binding::{AccountBinding, read_hmac_key};
 use crate::certificates::records::Seconds;
 use crate::certificates::throttle::{ThrottleAware, Throttled};
 use crate::certificates::transport::Transport;
 use crate::certificates::validation::Validation;
-use crate::error::RunError;
 
 /// Creates HTTP clients for the CA.
 pub(crate) type ClientFactory = Arc<dyn Fn() -> Box<dyn HttpClient> + Send + Sync>;

@@ -12,18 +12,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use meridian_config::control::acme::Challenge;
 use meridian_control_node::sys;
 use meridian_control_tls::ticket_key_store::write_secret;
 use meridian_control_tls::site_tls::{StandaloneEdge, is_for_edges};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use meridian_control_replication::store::{OperationError, StoreFuture};
 
 use crate::certificates::store::{BoolFuture, AcmeStore, WaitFuture};
 use crate::certificates::records::{Registers, Seconds, describe_site};
-use crate::replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use crate::replication::store::{OperationError, StoreFuture};
 
 /// The file in `acme.state`.
 pub(super) const FILE_NAME: &str = "certificates.json";

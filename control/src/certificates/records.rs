@@ -15,6 +15,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use meridian_config::control::acme::{Challenge, SHORT_LIVED};
 use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
@@ -22,13 +26,9 @@ use meridian_config::site_secrets::is_encrypted;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::site_tls::{CERT_PREFIX, PrivateKeyPem, SiteCertificate, is_for_edges};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+use meridian_control_replication::command::Revision;
 
 use crate::certificates::validation::{is_covered_by, strip_wildcard};
-use crate::replication::command::Revision;
 
 /// Seconds since 1970.
 pub(crate) type Seconds = u64;

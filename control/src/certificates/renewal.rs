@@ -20,6 +20,10 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use instant_acme::{Account as Client, CertificateIdentifier};
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::task::JoinSet;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_config::timestamp;
 use meridian_control_node::sys;
@@ -27,25 +31,16 @@ use meridian_control_tls::authority::new_key;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::error::{EncryptionError, TlsError};
 use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{
-    CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, PrivateKeyPem, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets,
-};
-use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
-use serde_json::Value;
-use tokio::task::JoinSet;
+use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, PrivateKeyPem, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets};
+use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection};
+use meridian_control_replication::store::OperationError;
 
 use crate::certificates::store::AcmeStore;
 use crate::certificates::ca::{Ca, PendingChallenge, AcmeError, complete_order};
 use crate::certificates::failure::record_failure;
 use crate::certificates::plan::{MAX_PER_SITE, Step, WEEK, random_time, next_step, next_window_poll};
-use crate::certificates::records::{
-    ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, Seconds, SiteState, RecordError, RenewalWindow,
-    directory_in_use, hash_names, decrypt_record, read_sites, encrypt_record,
-};
+use crate::certificates::records::{ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, Seconds, SiteState, RecordError, RenewalWindow, directory_in_use, hash_names, decrypt_record, read_sites, encrypt_record};
 use crate::certificates::ticket_secrets;
-use crate::replication::command::{RegisterChange, Condition, CommandRejection};
-use crate::replication::store::OperationError;
 
 /// Max wait for edges to receive a challenge response before validation is requested.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);

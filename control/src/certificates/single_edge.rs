@@ -18,15 +18,16 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::hex;
-use meridian_control_node::sys;
+use meridian_control_node::sys::{self};
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_tls::ticket_key_store::write_secret;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::site_tls::{TLS_PREFIX, StandaloneEdge};
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
+use meridian_control_replication::error::RunError;
 
 use crate::certificates::store::AcmeStore;
 use crate::certificates::ca::Ca;
@@ -34,7 +35,6 @@ use crate::certificates::file_store::{FILE_NAME, FileStore, POLL_INTERVAL, State
 use crate::certificates::records::{describe_site, list_ineligible, read_sites};
 use crate::certificates::renewal::Renewer;
 use crate::certificates::status::build_status;
-use crate::error::RunError;
 
 /// The codes of problems, as replicas report them.
 const FAILED: &str = "certificate_order_failed";

@@ -4,20 +4,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::wait::PurgeWait;
-use serde::Deserialize;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use meridian_control_replication::command::{RegisterChange, Revision};
+use meridian_control_replication::store::{LogPosition, StoreFuture};
 
 use crate::certificates::records::{Registers, Seconds};
 use crate::context::Context;
 use crate::edges::delivery::Member;
-use crate::replication::command::{RegisterChange, Revision};
-use crate::replication::store::{LogPosition, StoreFuture};
 
 pub(crate) type WaitFuture<'b> = Pin<Box<dyn Future<Output = ()> + Send + 'b>>;
 

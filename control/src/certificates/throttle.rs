@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient, Problem};
-use meridian_control_node::retry_after::parse_retry_after;
+use meridian_control_client::retry_after::parse_retry_after;
 use meridian_control_node::sys;
 
 /// A 429 or 5xx with `Retry-After`. It passes through instant-acme as [`Error::Other`].

@@ -12,10 +12,10 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use meridian_control_node::client::{ApiClient, CallError, ClusterCa};
+use tokio_rustls::rustls::pki_types::ServerName;
+use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
 use meridian_control_tls::error::TlsError;
-use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Timeout of one request. CAs validate asynchronously, never while a client waits.
 const TIMEOUT: Duration = Duration::from_secs(30);

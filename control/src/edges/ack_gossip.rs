@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use parking_lot::Mutex;
+use meridian_control_replication::ap::exchange::AckExchange;
+use meridian_control_replication::ap::log::Log;
+use meridian_control_replication::ap::message::EdgeAck;
+use meridian_control_replication::store::{CursorState, LogPosition};
 
 use crate::edges::feed::Broadcaster;
 use crate::edges::edge_registry::EdgeRegistry;
-use crate::replication::ap::exchange::AckExchange;
-use crate::replication::ap::log::Log;
-use crate::replication::ap::message::EdgeAck;
-use crate::replication::store::{CursorState, LogPosition};
 
 /// Max age and max number of buffered positions.
 const PENDING_TTL: Duration = Duration::from_secs(30);
@@ -96,23 +96,22 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use serde_json::json;
     use meridian_config::control::{Control, Stream};
     use meridian_config::load::parse;
     use meridian_control_node::identity::Identity;
     use meridian_control_node::tokens::Fingerprint;
     use meridian_control_wire::Registration;
-    use serde_json::json;
+    use meridian_control_replication::net::replica_client::ReplicaClient;
+    use meridian_control_replication::{ap, single};
+    use meridian_control_replication::ap::exchange::AckExchange as _;
+    use meridian_control_replication::ap::message::EdgeAck;
+    use meridian_control_replication::edge_observer::{EdgeEvent, EdgeWatcher};
 
     use super::AckGossip;
     use crate::edges::feed::Broadcaster;
     use crate::edges::edge_registry::EdgeRegistry;
     use crate::metrics::ControlMetrics;
-    use crate::net::replica_client::ReplicaClient;
-    use crate::replication::ap;
-    use crate::replication::ap::exchange::AckExchange as _;
-    use crate::replication::ap::message::EdgeAck;
-    use crate::replication::edge_observer::{EdgeEvent, EdgeWatcher};
-    use crate::replication::single;
 
     #[tokio::test]
     async fn early_positions_count_once_the_edge_is_registered() {

@@ -10,24 +10,23 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 use meridian_config::control::Control;
 use meridian_config::places::find_place;
 use meridian_config::units::{NodeName, Region};
-use meridian_control_node::sys;
-use meridian_control_node::sys::millis;
+use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::{Intent, RegionView, Registration};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use meridian_control_replication::command::{EdgeChange, EdgeRecord, Outcome, CommandRejection};
+use meridian_control_replication::edge_observer::{EdgeEvent, EdgeRow, EdgeWatcher, EdgesSnapshot};
+use meridian_control_replication::store::{ControlStore, OperationError};
 
 use crate::edges::feed::Broadcaster;
 use crate::edges::health::HealthRules;
 use crate::edges::rejections::Rejections;
 use crate::edges::edge_table::{Member, EdgeTable, StateChange};
-use crate::replication::command::{EdgeChange, EdgeRecord, Outcome, CommandRejection};
-use crate::replication::edge_observer::{EdgeEvent, EdgeRow, EdgeWatcher, EdgesSnapshot};
-use crate::replication::store::{ControlStore, OperationError};
 
 /// Max records per command.
 const MAX_RECORDS: usize = 1_000;

@@ -19,31 +19,28 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_config::control::Stream as Limits;
-use meridian_config::units::NodeName;
-use meridian_control_node::response::Body;
-use meridian_control_node::sys;
-use meridian_control_node::sys::millis;
-use meridian_control_node::trace_context::TraceContext;
-use meridian_control_node::traces::tracer;
-use meridian_control_wire::cursor::{Cursor, Position};
-use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
-use meridian_control_wire::wait::PurgeWait;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use meridian_config::control::Stream as Limits;
+use meridian_config::units::NodeName;
+use meridian_control_node::response::Body;
+use meridian_control_node::sys::{self, millis};
+use meridian_control_node::trace_context::TraceContext;
+use meridian_control_client::traces::tracer;
+use meridian_control_wire::cursor::{Cursor, Position};
+use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
+use meridian_control_wire::wait::PurgeWait;
+use meridian_control_replication::ap::store::ApStore;
+use meridian_control_replication::machine::build_frame;
+use meridian_control_replication::store::{ControlStore, CursorState, OperationError, LogPosition, RecentFrames, Snapshot, is_sent_to_edges};
 
 use crate::edges::delivery::{DeliveryEvent, Member, DeliveryTracker};
 use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
-use crate::replication::ap::store::ApStore;
-use crate::replication::machine::build_frame;
-use crate::replication::store::{
-    ControlStore, CursorState, OperationError, LogPosition, RecentFrames, Snapshot, is_sent_to_edges,
-};
 
 /// Max entries per read from disk.
 const PAGE_SIZE: usize = 1_000;
@@ -475,8 +472,8 @@ impl StreamWriter {
     /// A fault for negative controls: confirms everything up to `seq` before sending it.
     #[cfg(feature = "simulation")]
     async fn send_early_bookmark(&mut self, seq: u64) -> Result<(), EndReason> {
-        if crate::replication::fault_injection::is_active(
-            crate::replication::fault_injection::InjectedFault::BookmarkFirst,
+        if meridian_control_replication::fault_injection::is_active(
+            meridian_control_replication::fault_injection::InjectedFault::BookmarkFirst,
         ) {
             let cursor = self.broadcaster.store.cursor(seq);
             self.send(Frame::Bookmark { cursor }.to_bytes()).await?;

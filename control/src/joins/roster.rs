@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use meridian_config::places::find_place;
 use meridian_config::units::{Address, NodeName, Region};
 use meridian_control_wire::join::{InviteRequest, JoinRequest, JoinRole, NodeCredentials};
-use serde::{Deserialize, Serialize};
+use meridian_control_replication::store::OperationError;
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, hash_hex};
-use crate::replication::store::OperationError;
 
 /// Max nodes and invitations together. They must fit into one log entry.
 const MAX_ENTRIES: usize = 2_000;

@@ -5,9 +5,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use meridian_control_replication::metrics::LATENCY_BUCKETS;
 
 use crate::metrics::pacelc::{CostKey, Sample};
-use crate::metrics::raft::LATENCY_BUCKETS;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CostLabel {

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use meridian_config::control::Control;
-use meridian_control_front::steering::settings::SteeringSettings;
+use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
+use meridian_control_replication::error::RunError;
 
 use crate::context::Context;
-use crate::error::RunError;
 use crate::replica::BoundReplica;
 
 impl BoundReplica {

@@ -54,13 +54,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::units::Host;
-use meridian_control_node::client::ClusterCa;
-use meridian_control_node::listener::api::serve_api;
-use meridian_control_node::listener::limits::Limits;
-use meridian_control_node::sys::{self, TcpListener};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
+use meridian_config::units::Host;
+use meridian_control_client::client::ClusterCa;
+use meridian_edge_http::listener::api::serve_api;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_control_node::sys::{self, TcpListener};
 
 use crate::access::AccessControl;
 use crate::subscriptions::Subscriptions;

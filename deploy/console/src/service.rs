@@ -14,27 +14,27 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
 use meridian_control_node::boxed::BoxFuture;
-use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::listener::api::ApiHandler;
-use meridian_control_node::listener::connection::Connection;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::api::ApiHandler;
+use meridian_edge_http::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, find_params};
 use meridian_control_node::response::{ApiResponse, from_bytes, json, text, without_body};
 use meridian_control_wire::endpoint::RouteMatch;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tokio::time::timeout;
 
 use crate::access::Caller;
 use crate::subscriptions::PolledResponse;
 use crate::test_request::send_test_request;
 use crate::event_feed::Subscriber;
-use crate::routes::{Operation, ROUTES, Route, SiteAction};
+use crate::routes::{Operation, ROUTES, Route, SiteAction, self};
 use crate::sites::edge_queries::poll_trial;
 use crate::sites::stored::list_sites;
 use crate::state::Console;
-use crate::{partitions, edge_traffic, edges, routes, sites};
+use crate::{partitions, edge_traffic, edges, sites};
 
 /// The Content Security Policy: the page may only load its own files and call the console.
 const CSP: HeaderValue = HeaderValue::from_static(

@@ -5,14 +5,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
+use tokio::time::{Interval, MissedTickBehavior, interval};
 use meridian_config::control::consistency::Engine;
-use meridian_control_node::client::ClusterCa;
+use meridian_control_client::client::ClusterCa;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::purge::PurgeHistory;
 use meridian_control_wire::register::{Register, Registers};
-use serde::Serialize;
-use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::node_client::{NodeClient, ReadConsistency};
 use crate::changes::{Change, diff_breakers, diff_views};

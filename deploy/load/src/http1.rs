@@ -14,11 +14,11 @@ use std::pin::Pin;
 use std::task::ready;
 
 use http::StatusCode;
-use meridian_control_node::http1::body::{BodyDecoder, Part};
-use meridian_control_node::http1::head::parse_head;
-use meridian_control_node::http1::limits::HeadLimits;
-use meridian_control_node::stream::Stream;
 use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
+use meridian_edge_http::http1::body::{BodyDecoder, Part};
+use meridian_edge_http::http1::head::parse_head;
+use meridian_edge_http::http1::limits::HeadLimits;
+use meridian_control_node::stream::Stream;
 
 use crate::cache_status::CacheStatus;
 

@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use http::{HeaderMap, Method};
 use meridian_config::shared::traces::Traces;
 use meridian_control_node::trace_context::{TraceContext, write_headers};
-use meridian_control_node::traces;
-use meridian_control_node::traces::settings::ProcessInfo;
-use meridian_control_node::traces::span::Span;
+use meridian_control_client::traces;
+use meridian_control_client::traces::settings::ProcessInfo;
+use meridian_control_client::traces::span::Span;
 
 use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;

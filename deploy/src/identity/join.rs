@@ -17,19 +17,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
+use serde_json::json;
 use meridian_config::text::read_all_text;
 use meridian_config::units::Address;
-use meridian_control::joins::directory::{
-    CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text,
-    write_text,
-};
-use meridian_control_node::client::ClusterCa;
+use meridian_control::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text, write_text};
+use meridian_control_client::client::ClusterCa;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::{JoinRequest, JoinRole, JoinResponse};
-use serde_json::json;
 
 use crate::cli::join::{InitArgs, JoinArgs, NewNodeArgs};
 use crate::client::Client;

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use meridian_config::control::Front;
 use meridian_config::identity::Identity;
 use meridian_config::units::{Address, NodeName};
 use meridian_control::joins::directory::{NodeDirectory, write_text};
-use meridian_control_front::error::NodeError;
-use meridian_control_node::client::request::BuilderExt;
-use meridian_control_node::client::{ApiClient, Connection, ClusterCa};
+use meridian_control_node::error::NodeError;
+use meridian_control_client::client::request::BuilderExt;
+use meridian_control_client::client::{ApiClient, Connection, ClusterCa};
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::{RenewalResponse, Replicas};
-use serde::de::DeserializeOwned;
-use tokio::sync::watch;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 /// Well below the time after which a new replica votes on the health of edges.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(crate) async fn run_front(
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
     let identity = reloader.running().identity;
-    let bound = meridian_control_front::bind(reloader.running()).await?.with_reloads(reloader);
+    let bound = meridian_edge_front::bind(reloader.running()).await?.with_reloads(reloader);
     run_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
 }
 

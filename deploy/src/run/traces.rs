@@ -8,8 +8,8 @@ use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use meridian_config::shared::traces::Traces;
 use meridian_config::units::Region;
-use meridian_control_node::traces;
-use meridian_control_node::traces::settings::ProcessInfo;
+use meridian_control_client::traces;
+use meridian_control_client::traces::settings::ProcessInfo;
 
 use crate::cli::VERSION;
 use crate::error::CommandError;

@@ -13,7 +13,7 @@ use http::StatusCode;
 use meridian_config::edge::Edge;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::{Scope, Token};
-use meridian_control_node::client::ClusterCa;
+use meridian_control_client::client::ClusterCa;
 use meridian_control_node::tokens::read_secret;
 
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};

@@ -8,41 +8,36 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use http::{HeaderMap, Method};
-use meridian_config::site_rule::SiteRule;
-use meridian_control_wire::explain::{
-    AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedOrigin, Explanation,
-    ExplainedPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, DiskEntryInfo, RejectedTag,
-    StoredVariant,
-};
-use meridian_edge_rules::decide::{Decision, Forward, Lookup};
-use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::groups::{CACHE_GROUPS, parse_groups};
-use meridian_edge_rules::time::{Now, CompactDuration};
 use serde_json::json;
+use meridian_config::site_rule::SiteRule;
+use meridian_control_wire::explain::{AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedOrigin, Explanation, ExplainedPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, DiskEntryInfo, RejectedTag, StoredVariant};
+use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
+use meridian_edge_semantics::time::{Now, CompactDuration};
+use meridian_edge_proxy::access_rules::describe::describe_layers;
+use meridian_edge_proxy::access_rules::limits;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::signed::is_signed;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::purge::selector::{Group, Resource, Selector};
+use meridian_edge_cache::purge::selector_table::NewestEpochs;
+use meridian_edge_cache::purge::tags::{invalid_tags, valid_tags};
+use meridian_edge_proxy::respond::from_store::forward_for_missing;
+use meridian_edge_proxy::respond::can_satisfy;
+use meridian_edge_proxy::seeding::error_page::ERROR_PAGE;
+use meridian_edge_proxy::site::{Site, evaluate};
+use meridian_edge_proxy::site::fallback::find_last_resort_time;
+use meridian_edge_proxy::site::rules::RuleSet;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
+use meridian_edge_cache::store::key::{CacheKey, resource};
+use meridian_edge_cache::store::not_stored::NotStoredEntry;
+use meridian_edge_upstream::server::Upstream;
 
-use crate::access_rules::describe::describe_layers;
-use crate::access_rules::limits;
 use crate::admin::resolve::{Routing, ProbeRequest, ResolvedUrl, read_from_disk, resolve_url, list_shields};
-use crate::http::host;
-use crate::http::signed::is_signed;
-use crate::purge::epochs::PurgeState;
-use crate::purge::selector::{Group, Resource, Selector};
-use crate::purge::selector_table::NewestEpochs;
-use crate::purge::tags::{invalid_tags, valid_tags};
-use crate::respond::from_store::forward_for_missing;
-use crate::respond::can_satisfy;
-use crate::seeding::error_page::ERROR_PAGE;
-use crate::site::Site;
-use crate::site::evaluate;
-use crate::site::fallback::find_last_resort_time;
-use crate::site::rules::RuleSet;
-use crate::state::Edge;
-use crate::store::CacheObject;
-use crate::store::body::StoredBody;
-use crate::store::header_lines::HeaderFormat as _;
-use crate::store::key::{CacheKey, resource};
-use crate::store::not_stored::NotStoredEntry;
-use crate::upstream::Upstream;
 
 /// Invalid tags are truncated to this many characters.
 const MAX_SHOWN_TAG_LEN: usize = 64;

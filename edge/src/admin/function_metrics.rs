@@ -6,11 +6,11 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
+use meridian_edge_proxy::functions::activity::FunctionOutcome;
+use meridian_edge_proxy::functions::version::short_name;
+use meridian_edge_proxy::site::Sites;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::functions::activity::FunctionOutcome;
-use crate::functions::version::short_name;
-use crate::site::Sites;
 
 pub(super) fn encode(
     sites: &Sites,

@@ -6,16 +6,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use http::{Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_config::units::CodeName;
-use meridian_control_wire::function::{
-    FunctionCounts, FunctionLogLine, FunctionLog, FunctionView, RejectedCode,
-};
+use meridian_control_wire::function::{FunctionCounts, FunctionLogLine, FunctionLog, FunctionView, RejectedCode};
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::functions::activity::{VersionCounters, FunctionOutcome, FunctionActivity};
+use meridian_edge_proxy::functions::code_store::CodeError;
+use meridian_edge_proxy::respond::problem;
+use meridian_edge_proxy::site::function::SiteFunction;
 
 use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
-use crate::downstream::body::Body;
-use crate::functions::activity::{VersionCounters, FunctionOutcome, FunctionActivity};
-use crate::functions::code_store::CodeError;
-use crate::respond::problem;
-use crate::site::function::SiteFunction;
 
 fn build_rejected_code(version: String, error: Option<CodeError>) -> RejectedCode {
     let (line, column) = error.as_ref().map(|cause| (cause.line, cause.column)).unwrap_or_default();

@@ -7,10 +7,14 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
-use meridian_control_node::client_body::ClientBody;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::Reloader;
@@ -18,26 +22,21 @@ use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_control_wire::uncounted::UncountedMark;
-use prometheus_client::registry::Registry;
-use serde::Serialize;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_base::message::min_rate::ConnectionRate;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_proxy::respond::problem;
+use meridian_edge_proxy::seeding::upload;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::state::seed_queue::SeedJob;
+use meridian_edge_cache::store::{CacheObject, key};
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::resilience::breaker::ForcedState;
 
 use crate::admin::explain::explain;
 use crate::admin::metrics;
 use crate::admin::resolve::ProbeRequest;
 use crate::admin::status::build_status;
-use crate::downstream::body::Body;
-use crate::http::min_rate::ConnectionRate;
-use crate::http::request_body::RequestBody;
-use crate::respond::problem;
-use crate::seeding::upload;
-use crate::state::Edge;
-use crate::state::seed_queue::SeedJob;
-use crate::store::CacheObject;
-use crate::store::key;
-use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::ForcedState;
 
 /// Max body size of a breaker update.
 const MAX_BODY: usize = 4_096;
@@ -90,7 +89,7 @@ impl Admin {
         Self { edge: Arc::clone(edge), registry, stop, guard, reloader, require_read_token }
     }
 
-    /// Stores an uploaded response: see [`crate::seeding::upload`].
+    /// Stores an uploaded response: see `meridian_edge_proxy::seeding::upload`.
     pub(super) async fn upload_response(self, call: AsyncCall) -> Response<Body> {
         let AsyncCall { request, rate, .. } = call;
         let (method, edge) = (request.method().clone(), &self.edge);

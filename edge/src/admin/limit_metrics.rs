@@ -3,12 +3,12 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use meridian_edge_access::limit::decide::Limit;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use meridian_edge_access::limit::decide::Limit;
+use meridian_edge_proxy::site::Sites;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::site::Sites;
 
 /// Writes nothing if no site has a rate limit.
 pub(crate) fn encode(

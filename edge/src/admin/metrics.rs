@@ -1,6 +1,6 @@
 //! All metrics of an edge, with what a rise means and what to do about it.
 //!
-//! [`crate::downstream::counters`] counts; this module reads and names the counters.
+//! `meridian_edge_proxy::downstream::counters` counts; this module reads and names the counters.
 
 mod control_plane;
 pub(crate) mod estimate;
@@ -10,8 +10,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use meridian_control_node::traces;
-use meridian_edge_rules::coding::Coding;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -19,22 +17,17 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
+use meridian_control_client::traces;
+use meridian_edge_semantics::coding::Coding;
+use meridian_edge_proxy::downstream::connection::TimeoutKind;
+use meridian_edge_proxy::downstream::counters::RecheckResult;
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::deltas::DeltaStatus;
+use meridian_edge_base::sys::process_metrics;
 
-use crate::admin::disk_metrics;
-use crate::admin::function_metrics;
-use crate::admin::limit_metrics;
-use crate::admin::memory_metrics;
-use crate::admin::response_metrics;
-use crate::admin::seed_metrics;
+use crate::admin::{disk_metrics, function_metrics, limit_metrics, memory_metrics, response_metrics, seed_metrics, shield_metrics, tls_metrics};
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::admin::shield_metrics;
-use crate::admin::tls_metrics;
-use crate::downstream::connection::TimeoutKind;
-use crate::downstream::counters::RecheckResult;
-use crate::site::outcome::Outcome;
-use crate::state::Edge;
-use crate::store::deltas::DeltaStatus;
-use crate::sys::process_metrics;
 
 /// A registry that reads the counters of `edge` on each request.
 pub(crate) fn build_registry(edge: Arc<Edge>) -> Registry {

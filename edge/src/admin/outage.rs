@@ -12,13 +12,16 @@ mod verdict;
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode};
-use meridian_config::shared::Scope;
-use meridian_control_wire::outage::{
-    MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
-    RehearsalRequest, Verdict,
-};
-use meridian_edge_access::rehearsal::sign_token;
 use tokio::task::coop::consume_budget;
+use meridian_config::shared::Scope;
+use meridian_control_wire::outage::{MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal, RehearsalRequest, Verdict};
+use meridian_edge_access::rehearsal::sign_token;
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_base::message::host;
+use meridian_edge_proxy::site::{Site, Sites};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::key::resource;
+use meridian_edge_proxy::tls::unix_time;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
 use crate::admin::outage::assets::list_assets;
@@ -27,12 +30,6 @@ use crate::admin::outage::verdict::{failure_verdict, judge_url};
 use crate::admin::purges::read_json;
 use crate::admin::resolve::{ProbeRequest, read_from_disk, resolve_url, list_shields};
 use crate::admin::traffic::{AdminError, find_site, bad_request, into_response};
-use crate::downstream::body::Body;
-use crate::http::host;
-use crate::site::{Site, Sites};
-use crate::state::Edge;
-use crate::store::key::resource;
-use crate::tls::unix_time;
 
 impl Admin {
     pub(super) async fn report_outage(self, call: AsyncCall) -> Response<Body> {

@@ -4,19 +4,19 @@ use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 use meridian_config::shared::Scope;
-use meridian_control_node::client_body::ClientBody;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::site_purge::{AllowedSite, restrict_purge};
-use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::respond::problem;
+use meridian_edge_proxy::site::purge_selectors::has_site;
 
 use crate::admin::handlers::{Admin, BODY_TIMEOUT, AsyncCall, json_response, auth_error_response};
-use crate::downstream::body::Body;
-use crate::respond::problem;
-use crate::site::purge_selectors::has_site;
 
 /// Fits the largest purge: the max number of selectors, with every character escaped.
 const MAX_JSON_BODY: usize = 1 << 20;

@@ -5,9 +5,9 @@ use http::Response;
 use meridian_config::shared::Scope;
 use meridian_control_node::reload::build_reload_response;
 use meridian_control_node::upgrade;
+use meridian_edge_proxy::downstream::body::Body;
 
 use crate::admin::handlers::{Admin, AsyncCall, auth_error_response};
-use crate::downstream::body::Body;
 
 impl Admin {
     pub(super) async fn reload(self, call: AsyncCall) -> Response<Body> {

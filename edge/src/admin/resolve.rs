@@ -3,26 +3,25 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri};
-use meridian_control_node::forwarded::find_client_address;
+use meridian_edge_http::forwarded::find_client_address;
 use meridian_control_wire::explain::ExplainedFunction;
-use meridian_edge_rules::time::Now;
-
-use crate::disk::{LoadedVariants, Disk};
-use crate::functions::last_fetches::FetchRecord;
-use crate::http::destination::Destination;
-use crate::http::host;
-use crate::http::proxy_headers::PublicUrl;
-use crate::purge::client_targets::ClientTargets;
-use crate::site::cache_key::{KeyInput, write_key};
-use crate::site::rewrite::rewrite_target;
-use crate::site::rules::{RuleSet, VariableValues};
-use crate::site::signatures::without_signature;
-use crate::site::visitor::Visitor;
-use crate::site::{Site, Sites, evaluate};
-use crate::state::Edge;
-use crate::store::CacheObject;
-use crate::store::key::CacheKey;
-use crate::upstream::Upstream;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_cache::disk::{LoadedVariants, Disk};
+use meridian_edge_proxy::functions::last_fetches::FetchRecord;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
+use meridian_edge_proxy::site::rewrite::rewrite_target;
+use meridian_edge_proxy::site::rules::{RuleSet, VariableValues};
+use meridian_edge_proxy::site::signatures::without_signature;
+use meridian_edge_proxy::site::visitor::Visitor;
+use meridian_edge_proxy::site::{Site, Sites, evaluate};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::server::Upstream;
 
 /// The URL and headers of the request to explain.
 pub(crate) struct ProbeRequest {

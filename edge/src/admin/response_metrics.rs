@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use meridian_control_wire::traffic::Cause;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
+use meridian_control_wire::traffic::Cause;
+use meridian_edge_proxy::site::counters::SiteCounters;
+use meridian_edge_proxy::site::response_counters::{DurationHistogram, BUCKET_BOUNDS, STATUS_CLASSES};
+use meridian_edge_proxy::site::{Site, Sites};
 
 use crate::admin::series_limit::{Labels, SeriesLimit, to_count};
-use crate::site::counters::SiteCounters;
-use crate::site::response_counters::{DurationHistogram, BUCKET_BOUNDS, STATUS_CLASSES};
-use crate::site::{Site, Sites};
 
 pub(super) fn encode(
     sites: &Sites,

@@ -8,8 +8,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
-
-use crate::state::seed_queue::SeedCounters;
+use meridian_edge_proxy::state::seed_queue::SeedCounters;
 
 /// `pinned`: the number of URLs, their bytes, and those dropped because memory was full.
 pub(crate) fn encode(

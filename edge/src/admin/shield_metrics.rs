@@ -6,8 +6,7 @@ use std::sync::atomic::Ordering;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
-
-use crate::upstream::shield_protocol::ShieldCounters;
+use meridian_edge_upstream::shield_protocol::ShieldCounters;
 
 pub(crate) fn encode(counters: &ShieldCounters, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let needs = [

@@ -7,14 +7,14 @@ use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::signature::Grant;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_base::message::host;
+use meridian_edge_proxy::respond::problem;
+use meridian_edge_proxy::site::signatures::find_signature_policy;
+use meridian_edge_proxy::state::Edge;
 
 use crate::admin::handlers::{Admin, AsyncCall, json_response, auth_error_response, parse_target};
 use crate::admin::purges::read_json;
-use crate::downstream::body::Body;
-use crate::http::host;
-use crate::respond::problem;
-use crate::site::signatures::find_signature_policy;
-use crate::state::Edge;
 
 /// Why a URL was not signed.
 enum SignError {

@@ -2,23 +2,19 @@
 
 use std::sync::atomic::Ordering;
 
-use meridian_control_wire::edge_status::{
-    BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus,
-    RequestCounts, SiteStatus,
-};
+use meridian_control_wire::edge_status::{BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus, RequestCounts, SiteStatus};
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::traffic::Cause;
+use meridian_edge_proxy::site::Site;
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::state::{Edge, problems};
+use meridian_edge_base::sys::process_metrics;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::resilience::breaker::TransitionReason;
 
 use crate::admin::disk_metrics;
 use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::metrics::load;
-use crate::site::Site;
-use crate::site::outcome::Outcome;
-use crate::state::Edge;
-use crate::state::problems;
-use crate::sys::process_metrics;
-use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::TransitionReason;
 
 /// The current state of `edge`; `ready` as in `/readyz`.
 pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {

@@ -9,19 +9,19 @@ use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter};
 use meridian_control_wire::trial::{TrialRequest, TrialReport};
+use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::respond::problem;
+use meridian_edge_proxy::site::Site;
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::site::traffic::history::{TrafficCounts, MAX_MINUTES};
+use meridian_edge_proxy::site::traffic::trials::TrialError;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::tls::unix_time;
 
 use crate::admin::handlers::{Admin, SyncCall, AsyncCall, json_response, auth_error_response, parse_query};
 use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::purges::read_json;
 use crate::control_plane::site_builder::build_proposed_site;
-use crate::downstream::body::Body;
-use crate::respond::problem;
-use crate::site::Site;
-use crate::site::outcome::Outcome;
-use crate::site::traffic::history::{TrafficCounts, MAX_MINUTES};
-use crate::site::traffic::trials::TrialError;
-use crate::state::Edge;
-use crate::tls::unix_time;
 
 const DEFAULT_ROWS: usize = 20;
 

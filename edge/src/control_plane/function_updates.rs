@@ -11,14 +11,13 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
+use serde_json::Value;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
-use serde_json::Value;
-
-use crate::functions::code_store::{CodeError, RejectedUpdate, CodeStore};
-use crate::functions::version::short_name;
-use crate::state::Edge;
+use meridian_edge_proxy::functions::code_store::{CodeError, RejectedUpdate, CodeStore};
+use meridian_edge_proxy::functions::version::short_name;
+use meridian_edge_proxy::state::Edge;
 
 /// Why a site keeps its previous function.
 #[derive(Debug, thiserror::Error)]
@@ -136,10 +135,10 @@ pub(super) fn check_site(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use meridian_edge_proxy::functions::code_parts::{hash_code, split_code};
+    use meridian_edge_proxy::functions::version::SourceCode;
 
     use super::*;
-    use crate::functions::code_parts::{hash_code, split_code};
-    use crate::functions::version::SourceCode;
 
     fn edge(function: &str) -> EdgeConfig {
         let head =

@@ -14,21 +14,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_control_node::sys::handover;
-use meridian_control_wire::Ping;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
+use meridian_control_node::sys::handover;
+use meridian_control_wire::Ping;
+use meridian_edge_proxy::site::counters::SiteCounters;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_upstream::resilience::breaker::BreakerPhase;
 
 use crate::control_plane::limit_exchange::{LimitExchange, ExchangeProgress};
-use crate::control_plane::replica_connection::{
-    ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt,
-};
+use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt};
 use crate::control_plane::site_updates::SiteRegistry;
-use crate::site::counters::SiteCounters;
-use crate::state::Edge;
-use crate::upstream::resilience::breaker::BreakerPhase;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 

@@ -10,13 +10,12 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use parking_lot::Mutex;
 use meridian_config::units::NodeName;
 use meridian_control_wire::limits::{BatchCursor, LimitBatch, LimitResponse, LimitReport, MAX_BATCH_BYTES};
 use meridian_edge_access::limit::decide::Limit;
-use parking_lot::Mutex;
-
-use crate::site::Sites;
-use crate::state::Edge;
+use meridian_edge_proxy::site::Sites;
+use meridian_edge_proxy::state::Edge;
 
 /// Max batches retained for replicas that are slow to respond.
 const MAX_BATCHES: usize = 32;

@@ -10,12 +10,10 @@ use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use meridian_edge_proxy::state::purge_relay::{PurgeRelay, RelayError};
 
-use crate::control_plane::replica_connection::{
-    ReplicaError, Replica, ReplicaConnection, ReplicaList, body_excerpt,
-};
+use crate::control_plane::replica_connection::{ReplicaError, Replica, ReplicaConnection, ReplicaList, body_excerpt};
 use crate::control_plane::token_file::TokenFile;
-use crate::state::purge_relay::{PurgeRelay, RelayError};
 
 /// Max concurrent purge requests to the control plane.
 const MAX_IN_FLIGHT: usize = 64;

@@ -13,7 +13,7 @@
 //! - A cursor is stored and acknowledged only after every change up to it has been applied.
 //! - Until the stream first catches up, the edge may have missed purges of earlier fetches. It
 //!   drops all of these fetches at that point.
-//! - The wire format limits the memory of a frame, and [`crate::purge::staleness`] that of the
+//! - The wire format limits the memory of a frame, and `meridian_edge_cache::purge::staleness` that of the
 //!   cursors.
 
 mod batch;
@@ -28,27 +28,25 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use meridian_config::units::NodeName;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_node::sys;
-use meridian_control_wire::cursor::Cursor;
-use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
-use meridian_control_wire::operation::{Ack, Pong};
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
+use meridian_config::units::NodeName;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::sys;
+use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
+use meridian_control_wire::operation::{Ack, Pong};
+use meridian_edge_cache::purge::control_lag::SyncPoint;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::purge_stream::batch::Batch;
-use crate::control_plane::replica_connection::{
-    CALL_TIMEOUT, ReplicaError, Identity, Replica, ReplicaConnection,
-};
+use crate::control_plane::replica_connection::{CALL_TIMEOUT, ReplicaError, Identity, Replica, ReplicaConnection};
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::site_updates::{RouteDeclaration, SiteRegistry};
-use crate::purge::control_lag::SyncPoint;
-use crate::state::Edge;
 
 /// Backoff between two streams.
 const MIN_PAUSE: Duration = Duration::from_millis(10);

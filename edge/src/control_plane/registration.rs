@@ -20,30 +20,28 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_node::sys;
-use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
-use meridian_control_wire::operation::Pong;
-use meridian_control_wire::{DiskHistory, FailClosed, LeaveRequest, Ping, RegistrationResponse, Registration};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::sys::{self};
+use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
+use meridian_control_wire::operation::Pong;
+use meridian_control_wire::{DiskHistory, FailClosed, LeaveRequest, Ping, RegistrationResponse, Registration};
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, collect_load};
 use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{ControlAccess, ChangeStream};
-use crate::control_plane::replica_connection::{
-    ReplicaError, Identity, Replica, ReplicaConnection, ReplicaList, bearer_header, body_excerpt,
-};
+use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, ReplicaList, bearer_header, body_excerpt};
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
 use crate::control_plane::token_file::{Token, TokenFile};
-use crate::error::RunError;
-use crate::state::Edge;
 
 /// Backoff between attempts at two replicas.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));

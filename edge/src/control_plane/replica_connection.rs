@@ -7,16 +7,16 @@ use bytes::Bytes;
 use http::header::{self, ACCEPT, AUTHORIZATION};
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
+use tokio::sync::watch;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_node::client::request::BuilderExt;
-use meridian_control_node::client::{self, ApiClient, Connection, read_body};
+use meridian_control_client::client::request::BuilderExt;
+use meridian_control_client::client::{self, ApiClient, Connection, read_body};
 use meridian_control_node::identity::Identity as OwnCertificate;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
-use tokio::sync::watch;
 
 /// Timeout of one call to a replica, including the connect.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
 //! Restores the control plane state that the previous process left on disk
-//! ([`crate::purge::journal`]).
+//! (`meridian_edge_cache::purge::journal`).
 //!
 //! Registers are sent only once, like purges, so the journal stores them too. Those that the
 //! current configuration accepts are applied again, as if a replica had sent them.
@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tracing::info;
+use meridian_edge_cache::purge::control_lag::SyncPoint;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::site_updates::SiteRegistry;
-use crate::purge::control_lag::SyncPoint;
-use crate::state::Edge;
 
 /// Restores the state of `edge` before it serves. `registry` has its sites.
 pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use meridian_control_wire::rollout::{Rollout, RolloutCounts, RolloutReport};
-
-use crate::site::Sites;
+use meridian_edge_proxy::site::Sites;
 
 /// The baseline before a rollout covers one to two such periods.
 const PERIOD: Duration = Duration::from_secs(300);

@@ -9,24 +9,21 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::edge::seeding::Seeding;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tracing::debug;
+use meridian_config::edge::seeding::Seeding;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
+use meridian_edge_proxy::seeding::error_page::PageRequest;
+use meridian_edge_proxy::seeding::{prefetch, upload};
+use meridian_edge_proxy::state::seed_queue::{SeedOrder, SeedJob};
+use meridian_edge_proxy::state::{Core, Edge};
 
 use crate::control_plane::purge_stream::ControlAccess;
-use crate::control_plane::replica_connection::{
-    ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt,
-};
+use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt};
 use crate::control_plane::replica_rotation::ReplicaRing;
-use crate::seeding::error_page::PageRequest;
-use crate::seeding::prefetch;
-use crate::seeding::upload;
-use crate::state::seed_queue::{SeedOrder, SeedJob};
-use crate::state::{Core, Edge};
 
 /// Backoff between attempts at two replicas.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));

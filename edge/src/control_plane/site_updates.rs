@@ -28,6 +28,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tracing::{info, warn};
+use xxhash_rust::xxh3::xxh3_64;
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
@@ -40,28 +44,22 @@ use meridian_config::violation::Violations;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::FailClosed;
-use parking_lot::Mutex;
-use serde_json::Value;
-use tracing::{info, warn};
-use xxhash_rust::xxh3::xxh3_64;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::functions::code_store::CodeStore;
+use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_proxy::site::Sites;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::networks::AllowedNetworks;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
 use crate::control_plane::site_decryption::SiteDecryptor;
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
-use crate::control_plane::site_updates::buckets::{
-    describe_site_buckets, hash_buckets, list_moved_sites,
-};
+use crate::control_plane::site_updates::buckets::{describe_site_buckets, hash_buckets, list_moved_sites};
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
-use crate::error::RunError;
-use crate::functions::code_store::CodeStore;
-use crate::purge::control_lag::ControlLag;
-use crate::site::Sites;
-use crate::state::Edge;
-use crate::sys::clock::SharedClock;
-use crate::upstream::Upstream;
-use crate::upstream::networks::AllowedNetworks;
 
 /// Prefix of the configuration keys that hold sites.
 const SITE_PREFIX: &str = "site/";

@@ -8,11 +8,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use tracing::warn;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::CodeName;
-use tracing::warn;
-
-use crate::functions::version::SourceCode;
+use meridian_edge_proxy::functions::version::SourceCode;
 
 const DIR_NAME: &str = "functions";
 const EXTENSION: &str = "js";

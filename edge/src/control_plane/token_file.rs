@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use http::HeaderValue;
-use meridian_control_wire::secret::Secret;
 use parking_lot::Mutex;
+use meridian_control_wire::secret::Secret;
+use meridian_edge_base::error::RunError;
 
 use crate::control_plane::replica_connection::bearer_header;
-use crate::error::RunError;
 
 /// A valid token and its file.
 #[derive(Clone)]

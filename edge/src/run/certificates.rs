@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use serde_json::Value;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::CertificateSource;
 use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_tls::site_tls::StandaloneEdge;
-use serde_json::Value;
-
-use crate::state::Edge;
+use meridian_edge_proxy::state::Edge;
 
 /// Loads the secrets that the control plane sent before a restart. With `[acme]` they start empty:
 /// the ACME task has the only copy on disk. Blocks.

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::error::RunError;
-use crate::state::Edge;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
 /// Timeout for a slow log reader: less than the time that the process has left after its drain.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::identity::Identity;
-
-use crate::error::RunError;
-use crate::site::settings::EdgeSettings;
-use crate::sys::clock::{SharedClock, SystemClock};
-use crate::tls::read_client_roots;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::site::settings::EdgeSettings;
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use meridian_edge_proxy::tls::read_client_roots;
 
 /// Reads the tokens, the GeoIP database, the TLS files of origins and the client CAs, as a start
 /// does. Opens no socket and writes nothing. Blocks.

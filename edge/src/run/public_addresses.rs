@@ -3,8 +3,7 @@
 use std::num::NonZeroU16;
 
 use meridian_config::edge::Edge as EdgeConfig;
-
-use crate::http::host;
+use meridian_edge_base::message::host;
 
 /// Addresses for clients: the listeners and the public URL.
 pub(super) fn list_authorities(config: &EdgeConfig) -> Vec<String> {

@@ -3,19 +3,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use meridian_config::edge::{Edge as EdgeConfig, ControlPlane};
 use meridian_config::shared::Location;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
-use tokio::sync::watch;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::registration::Registrar;
 use crate::control_plane::replica_connection::ReplicaList;
 use crate::control_plane::seeder::Seeder;
-use crate::error::RunError;
 use crate::run::public_addresses::https_port;
-use crate::state::Edge;
 
 pub(super) fn build_registrar(
     config: &EdgeConfig,

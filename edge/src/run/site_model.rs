@@ -7,20 +7,19 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_rules::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_rules::time::Now;
-
-use crate::http::destination::{Destination, normalize_path};
-use crate::site::cache_key::{KeyInput, write_key};
-use crate::site::forward_auth::SiteAuth;
-use crate::site::languages::SiteLanguages;
-use crate::site::resilience::SiteResilience;
-use crate::site::rewrite::rewrite_target;
-use crate::site::rules::SiteRules;
-use crate::site::verdict::predict_head;
-use crate::site::visitor::Visitor;
-use crate::site::{self, RangeRules, Site, evaluate};
-use crate::sys::clock::{Clock as _, SystemClock};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::destination::{Destination, normalize_path};
+use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
+use meridian_edge_proxy::site::forward_auth::SiteAuth;
+use meridian_edge_proxy::site::languages::SiteLanguages;
+use meridian_edge_proxy::site::resilience::SiteResilience;
+use meridian_edge_proxy::site::rewrite::rewrite_target;
+use meridian_edge_proxy::site::rules::SiteRules;
+use meridian_edge_proxy::site::verdict::predict_head;
+use meridian_edge_proxy::site::visitor::Visitor;
+use meridian_edge_proxy::site::{self, RangeRules, Site, evaluate};
+use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
 
 /// Logs do not distinguish HTTP from HTTPS, so all requests get one scheme.
 const SCHEME: &str = "https";

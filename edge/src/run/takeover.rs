@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use meridian_control_node::sys;
-use meridian_control_node::sys::handover::{self, Step};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
-
-use crate::error::RunError;
-use crate::state::Edge;
+use meridian_control_node::sys::{self};
+use meridian_control_node::sys::handover::{self, Step};
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
 /// How often to check whether the change stream has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

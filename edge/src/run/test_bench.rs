@@ -6,11 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
-
-use crate::site::outcome::Outcome;
-use crate::state::Edge;
-use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::ForcedState;
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::resilience::breaker::ForcedState;
 
 /// A handle that controls a running edge in site tests.
 pub struct TestBench {

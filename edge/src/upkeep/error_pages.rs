@@ -8,16 +8,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::seed::SeedOutcome;
 use tokio::select;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
-
-use crate::seeding::error_page::PageRequest;
-use crate::site::{Site, Sites};
-use crate::state::seed_queue::SeedJob;
-use crate::state::{RequestSource, Core, Edge};
+use meridian_control_wire::seed::SeedOutcome;
+use meridian_edge_proxy::seeding::error_page::PageRequest;
+use meridian_edge_proxy::site::{Site, Sites};
+use meridian_edge_proxy::state::seed_queue::SeedJob;
+use meridian_edge_proxy::state::{RequestSource, Core, Edge};
 
 /// How often stale pages are fetched, and the max backoff after failures.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,20 +1,19 @@
-//! Keeps the edge within `memory.limit`: measures what it uses, and applies [`crate::store::memory::budget`].
+//! Keeps the edge within `memory.limit`: measures what it uses, and applies `meridian_edge_cache::store::memory::budget`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use meridian_config::edge::Edge as EdgeConfig;
-use meridian_control_node::sys::platform::{Cgroups, HeapReader, read_machine_memory};
-use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-
-use crate::error::RunError;
-use crate::state::Edge;
-use crate::store::memory::budget::{MemoryBudget, EffectiveLimits, MemoryUsage, ConfiguredLimits};
+use meridian_config::edge::Edge as EdgeConfig;
+use meridian_control_node::sys::platform::{Cgroups, HeapReader, read_machine_memory};
+use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::memory::budget::{MemoryBudget, EffectiveLimits, MemoryUsage, ConfiguredLimits};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Cgroups and function workers are read only once per this many intervals, because that opens

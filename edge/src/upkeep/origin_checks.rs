@@ -3,13 +3,12 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use tokio::task::{AbortHandle, JoinSet};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::origin_url::OriginRef;
-use tokio::task::{AbortHandle, JoinSet};
-
-use crate::state::Edge;
-use crate::upstream::Upstream;
-use crate::upstream::health_check::run_health_checks;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::health_check::run_health_checks;
 
 /// The running health checks. They stop when this is dropped.
 #[derive(Default)]

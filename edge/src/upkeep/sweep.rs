@@ -9,9 +9,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-
-use crate::error::RunError;
-use crate::state::Edge;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
 pub(crate) struct Sweeper(pub(crate) Arc<Edge>);
 

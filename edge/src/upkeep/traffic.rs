@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use meridian_control_node::sys;
-
-use crate::site::traffic::history::{TrafficCounts, MAX_MINUTES};
-use crate::state::Edge;
-use crate::tls::unix_time;
+use meridian_edge_proxy::site::traffic::history::{TrafficCounts, MAX_MINUTES};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::tls::unix_time;
 
 /// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
 const MAX_ROWS: usize = 100 * MAX_MINUTES;

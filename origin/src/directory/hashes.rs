@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::header::HeaderValue;
-use meridian_config::hex;
-use meridian_edge_rules::validate::EntityTag;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
+use meridian_config::hex;
+use meridian_edge_semantics::validate::EntityTag;
 
 use crate::charset::CharsetDetector;
 use crate::media::{content_type, is_text};

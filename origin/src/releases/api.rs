@@ -21,12 +21,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Method, Request};
-use meridian_config::units::HumanDuration;
-use meridian_control_node::client_body::ClientBody;
-use meridian_control_node::problem::{Code, Problem};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
+use meridian_config::units::HumanDuration;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_control_node::problem::{Code, Problem};
 
 use crate::request_limits::to_usize;
 use crate::idempotency::parse_key;

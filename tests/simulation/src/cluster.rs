@@ -11,15 +11,15 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use meridian_config::control::Control;
-use meridian_config::control::consistency::{Consistency, Engine};
-use meridian_config::edge::Edge;
-use meridian_config::load::parse;
-use meridian_control::replication::fault_injection;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
+use meridian_config::control::Control;
+use meridian_config::control::consistency::{Consistency, Engine};
+use meridian_config::edge::Edge;
+use meridian_config::load::parse;
+use meridian_control_replication::fault_injection;
 
 use crate::recorder::{Recorder, count};
 

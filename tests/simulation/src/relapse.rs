@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::{Consistency, Engine};
-use meridian_control::replication::disk::simulated::DiskBackup;
+use meridian_control_replication::disk::simulated::DiskBackup;
 
 use crate::cluster::controls;
 

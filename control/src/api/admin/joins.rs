@@ -8,14 +8,12 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::parse_bearer;
 use meridian_control_wire::endpoint::{Access, Endpoint};
-use meridian_control_wire::join::{
-    InviteRequest, InviteResponse, JoinRequest, JoinRole, JoinResponse, NodeCredentials, RenewalResponse,
-};
+use meridian_control_wire::join::{InviteRequest, InviteResponse, JoinRequest, JoinRole, JoinResponse, NodeCredentials, RenewalResponse};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
 

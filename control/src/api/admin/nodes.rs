@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use http::StatusCode;
+use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
@@ -15,7 +16,9 @@ use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
 use meridian_control_wire::members::MemberChange;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentRequest};
-use serde_json::Value;
+use meridian_control_replication::command::{RegisterChange, Condition};
+use meridian_control_replication::raft::engine::Replication;
+use meridian_control_replication::store::{OperationError, ReadLevel};
 
 use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
 use crate::api::admin::membership_error;
@@ -24,9 +27,6 @@ use crate::api::consistency::store_error;
 use crate::api::route::{Call, Route};
 use crate::context::Context;
 use crate::joins::ROSTER;
-use crate::replication::command::{RegisterChange, Condition};
-use crate::replication::raft::engine::Replication;
-use crate::replication::store::{OperationError, ReadLevel};
 
 /// The prefix of the registers that mark drained edges. They outlast a registration, so a restart keeps a drain.
 const DRAINED: &str = "drained-edge/";

@@ -4,12 +4,12 @@
 //! # Invariants
 //! - A failure to write the history never fails the change of the site, which may be urgent.
 
+use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::sys;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
-use serde_json::Value;
 
 use crate::api::consistency::store_error;
 use crate::api::site_secrets::read_stored;

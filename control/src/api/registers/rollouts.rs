@@ -12,16 +12,13 @@ use meridian_config::edge::Site;
 use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, Region};
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::rollout::{
-    AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts,
-    RolloutRequest, RolloutRegion, RolloutState, RolloutStatus, StoredRollout,
-};
+use meridian_control_wire::rollout::{AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts, RolloutRequest, RolloutRegion, RolloutState, RolloutStatus, StoredRollout};
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::validation::check_code_exists;

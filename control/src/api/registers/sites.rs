@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 
 use http::StatusCode;
+use serde_json::{Value, json};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::diff::format_diff;
 use meridian_config::edge::Site;
@@ -16,7 +17,7 @@ use meridian_config::edge::site_json::{format_site_file, without_defaults};
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
-use meridian_control_front::api_error::ApiError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::tokens::Grant;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
@@ -27,11 +28,10 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{NewValue, SingleValue};
 use meridian_control_wire::rollout::RolloutState;
 use meridian_control_wire::selector::Selector;
-use meridian_control_wire::site_history::{
-    RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision,
-};
+use meridian_control_wire::site_history::{RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision};
 use meridian_control_wire::site_purge::pick_host;
-use serde_json::{Value, json};
+use meridian_control_replication::command::{RegisterChange, Condition, PurgeRequest, CommandRejection};
+use meridian_control_replication::store::OperationError;
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::validation::check_code_exists;
@@ -44,8 +44,6 @@ use crate::api::registers::rollouts::driver::RolloutDriver;
 use crate::api::route::{ServedBy, Call, RouteData, Levels, Route};
 use crate::api::site_secrets::{SecretsMode, parse_site, client_value};
 use crate::context::Context;
-use crate::replication::command::{RegisterChange, Condition, PurgeRequest, CommandRejection};
-use crate::replication::store::OperationError;
 use crate::reencryption::SITE;
 use crate::site_history::History;
 use crate::site_history::revisions::{Record, Revisions};

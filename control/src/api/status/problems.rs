@@ -9,10 +9,10 @@ use meridian_control_wire::node_problem::{NodeProblem, Problems};
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{EdgeState, Intent};
+use meridian_control_replication::quorum_status::ReplicationView;
 
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
-use crate::replication::quorum_status::ReplicationView;
 
 /// Max log entries that a replica may lag behind under load.
 const MAX_LAG: u64 = 1_000;
@@ -137,9 +137,9 @@ fn check_certificates(certificates: &[CertificateStatus], problems: &mut Problem
 mod tests {
     use meridian_control_wire::node_problem::Problems;
     use meridian_control_wire::replica_status::CertificateStatus;
+    use meridian_control_replication::quorum_status::{ReplicationView, PeerView};
 
     use super::{check_certificates, check_replication};
-    use crate::replication::quorum_status::{ReplicationView, PeerView};
 
     fn list_codes(problems: Problems) -> String {
         let list = problems.into_list().into_iter();

@@ -12,11 +12,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tokio::sync::watch;
-
-use crate::replication::ap::registers::Registers;
-use crate::replication::ap::siblings::Register;
-use crate::replication::ap::store::ApStore;
-use crate::replication::store::is_sent_to_edges;
+use meridian_control_replication::ap::registers::Registers;
+use meridian_control_replication::ap::siblings::Register;
+use meridian_control_replication::ap::store::ApStore;
+use meridian_control_replication::store::is_sent_to_edges;
 
 /// Sites by key; `None` for a removed one.
 pub(crate) type Sites = BTreeMap<String, Option<Value>>;
@@ -78,10 +77,10 @@ mod tests {
     use std::cell::Cell;
 
     use serde_json::json;
+    use meridian_control_replication::ap::siblings::Write;
+    use meridian_control_replication::ap::vector::{Dot, Vector};
 
     use super::*;
-    use crate::replication::ap::siblings::Write;
-    use crate::replication::ap::vector::{Dot, Vector};
 
     fn write(registers: &mut Registers, name: &str, value: Option<u64>) {
         let mut register = Register::default();

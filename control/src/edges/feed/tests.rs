@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 use meridian_config::control::{Control, Stream};
 use meridian_config::load::parse;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::frame::{Frame, FrameDecoder};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use meridian_control_replication::command::PurgeRequest;
+use meridian_control_replication::edge_observer::Unwatched;
+use meridian_control_replication::single;
+use meridian_control_replication::store::{ControlStore, LogPosition};
 
 use super::{Broadcaster, StreamStart};
 use crate::metrics::ControlMetrics;
-use crate::replication::command::PurgeRequest;
-use crate::replication::edge_observer::Unwatched;
-use crate::replication::single;
-use crate::replication::store::{ControlStore, LogPosition};
 
 #[tokio::test]
 async fn catches_up_with_100000_purges() {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_front::steering::nearest_edge::rendezvous_score;
+use meridian_control_steering::nearest_edge::rendezvous_score;
 use meridian_control_wire::outage::Verdict;
 
 use crate::outage::{Edge, UrlList};

@@ -1,6 +1,6 @@
 //! Reports from scripted edges.
 
-use meridian_control_front::steering::nearest_edge::rendezvous_score;
+use meridian_control_steering::nearest_edge::rendezvous_score;
 use meridian_control_wire::outage::{MAX_URLS, Verdict};
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
 

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{check, parse_unchecked};
 use meridian_config::origin_url::Transport;
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::explain::Explanation;
-use meridian_edge::error::RunError;
+use meridian_edge_base::error::RunError;
 use meridian_edge::{TestBench, EdgeTotals};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::client::{Client, encode_query};
 use crate::error::{CommandError, error_chain};

@@ -7,10 +7,10 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
+use meridian_edge_proxy::site::counters::LagAction;
 
 use crate::admin::metrics::{EdgeCollector, write_counter, write_gauge, load};
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::site::counters::LagAction;
 
 impl EdgeCollector {
     /// The age of the purge state; infinite before the first purges are known. An edge without a

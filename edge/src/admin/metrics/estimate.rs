@@ -2,14 +2,14 @@
 
 use std::fmt;
 
-use meridian_control_wire::edge_status::{DiskHitRatioEstimate, HitRatioEstimate};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
+use meridian_control_wire::edge_status::{DiskHitRatioEstimate, HitRatioEstimate};
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::state::Edge;
 
 use crate::admin::metrics::EdgeCollector;
-use crate::site::outcome::Outcome;
-use crate::state::Edge;
 
 /// The hit ratio since the start and its estimates; empty while there is too little data.
 #[derive(Default)]

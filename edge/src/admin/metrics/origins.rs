@@ -6,13 +6,13 @@ use std::fmt;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::resilience::breaker::{BreakerPhase, TransitionReason};
+use meridian_edge_upstream::resilience::guard::UpstreamGuard;
 
 use crate::admin::metrics::{EdgeCollector, load};
 use crate::admin::series_limit::{Labels, SeriesLimit};
-use crate::error::FetchError;
-use crate::upstream::Upstream;
-use crate::upstream::resilience::breaker::{BreakerPhase, TransitionReason};
-use crate::upstream::resilience::guard::UpstreamGuard;
 
 impl EdgeCollector {
     pub(super) fn encode_origins(

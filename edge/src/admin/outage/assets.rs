@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use http::Uri;
-use meridian_control_node::sys;
 use url::{Position, Url};
-
-use crate::access_rules::function::decode::decode_bytes;
-use crate::site::Site;
-use crate::state::Edge;
-use crate::store::header_lines::HeaderFormat as _;
-use crate::store::key::resource;
-use crate::store::{MAX_LAST_RESORT_SIZE, CacheObject};
+use meridian_control_node::sys;
+use meridian_edge_proxy::access_rules::function::decode::decode_bytes;
+use meridian_edge_proxy::site::Site;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
+use meridian_edge_cache::store::key::resource;
+use meridian_edge_cache::store::{MAX_LAST_RESORT_SIZE, CacheObject};
 
 const MAX_ASSETS: usize = 200;
 const MAX_URL_LENGTH: usize = 2_048;

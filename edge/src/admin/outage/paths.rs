@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use http::Uri;
 use meridian_control_node::sys;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::host::without_port;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::state::miss_count::strip_query;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{is_subkey, resource};
 
 use crate::admin::handlers::parse_target;
-use crate::http::destination::Destination;
-use crate::http::host::without_port;
-use crate::purge::epochs::PurgeState;
-use crate::state::Edge;
-use crate::state::miss_count::strip_query;
-use crate::store::CacheObject;
-use crate::store::key::{is_subkey, resource};
 
 /// By path, then by site and host: the newest response in memory, preferably without a query.
 #[derive(Default)]

@@ -5,22 +5,22 @@ use std::time::Duration;
 use http::{Method, StatusCode, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
-use meridian_edge_rules::decide::{Decision, Lookup};
-use meridian_edge_rules::exchange::RequestView;
-use meridian_edge_rules::fallback::FallbackCause;
-use meridian_edge_rules::last_resort::is_last_resort_status;
-use meridian_edge_rules::time::Now;
+use meridian_edge_semantics::decide::{Decision, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::last_resort::is_last_resort_status;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_proxy::range::slices::has_all_slices;
+use meridian_edge_proxy::site::evaluate;
+use meridian_edge_proxy::site::fallback::{Fallback, find_last_resort_time};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key_history::RemovalCause;
 
 use crate::admin::resolve::{ProbeRequest, ResolvedUrl};
-use crate::http::destination::Destination;
-use crate::range::slices::has_all_slices;
-use crate::site::evaluate;
-use crate::site::fallback::{Fallback, find_last_resort_time};
-use crate::state::Edge;
-use crate::store::CacheObject;
-use crate::store::header_lines::HeaderFormat as _;
-use crate::store::key::CacheKey;
-use crate::store::key_history::RemovalCause;
 
 pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }

@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use meridian_control_node::sys;
 use meridian_control_wire::frame::Frame;
-
-use crate::state::Edge;
+use meridian_edge_proxy::state::Edge;
 
 /// Frames that wait for a swap of the sites. The first one changes a site or code.
 #[derive(Default)]

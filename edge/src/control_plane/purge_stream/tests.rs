@@ -4,18 +4,18 @@ mod batches;
 
 use std::path::Path;
 
+use serde_json::json;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Hello;
-use serde_json::json;
+use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_cache::purge::disk_validity::DiskUsability;
+use meridian_edge_cache::purge::selector::{Resource, Selector};
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 
 use super::*;
 use crate::control_plane::resume::resume;
-use crate::purge::control_lag::ControlLag;
-use crate::purge::disk_validity::DiskUsability;
-use crate::purge::selector::{Resource, Selector};
 use crate::run::build_edge;
-use crate::sys::clock::{SharedClock, SystemClock};
 
 const HEAD: &str = "name = 'e'\nregion = 'fra'\nlisten = '127.0.0.1:1'\nadmin = '127.0.0.1:2'\n\
                     [peers]\no = 'o:1'\nc = 'c:1'\n[[origin]]\nname = 'o'\n\

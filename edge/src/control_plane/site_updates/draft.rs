@@ -16,6 +16,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use serde_json::Value;
+use tracing::info;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig, Upstream};
 use meridian_config::load;
 use meridian_config::tls::CertificateSource;
@@ -23,17 +25,12 @@ use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
-use serde_json::Value;
-use tracing::info;
+use meridian_edge_proxy::site::Sites;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
-use crate::control_plane::site_updates::{
-    SITE_PREFIX, REJECTED, SiteUpdateError, SiteRegistry, count_origins, classify_fail_closed, list_outdated_sites, report_rejection,
-    list_rekeyed_sites, key_fingerprints,
-};
-use crate::site::Sites;
-use crate::state::Edge;
+use crate::control_plane::site_updates::{SITE_PREFIX, REJECTED, SiteUpdateError, SiteRegistry, count_origins, classify_fail_closed, list_outdated_sites, report_rejection, list_rekeyed_sites, key_fingerprints};
 
 /// Pseudo host of the default site. No real host is empty.
 const DEFAULT_HOST: &str = "";

@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_tls::client_tls::ClientTls;
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 
-use crate::control_plane::site_updates::strip_sites;
-use crate::control_plane::site_updates::{SiteUpdateError, SiteRegistry, function_files};
-use crate::error::RunError;
-use crate::state::Edge;
+use crate::control_plane::site_updates::{strip_sites, SiteUpdateError, SiteRegistry, function_files};
 
 /// The source named in violations if the file is only invalid together with the sites of the
 /// control plane.

@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
+use serde_json::Value;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::{ROLLOUT_PREFIX, StoredRollout};
-use serde::Deserialize;
-use serde_json::Value;
+use meridian_edge_proxy::state::Edge;
 
 use crate::control_plane::site_updates::{SITE_PREFIX, SiteRegistry};
-use crate::state::Edge;
 
 impl SiteRegistry {
     /// The rollouts among `frames` that reach this edge, as plain changes of their sites.

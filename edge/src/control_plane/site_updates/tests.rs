@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+
 use super::*;
 use crate::run::build_edge;
-use crate::sys::clock::{SharedClock, SystemClock};
 
 const HEAD: &str = "name = \"e\"\nregion = \"fra\"\nlisten = \"127.0.0.1:1\"\n\
                     admin = \"127.0.0.1:2\"\n[peers]\no = \"o:1\"\nc = \"c:1\"\n\

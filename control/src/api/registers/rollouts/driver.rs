@@ -9,21 +9,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_config::control::consistency::DataClass;
-use meridian_control_front::api_error::ApiError;
-use meridian_control_node::sys;
-use meridian_control_tls::encrypted_sites::reencrypt_secrets;
-use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
+use meridian_config::control::consistency::DataClass;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_node::sys;
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
+use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
+use meridian_control_replication::command::{RegisterChange, Condition, Revision};
 
 use crate::api::validation::check_code_exists;
 use crate::api::config::site_recorder::SiteRecorder;
 use crate::api::consistency::store_error;
 use crate::api::site_secrets::parse_site;
 use crate::context::Context;
-use crate::replication::command::{RegisterChange, Condition, Revision};
 use crate::rollout_plan::Decision;
 use crate::reencryption::SITE;
 

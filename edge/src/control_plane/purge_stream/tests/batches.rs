@@ -2,11 +2,11 @@
 
 use std::sync::atomic::AtomicU64;
 
-use meridian_edge_rules::time::Now;
 use serde_json::Value;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::sys::clock::Clock;
 
 use super::*;
-use crate::sys::clock::Clock;
 
 #[derive(Debug)]
 struct TestClock {

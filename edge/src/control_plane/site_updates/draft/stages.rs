@@ -9,15 +9,15 @@
 
 use std::sync::atomic::Ordering;
 
+use serde::Deserialize;
+use serde_json::Value;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
-use serde::Deserialize;
-use serde_json::Value;
+use meridian_edge_proxy::site::stage::RolloutStage;
 
 use crate::control_plane::site_updates::draft::Draft;
 use crate::control_plane::site_updates::{REJECTED, SiteUpdateError, report_rejection};
-use crate::site::stage::RolloutStage;
 
 impl Draft<'_> {
     /// Applies the register with the rollout of the site `name`. Repeating it changes nothing.

@@ -1,0 +1,208 @@
+//! The effective value of a register with conflicting siblings: merge rules per field. Pure.
+//!
+//! The siblings stay; this value applies until a client resolves them. A field without a rule keeps
+//! its value from before the conflict.
+//!
+//! # Invariants
+//! - Equal siblings and rules give equal values, so replicas need not communicate.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+use meridian_config::control::ap::MergeRule;
+use meridian_config::edge::site_json::is_site;
+use meridian_config::units::{ByteSize, HumanDuration};
+
+use crate::ap::siblings::Register;
+
+/// Words for [`MergeRule::Safest`], the safest first.
+const SAFEST: [&str; 8] =
+    ["drained", "down", "deny", "fail_closed", "revalidate", "degraded", "allow", "active"];
+
+/// Merge rules by path of the field.
+pub(crate) type MergeRules = BTreeMap<String, MergeRule>;
+
+/// The effective value of the register `key`, always a valid site. `None` if there is none.
+pub(crate) fn effective_value(key: &str, register: &Register, rules: &MergeRules) -> Option<Value> {
+    let value = merge_register(register, rules);
+    let (Some(name), Some(site)) = (key.strip_prefix("site/"), &value) else { return value };
+    if register.is_in_conflict() && !is_site(name, site) {
+        return register.fork().and_then(|fork| fork.value.clone());
+    }
+    value
+}
+
+/// The merged value of `register`.
+fn merge_register(register: &Register, rules: &MergeRules) -> Option<Value> {
+    let values: Vec<Option<&Value>> =
+        register.siblings().iter().map(|sibling| sibling.value.as_ref()).collect();
+    let before = register.fork().and_then(|fork| fork.value.as_ref());
+    merge_values(&values, before, &mut Vec::new(), rules)
+}
+
+/// The rule of the field at `path`: the longest matching pattern; `*` matches one name.
+fn find_rule(path: &[&str], rules: &MergeRules) -> Option<MergeRule> {
+    let is_match = |pattern: &str| {
+        let names = pattern.split('.');
+        names.clone().count() == path.len()
+            && names.zip(path).all(|(name, field)| name == "*" || name == *field)
+    };
+    let found = rules.iter().filter(|(pattern, _)| is_match(pattern));
+    // Fewer stars win, then the order of the table.
+    found.min_by_key(|(pattern, _)| pattern.matches('*').count()).map(|(_, rule)| *rule)
+}
+
+fn merge_values<'v>(
+    values: &[Option<&'v Value>],
+    before: Option<&'v Value>,
+    path: &mut Vec<&'v str>,
+    rules: &MergeRules,
+) -> Option<Value> {
+    let first = values.first().copied().flatten();
+    if values.iter().all(|value| *value == first) {
+        return first.cloned();
+    }
+    let present: Vec<&Value> = values.iter().copied().flatten().collect();
+    let previous = || before.cloned();
+    match find_rule(path, rules) {
+        Some(MergeRule::Hold) => previous(),
+        Some(MergeRule::Min) => pick_extreme(&present, Ordering::Less).or_else(previous),
+        Some(MergeRule::Max) => pick_extreme(&present, Ordering::Greater).or_else(previous),
+        Some(MergeRule::Safest) => pick_safest(&present).or_else(previous),
+        Some(MergeRule::Union) => merge_union(&present).or_else(previous),
+        None => {
+            let objects: Option<Vec<&Map<String, Value>>> =
+                values.iter().map(|value| value.and_then(Value::as_object)).collect();
+            let Some(objects) = objects else { return previous() };
+            let mut fields: Vec<&'v String> = objects.iter().flat_map(|one| one.keys()).collect();
+            fields.sort_unstable();
+            fields.dedup();
+            let mut all = Map::new();
+            for field in fields {
+                let values: Vec<_> = objects.iter().map(|one| one.get(field)).collect();
+                path.push(field);
+                let value = merge_values(&values, before.and_then(|old| old.get(field)), path, rules);
+                path.pop();
+                all.extend(value.map(|value| (field.clone(), value)));
+            }
+            Some(Value::Object(all))
+        }
+    }
+}
+
+/// A number, duration or size, for comparisons.
+fn to_number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Number(number) => number.as_f64(),
+        Value::String(text) => {
+            let span = text.parse::<HumanDuration>().ok().map(|span| span.get().as_secs_f64());
+            let size = || text.parse::<ByteSize>().ok().map(|size| size.to_usize() as f64);
+            span.or_else(size)
+        }
+        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+/// The minimum or maximum, as given by `wanted`. `None` if the values cannot be compared.
+fn pick_extreme(values: &[&Value], wanted: Ordering) -> Option<Value> {
+    let mut best: Option<(f64, &Value)> = None;
+    for value in values {
+        let measure = to_number(value)?;
+        if best.is_none_or(|(best, _)| measure.total_cmp(&best) == wanted) {
+            best = Some((measure, value));
+        }
+    }
+    best.map(|(_, value)| value.clone())
+}
+
+/// The most restrictive value: by word, `false` before `true`, else the shortest duration or
+/// smallest number.
+fn pick_safest(values: &[&Value]) -> Option<Value> {
+    let word = |value: &&&Value| {
+        let text = value.as_str()?;
+        SAFEST.iter().position(|word| *word == text)
+    };
+    if values.iter().all(|value| word(&value).is_some()) {
+        return values.iter().min_by_key(word).map(|value| (*value).clone());
+    }
+    if values.iter().all(|value| value.is_boolean()) {
+        return Some(Value::Bool(values.iter().all(|value| value.as_bool() == Some(true))));
+    }
+    pick_extreme(values, Ordering::Less)
+}
+
+/// The elements of all lists without duplicates, in a fixed order.
+fn merge_union(values: &[&Value]) -> Option<Value> {
+    let mut all: Vec<(String, &Value)> = Vec::new();
+    for value in values {
+        all.extend(value.as_array()?.iter().map(|element| (element.to_string(), element)));
+    }
+    all.sort_by(|one, other| one.0.cmp(&other.0));
+    all.dedup_by(|one, other| one.0 == other.0);
+    Some(Value::Array(all.into_iter().map(|(_, element)| element.clone()).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_config::control::ap::MergeRule;
+    use serde_json::{Value, json};
+
+    use super::{MergeRules, merge_values};
+
+    #[test]
+    fn fields_merge_by_rule_or_keep_their_value() {
+        let rules: MergeRules = [
+            ("lifetime", MergeRule::Min),
+            ("room", MergeRule::Max),
+            ("hosts", MergeRule::Union),
+            ("state", MergeRule::Safest),
+            ("open", MergeRule::Safest),
+            ("by_path.*.lifetime", MergeRule::Max),
+            ("whole", MergeRule::Hold),
+        ]
+        .map(|(path, rule)| (path.to_owned(), rule))
+        .into();
+        let before = json!({"name": "old", "whole": {"a": 0}, "room": 1});
+        let rows = [
+            (json!({"lifetime": "1m"}), json!({"lifetime": "50s"}), json!({"lifetime": "50s"})),
+            (json!({"room": "1MiB"}), json!({"room": "2KiB"}), json!({"room": "1MiB"})),
+            (json!({"room": 3}), json!({"room": []}), json!({"room": 1})),
+            (json!({"hosts": ["b", "a"]}), json!({"hosts": ["c", "a"]}), {
+                json!({"hosts": ["a", "b", "c"]})
+            }),
+            (json!({"state": "active"}), json!({"state": "drained"}), json!({"state": "drained"})),
+            (json!({"open": true}), json!({"open": false}), json!({"open": false})),
+            (
+                json!({"by_path": {"x": {"lifetime": 1}, "y": {"lifetime": 7}}}),
+                json!({"by_path": {"x": {"lifetime": 2}, "y": {"lifetime": 7}}}),
+                json!({"by_path": {"x": {"lifetime": 2}, "y": {"lifetime": 7}}}),
+            ),
+            (json!({"name": "a", "same": 1}), json!({"name": "b", "same": 1}), {
+                json!({"name": "old", "same": 1})
+            }),
+            (json!({"whole": {"a": 1}}), json!({"whole": {"b": 1}}), json!({"whole": {"a": 0}})),
+            (json!({"new": 1}), json!({}), json!({})),
+        ];
+        for (one, other, want) in rows {
+            for values in [[Some(&one), Some(&other)], [Some(&other), Some(&one)]] {
+                let found = merge_values(&values, Some(&before), &mut Vec::new(), &rules);
+                assert_eq!(found.as_ref(), Some(&want), "{one} and {other}");
+            }
+        }
+    }
+
+    #[test]
+    fn unmergeable_values_stay_unchanged() {
+        let (one, other, before) = (json!(1), json!("x"), json!("before"));
+        let both = |values: &[Option<&Value>]| {
+            merge_values(values, Some(&before), &mut Vec::new(), &MergeRules::new())
+        };
+        assert_eq!(both(&[Some(&one), Some(&other)]), Some(before.clone()));
+        assert_eq!(both(&[Some(&one), None]), Some(before.clone()));
+        assert_eq!(both(&[Some(&one), Some(&one)]), Some(one.clone()));
+        assert_eq!(both(&[None, None]), None);
+        let none = merge_values(&[Some(&one), None], None, &mut Vec::new(), &MergeRules::new());
+        assert_eq!(none, None);
+    }
+}

@@ -1,0 +1,356 @@
+//! Commands and their results: the same in every engine, on disk and between replicas.
+//!
+//! Engines decide the order and the durability. `machine` executes commands.
+//!
+//! # Invariants
+//! - A batch holds every input except the state: time, random numbers and limits. Equal states that
+//!   apply equal batches stay equal.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+use meridian_config::units::{NodeName, Region};
+use meridian_control_node::tokens::Fingerprint;
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::{EdgeState, Intent, Registration};
+
+use crate::version;
+
+/// Commands that become durable together: one entry of a replicated log, one sync.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    /// Time of the proposal on the proposer's `SteadyClock`, by which keys expire: milliseconds
+    /// since 1970. Applied time never goes back: an earlier value is treated as the latest one
+    /// applied.
+    pub(crate) at_ms: u64,
+    /// Wall-clock time for display, which may go back. `None` in batches of earlier versions, which
+    /// also ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) date_ms: Option<u64>,
+    /// The proposer's configured limits.
+    pub(crate) bounds: StateLimits,
+    pub(crate) orders: Vec<Command>,
+    /// From now on, every member can read this version; 0 if that did not change. See `version`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) agreed: u64,
+}
+
+/// Limits of the state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateLimits {
+    /// Entries in the log.
+    pub(crate) keep: u32,
+    /// Bytes of the entries in the log. Earlier versions neither write nor enforce it: they keep
+    /// more entries until they are upgraded.
+    #[serde(default = "any_size")]
+    pub(crate) keep_size: u64,
+    /// Selectors of purges that left the log.
+    pub(crate) folded: u32,
+    /// Idempotency keys.
+    pub(crate) keys: u32,
+    /// Milliseconds for which a key is remembered.
+    pub(crate) key_expiry_ms: u64,
+    pub(crate) registers: u32,
+    pub(crate) edges: u32,
+}
+
+/// A change of the state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Command {
+    Purge {
+        request: PurgeRequest,
+        /// Random; distinguishes the purge's id from those of other histories.
+        nonce: u64,
+    },
+    Change(RegisterChange),
+    Edge(EdgeChange),
+    /// Begins a new incarnation: see `incarnations`.
+    Begin {
+        /// From the clock and a random number, so never used before.
+        life: u64,
+        /// The cluster's id, if it has none yet.
+        cluster: [u8; 16],
+    },
+}
+
+impl Command {
+    /// The version required to read it.
+    pub(crate) fn required_version(&self) -> u64 {
+        match self {
+            Self::Purge { request, .. } => {
+                version::for_purge(&request.order.selectors, request.order.site.as_deref())
+            }
+            Self::Change(change) => version::for_value(&change.key, change.value.as_ref()),
+            Self::Edge(_) | Self::Begin { .. } => version::FIRST_VERSION,
+        }
+    }
+}
+
+/// A purge.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PurgeRequest {
+    pub order: PurgeSpec,
+    /// Name of the token.
+    pub by: String,
+    pub key: Option<IdempotencyKey>,
+}
+
+/// An `Idempotency-Key`, and the request that it was first used with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdempotencyKey {
+    /// Hash of the key.
+    pub key: [u8; 32],
+    /// Hash of the request.
+    pub fingerprint: [u8; 32],
+}
+
+/// A change of a register.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RegisterChange {
+    pub key: String,
+    /// `None` deletes the register. `null` is a normal value.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub value: Option<Value>,
+    pub condition: Condition,
+    /// Name of the token.
+    pub by: String,
+}
+
+/// A condition for the change (RFC 9110 §13.1).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// Unconditional.
+    Any,
+    /// The register exists.
+    Exists,
+    /// It does not exist.
+    Absent,
+    /// Its revision is one of these.
+    Revisions(Vec<u64>),
+}
+
+/// A change of the registered edges, or of an operator's intent for a region.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EdgeChange {
+    /// Registers an edge. A known edge keeps its state, so that registering again does not make it
+    /// healthy.
+    Enrol { registration: Box<Registration>, secret: Fingerprint },
+    /// Removes the edge with this name, if it exists.
+    Remove(NodeName),
+    /// Sets the operator's intent for a region.
+    Intend {
+        region: Region,
+        intent: Intent,
+        /// The region may have no edge yet, because the proposer knows its location.
+        #[serde(default)]
+        ahead: bool,
+    },
+    /// Records the states of edges, and removes edges whose heartbeats have expired.
+    Keep {
+        states: Vec<EdgeRecord>,
+        /// With the fingerprint of its secret: an edge that has registered again stays.
+        expired: Vec<(NodeName, Fingerprint)>,
+    },
+}
+
+/// The state of an edge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EdgeRecord {
+    pub name: NodeName,
+    pub state: EdgeState,
+    /// Last heartbeat: milliseconds since 1970.
+    pub heard_at_ms: u64,
+}
+
+/// The result of a command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    Purged(AcceptedPurge),
+    Changed(Arc<Revision>),
+    /// Whether the name was already registered.
+    Enrolled {
+        known: bool,
+    },
+    /// `None` if the edge did not exist.
+    Removed(Option<Box<Registration>>),
+    Intended,
+    /// The removed edges.
+    Kept(Vec<NodeName>),
+    Begun,
+    Refused(CommandRejection),
+}
+
+/// An accepted purge.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedPurge {
+    pub id: String,
+    pub seq: u64,
+    /// An earlier request with the same key created it.
+    pub replayed: bool,
+}
+
+/// The value of a register.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Revision {
+    /// `None` if it was deleted. `null` is a normal value.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub value: Option<Value>,
+    /// The entry that wrote it.
+    pub seq: u64,
+}
+
+/// Why a command has no effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum CommandRejection {
+    /// The key was used with another request.
+    #[error("this Idempotency-Key was used with a different request")]
+    Mismatch,
+    /// The condition does not match.
+    #[error("the key has {}", match found {
+        Some(revision) => format!("revision {revision}"),
+        None => "no value".to_owned(),
+    })]
+    Conflict {
+        /// The current revision.
+        found: Option<u64>,
+    },
+    /// The condition requires that it does not exist.
+    #[error("the configuration key already exists")]
+    There,
+    /// The register does not exist.
+    #[error("configuration key not found")]
+    Absent,
+    /// There are too many registers.
+    #[error("limit of journal.max_registers reached")]
+    Full,
+    /// There are too many edges.
+    #[error("limit of limits.max_edges reached")]
+    EdgesFull,
+    /// The region is unknown.
+    #[error("unknown region")]
+    UnknownRegion,
+}
+
+fn any_size() -> u64 {
+    u64::MAX
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// Keeps an explicit `null` as a value; only an absent field becomes `None`.
+pub(crate) fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(from).map(Some)
+}
+
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} orders of {}", self.orders.len(), self.at_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_node::tokens::Fingerprint;
+    use serde::Serialize;
+    use serde::de::DeserializeOwned;
+    use serde_json::json;
+
+    use super::{
+        AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome,
+        PurgeSpec, PurgeRequest, CommandRejection, IdempotencyKey, Revision,
+    };
+
+    fn comes_back<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) {
+        let text = serde_json::to_string(value).unwrap();
+        assert_eq!(&serde_json::from_str::<T>(&text).unwrap(), value, "{text}");
+    }
+
+    fn orders() -> Vec<Command> {
+        let registration = json!({"name": "fra-1", "region": "fra", "city": "", "url": "http://a",
+            "location": [50.0, 8.5], "admin": "http://b"});
+        let registration = serde_json::from_value(registration).unwrap();
+        let secret = Fingerprint::from_secret("0123456789abcdef");
+        let purge: PurgeSpec = serde_json::from_value(json!({"tag": "a", "soft": true})).unwrap();
+        let key = Some(IdempotencyKey { key: [1; 32], fingerprint: [2; 32] });
+        let name = || "fra-1".parse().unwrap();
+        let record = EdgeRecord {
+            name: name(),
+            state: meridian_control_wire::EdgeState::Healthy,
+            heard_at_ms: 5,
+        };
+        let intent = meridian_control_wire::Intent::Drained;
+        let change = |condition| {
+            let (key, value) = ("site/a".to_owned(), Some(json!({"a": [1, null]})));
+            Command::Change(RegisterChange { key, value, condition, by: "ops".to_owned() })
+        };
+        let value = |value| {
+            let (key, condition) = ("a".to_owned(), Condition::Any);
+            Command::Change(RegisterChange { key, value, condition, by: "ops".to_owned() })
+        };
+        vec![
+            Command::Purge {
+                request: PurgeRequest { order: purge, by: "ci".to_owned(), key },
+                nonce: u64::MAX,
+            },
+            change(Condition::Any),
+            change(Condition::Revisions(vec![1, 2])),
+            value(Some(json!(null))), // null is not the same as absent
+            value(None),
+            Command::Edge(EdgeChange::Enrol { registration, secret }),
+            Command::Edge(EdgeChange::Remove(name())),
+            Command::Edge(EdgeChange::Intend {
+                region: "fra".parse().unwrap(),
+                intent,
+                ahead: true,
+            }),
+            Command::Edge(EdgeChange::Keep {
+                states: vec![record],
+                expired: vec![(name(), secret)],
+            }),
+            Command::Begin { life: 7, cluster: [3; 16] },
+        ]
+    }
+
+    #[test]
+    fn batches_and_outcomes_round_trip() {
+        let bounds = StateLimits {
+            keep: 1,
+            keep_size: 7,
+            folded: 2,
+            keys: 3,
+            key_expiry_ms: 4,
+            registers: 5,
+            edges: 6,
+        };
+        let batch = Batch { at_ms: 9, date_ms: Some(8), bounds, orders: orders(), agreed: 0 };
+        assert_eq!(batch.to_string(), "10 orders of 9");
+        comes_back(&batch);
+        assert!(!serde_json::to_string(&batch).unwrap().contains("agreed"));
+        comes_back(&Batch { date_ms: None, agreed: 2, ..batch });
+        let accepted = AcceptedPurge { id: "1-a".to_owned(), seq: 1, replayed: true };
+        let outcomes = vec![
+            Outcome::Purged(accepted),
+            Outcome::Changed(Revision { value: None, seq: 4 }.into()),
+            Outcome::Changed(Revision { value: Some(json!(null)), seq: 4 }.into()),
+            Outcome::Enrolled { known: true },
+            Outcome::Removed(None),
+            Outcome::Intended,
+            Outcome::Kept(vec!["fra-1".parse().unwrap()]),
+            Outcome::Begun,
+            Outcome::Refused(CommandRejection::Conflict { found: Some(3) }),
+            Outcome::Refused(CommandRejection::EdgesFull),
+            Outcome::Refused(CommandRejection::UnknownRegion),
+        ];
+        comes_back(&outcomes);
+    }
+}

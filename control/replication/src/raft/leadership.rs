@@ -1,0 +1,98 @@
+//! Whether this replica leads.
+
+use openraft::raft::Leader;
+
+use crate::raft::state::{Raft, StateMachine};
+use crate::raft::types::TypeConfig;
+
+/// The current leadership of this replica.
+///
+/// `as_leader` alone relies on the vote on disk, which names a restarted leader until the next
+/// election.
+pub(super) fn leadership(raft: &Raft) -> Option<Leader<TypeConfig, StateMachine>> {
+    if raft.is_leader() { raft.as_leader().ok() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use openraft::alias::{EntryOf, SnapshotOf, VoteOf};
+    use openraft::entry::RaftEntry;
+    use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+    use openraft::network::RPCOption;
+    use openraft::raft::{
+        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    };
+    use openraft::storage::RaftLogStorage;
+    use openraft::{Membership, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+    use meridian_config::control::raft::Raft as Limits;
+
+    use super::*;
+    use crate::disk::MemoryDisk;
+    use crate::raft::engine::raft_config;
+    use crate::raft::snapshot::SnapshotFile;
+    use crate::raft::tests::{append, id, log_on, state_in};
+    use crate::raft::types::Replica;
+
+    /// Other replicas that never answer.
+    struct Mute;
+
+    impl RaftNetworkFactory<TypeConfig> for Mute {
+        type Network = Self;
+
+        async fn new_client(&mut self, _target: u64, _node: &Replica) -> Self {
+            Self
+        }
+    }
+
+    impl RaftNetworkV2<TypeConfig> for Mute {
+        type SnapshotData = SnapshotFile;
+
+        async fn append_entries(
+            &mut self,
+            _request: AppendEntriesRequest<TypeConfig>,
+            _option: RPCOption,
+        ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+            std::future::pending().await
+        }
+
+        async fn vote(
+            &mut self,
+            _request: VoteRequest<TypeConfig>,
+            _option: RPCOption,
+        ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+            std::future::pending().await
+        }
+
+        async fn full_snapshot(
+            &mut self,
+            _vote: VoteOf<TypeConfig>,
+            _snapshot: SnapshotOf<TypeConfig, SnapshotFile>,
+            _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+            _option: RPCOption,
+        ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restarted_leader_does_not_lead() {
+        let (mut log, _writer) = log_on(&MemoryDisk::default()).unwrap();
+        let (node, folder) = (log.node(), tempfile::tempdir().unwrap());
+        let nodes = BTreeMap::from([1, 2, node].map(|one| (one, Replica::default())));
+        let members = Membership::new(vec![BTreeSet::from([1, 2, node])], nodes).unwrap();
+        let vote = VoteOf::<TypeConfig>::new_committed(2, node);
+        log.save_vote(&vote).await.unwrap();
+        append(&mut log, vec![EntryOf::<TypeConfig>::new_membership(id(1, 0), members)]).await;
+
+        let settings = Arc::new(raft_config(&Limits::default(), 3).validate().unwrap());
+        let raft = Raft::build(node, settings, Mute, log, state_in(folder.path())).await.unwrap();
+        raft.run();
+        raft.wait(Some(Duration::from_secs(20))).vote(vote, "it has started").await.unwrap();
+        assert!(raft.as_leader().is_ok(), "the broken variant");
+        assert!(leadership(&raft).is_none());
+    }
+}

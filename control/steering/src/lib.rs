@@ -1,0 +1,13 @@
+//! Chooses the edge for a client. Replicas and front doors share this code, but no state.
+//!
+//! - [`client_location`] locates the client, with a [`prefix_table`] and a GeoIP database ([`geo`])
+//! - [`nearest_edge`] chooses the edge
+//! - [`settings`] has the settings that a reload replaces
+//! - [`api_error`] has the error responses of both
+
+pub mod client_location;
+mod geo;
+pub mod nearest_edge;
+mod prefix_table;
+pub mod settings;
+pub mod api_error;

@@ -1,0 +1,252 @@
+//! Parses tables that map networks to locations, in common hand-written and exported formats.
+//!
+//! | line | means |
+//! | --- | --- |
+//! | `192.0.2.0/24,fra`, `192.0.2.0/24;"Frankfurt"` | a place by code or city |
+//! | `192.0.2.0/24,DE` | a country |
+//! | `192.0.2.0/24,50.03,8.57`, `192.0.2.0/24;50,03;8,57` | latitude and longitude |
+//! | `network;site;region` | names of columns, which may then have any order |
+//! | `192.0.2.0/24 fra;` | as in the `geo` blocks of nginx |
+//!
+//! # Invariants
+//! - Only lines above the first network are headers or titles. Any other line without a network, or
+//!   without a known place, is an error.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use meridian_config::control::Prefix;
+use meridian_config::countries::country_location;
+use meridian_config::places::parse_place;
+use meridian_config::rows::{Row, parse_rows, detect_separator};
+use meridian_config::shared::Location;
+use meridian_config::text::read_text_file;
+use meridian_control_node::error::NodeError;
+
+use crate::geo::MAX_FILE_SIZE;
+
+const NETWORKS: [&str; 7] = ["network", "net", "prefix", "cidr", "subnet", "range", "ip"];
+const PLACES: [&str; 9] =
+    ["from", "place", "pop", "region", "code", "iata", "city", "location", "site"];
+const COUNTRIES: [&str; 4] = ["countryisocode", "countrycode", "country", "isocode"];
+const LATITUDES: [&str; 2] = ["latitude", "lat"];
+const LONGITUDES: [&str; 4] = ["longitude", "lon", "lng", "long"];
+
+/// Length limit of values in errors, in characters.
+const MAX_QUOTED_CHARS: usize = 60;
+
+/// The column indices of a table.
+#[derive(Debug)]
+struct Columns {
+    network: usize,
+    latitude: Option<usize>,
+    longitude: Option<usize>,
+    place: Option<usize>,
+    country: Option<usize>,
+    /// A header row names the columns, so a row's place may be empty.
+    has_header: bool,
+}
+
+/// Reads the networks in `file`. Blocks.
+pub(crate) fn read_prefix_table(file: &Path) -> Result<Vec<Prefix>, NodeError> {
+    let to_error = |why: String| NodeError::LocationFile { file: file.to_owned(), why };
+    let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| to_error(error.to_string()))?;
+    parse_table(&text).map_err(to_error)
+}
+
+fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
+    let first = text.lines().find(|line| !line.trim_start().starts_with('#') && has_network(line));
+    let (mut header, mut columns) = (None, None);
+    let mut found = Vec::new();
+    for row in parse_rows(text, first.and_then(detect_separator)) {
+        let row = split_at_space(row);
+        let line = row.line;
+        if columns.is_none() && row.cells.iter().any(|cell| is_network(cell)) {
+            columns = Some(Columns::detect(header.as_ref(), &row));
+        }
+        let Some(columns) = &columns else {
+            if row.cells.iter().any(|cell| cell.starts_with(|c: char| c.is_ascii_digit())) {
+                return Err(format!("line {line}: {}", describe_bad_row(&row)));
+            }
+            header = Some(row);
+            continue;
+        };
+        found.extend(columns.parse_row(&row).map_err(|rule| format!("line {line}: {rule}"))?);
+    }
+    match (&columns, header, found.is_empty()) {
+        (None, Some(row), _) => Err(format!("line {}: {}", row.line, describe_bad_row(&row))),
+        (Some(_), _, true) => Err("no network has a location".to_owned()),
+        _ => Ok(found),
+    }
+}
+
+/// Whether a line holds a network or an address.
+fn has_network(line: &str) -> bool {
+    line.split([',', ';', '\t', '|', ' ', '"']).any(is_network)
+}
+
+fn is_network(cell: &str) -> bool {
+    cell.split('/').next().is_some_and(|address| address.parse::<IpAddr>().is_ok())
+}
+
+/// Splits a row without separators, apart from one at its end, after its first word.
+fn split_at_space(mut row: Row) -> Row {
+    if let Some((first, rest)) = row.cell(0).split_once([' ', '\t'])
+        && is_network(first)
+        && row.cells.iter().skip(1).all(String::is_empty)
+    {
+        row.cells = vec![first.to_owned(), rest.trim().trim_matches('"').to_owned()];
+    }
+    row
+}
+
+fn describe_bad_row(row: &Row) -> String {
+    let value: String = row.cells.join(",").chars().take(MAX_QUOTED_CHARS).collect();
+    format!("must be a network, a comma and a place, such as 192.0.2.0/24,fra, not {value:?}")
+}
+
+impl Columns {
+    /// Detects the columns from the header row, if there is one, and the first data row.
+    fn detect(header: Option<&Row>, first: &Row) -> Self {
+        let find_column = |all: &[&str]| header.and_then(|header| header.find_column(all));
+        let network = find_column(&NETWORKS)
+            .filter(|column| is_network(first.cell(*column)))
+            .or_else(|| first.cells.iter().position(|cell| is_network(cell)))
+            .unwrap_or(0);
+        let columns = Self {
+            network,
+            latitude: find_column(&LATITUDES),
+            longitude: find_column(&LONGITUDES),
+            place: find_column(&PLACES),
+            country: find_column(&COUNTRIES),
+            has_header: true,
+        };
+        if columns.place.or(columns.country).or(columns.latitude.and(columns.longitude)).is_some() {
+            return columns;
+        }
+        // The place is in the column after the network, or in the first one.
+        let next = if network + 1 < first.cells.len() { network + 1 } else { 0 };
+        Self {
+            network,
+            latitude: Some(next),
+            longitude: Some(next + 1),
+            place: Some(next),
+            country: None,
+            has_header: false,
+        }
+    }
+
+    /// The network in `row`; `None` if its place is unknown.
+    fn parse_row(&self, row: &Row) -> Result<Option<Prefix>, String> {
+        let cell = |column: Option<usize>| column.map_or("", |column| row.cell(column));
+        let net = row.cell(self.network);
+        if !is_network(net) {
+            return Err(describe_bad_row(row));
+        }
+        let from = if let (Some(latitude), Some(longitude)) =
+            (parse_degrees(cell(self.latitude)), parse_degrees(cell(self.longitude)))
+        {
+            format!("{latitude},{longitude}")
+        } else if self.is_place(cell(self.place)) {
+            cell(self.place).to_owned()
+        } else if country_location(cell(self.country)).is_some() {
+            cell(self.country).to_owned()
+        } else {
+            let mut given: Vec<usize> = [self.place, self.country, self.latitude, self.longitude]
+                .into_iter()
+                .flatten()
+                .filter(|column| !row.cell(*column).is_empty())
+                .collect();
+            given.dedup(); // without names, the place and the latitude have one column
+            if given.is_empty() {
+                return if self.has_header { Ok(None) } else { Err(describe_bad_row(row)) };
+            }
+            let from =
+                given.into_iter().map(|column| row.cell(column)).collect::<Vec<_>>().join(",");
+            let from: String = from.chars().take(MAX_QUOTED_CHARS).collect();
+            let rule = "is neither the code of a place nor a city, a country such as \"DE\", or \
+                        latitude,longitude";
+            return Err(format!("{from:?} {rule}"));
+        };
+        let prefix = Prefix { net: net.to_owned(), from };
+        prefix.network()?;
+        match prefix.location() {
+            Some(_) => Ok(Some(prefix)),
+            None => Err(format!("{:?} is not a valid latitude and longitude", prefix.from)),
+        }
+    }
+
+    fn is_place(&self, text: &str) -> bool {
+        let is_country = self.country.is_none() && country_location(text).is_some();
+        parse_place(text).is_some() || is_country || text.parse::<Location>().is_ok()
+    }
+}
+
+/// Degrees with a decimal point or comma, and any minus sign.
+fn parse_degrees(text: &str) -> Option<f64> {
+    text.replace(',', ".").replace('\u{2212}', "-").parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_config::control::Prefix;
+    use meridian_config::shared::Location;
+
+    use super::{parse_table, read_prefix_table};
+
+    const FRA: Location = Location(50.03, 8.57);
+
+    #[test]
+    fn tables_are_read_as_people_save_them() {
+        let tables = [
+            "192.0.2.0/24,fra\n198.51.100.0/24,1.5,-2\n",
+            "192.0.2.0/24,FRA\r\n198.51.100.0/24, 1.5, -2\r\n",
+            "192.0.2.0/24;Frankfurt\n198.51.100.0/24;1,5;\u{2212}2,0\n",
+            "192.0.2.0/24\tfra\n198.51.100.0/24\t1.5\t-2\n",
+            "192.0.2.0/24 fra;\n198.51.100.0/24 \"1.5,-2\";\n",
+            "\"192.0.2.0/24\",\"fra\"\n\"198.51.100.0/24\",\"1.5,-2\"\n",
+            "network,region\n192.0.2.0/24,fra\n198.51.100.0/24,\"1.5,-2\"\n",
+            "Offices in 2026\n\nCity;Network;Since\nfra;192.0.2.0/24;7\n1.5,-2;198.51.100.0/24;8\n",
+            "sep=;\nNetz;Ort\n192.0.2.0/24;fra\n198.51.100.0/24;1.5,-2\n",
+            "network,geoname_id,postal_code,latitude,longitude,accuracy_radius\n\
+             192.0.2.0/24,7,60311,50.03,8.57,20\n198.51.100.0/24,8,,1.5,-2,1\n203.0.113.0/24,,,,,\n",
+        ];
+        for text in tables {
+            let found = parse_table(text).unwrap_or_else(|error| panic!("{text}{error}"));
+            let found: Vec<_> =
+                found.iter().map(|one| (one.net.as_str(), one.location())).collect();
+            let want = [("192.0.2.0/24", FRA), ("198.51.100.0/24", Location(1.5, -2.0))];
+            assert_eq!(found, want.map(|(net, at)| (net, Some(at))), "{text}");
+        }
+        let by_country = parse_table("cidr,country\n::/0,jp\n").unwrap();
+        assert_eq!(by_country, [Prefix { net: "::/0".to_owned(), from: "jp".to_owned() }]);
+        assert!(parse_table("# nothing yet\n").unwrap().is_empty());
+    }
+
+    #[test]
+    fn errors_name_the_file_the_line_and_the_value() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("p.csv");
+        let rows = [
+            ("10.0.0.0/8,fra\n10.0.0.0", "line 2: must be a network, a comma and a place"),
+            ("10.0.0.1/8,fra", "line 1: must have no host bits set after the first 8"),
+            ("10.0.0.0,fra", "line 1: must be a network in CIDR form"),
+            ("300.0.0.0/8,fra\n10.0.0.0/8,fra", "line 1: must be a network, a comma and a place"),
+            ("10.0.0.0/8,mars", "line 1: \"mars\" is neither the code of a place"),
+            ("10.0.0.0/8,1.5,n/a", "line 1: \"1.5,n/a\" is neither the code of a place"),
+            ("net,region\n10.0.0.0/8,", "no network has a location"),
+            ("net,country\n10.0.0.0/8,PER", "line 2: \"PER\" is neither"), // not Perth
+            (
+                "net,lat,lon\n10.0.0.0/8,91,0",
+                "line 2: \"91,0\" is not a valid latitude and longitude",
+            ),
+            ("net,region\n10.0.0.0/8,fra\ntotal,1", "line 3: must be a network, a comma"),
+            ("fra\nnrt", "line 2: must be a network, a comma and a place"),
+        ];
+        for (text, want) in rows {
+            std::fs::write(&file, text).unwrap();
+            let error = read_prefix_table(&file).unwrap_err().to_string();
+            assert!(error.contains(want) && error.contains("p.csv"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Helpers that the cache, upstreams and the proxy share.
+//!
+//! - [`message`] headers and request bodies
+//! - [`sys`] clock, sockets, memory
+//! - [`error`] the error types
+
+pub mod sys;
+pub mod error;
+pub mod message;

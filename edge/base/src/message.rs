@@ -1,0 +1,28 @@
+//! Parts of HTTP messages that are common to clients, origins and other edges.
+//!
+//! - [`host`], [`cookies`], [`via`], [`signed`], [`unkeyed_input`], [`links`], [`event_stream`]
+//!   individual headers
+//! - [`header_edits`] headers that the edge changes in a response · [`withheld_headers`] client
+//!   headers that no origin gets
+//! - [`proxy_headers`] port, path prefix and client address from a trusted proxy
+//! - [`request_body`], [`request_body_memory`], [`min_rate`] request bodies
+//! - [`digest`] hashes that compare responses
+//! - [`header_value_cache`] formatted header values · [`header_kinds`] which headers a message has
+
+pub mod cookies;
+pub mod destination;
+pub mod digest;
+pub mod event_stream;
+pub mod header_edits;
+pub mod header_kinds;
+pub mod header_value_cache;
+pub mod host;
+pub mod min_rate;
+pub mod links;
+pub mod proxy_headers;
+pub mod request_body;
+pub mod request_body_memory;
+pub mod signed;
+pub mod unkeyed_input;
+pub mod via;
+pub mod withheld_headers;

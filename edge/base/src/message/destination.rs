@@ -1,0 +1,117 @@
+//! The normalised URL of a request.
+//!
+//! Rules, guards, auth services, functions, the cache key and the origin take a [`Destination`], so
+//! all of them see the same URL. Only signatures and logs use the raw target that the client sent.
+
+use std::borrow::Cow;
+
+use http::{HeaderMap, Uri};
+use meridian_edge_semantics::target::{normalise, write_path};
+
+use crate::message::host;
+use crate::message::unkeyed_input::is_ambiguous;
+
+/// A target whose path has no dot segments and canonical percent-encoding (RFC 3986 §6.2.2).
+#[derive(Debug, Clone)]
+pub struct Destination<'a> {
+    uri: &'a Uri,
+    path: Cow<'a, str>,
+    /// The path has no byte that normalisation or an origin treats specially.
+    is_plain: bool,
+}
+
+impl<'a> Destination<'a> {
+    /// A typical path is scanned once, and not copied.
+    #[inline]
+    pub fn resolve(uri: &'a Uri) -> Self {
+        let path = uri.path();
+        let is_plain = is_plain(path);
+        let path = if is_plain { Cow::Borrowed(path) } else { normalize_path(path) };
+        Self { uri, path, is_plain }
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The query as it was sent. Compare its parameters after decoding them.
+    pub fn query(&self) -> Option<&'a str> {
+        self.uri.query()
+    }
+
+    /// The host without its port.
+    pub fn host(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        host::host(self.uri, headers)
+    }
+
+    /// The host with its port.
+    pub fn authority(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        host::authority(self.uri, headers)
+    }
+
+    /// Whether some origins would still interpret the path differently, as they do for `..%2F` and
+    /// `..;`.
+    pub fn is_ambiguous(&self) -> bool {
+        !self.is_plain && is_ambiguous(self.uri.path())
+    }
+
+    /// The path and query that origins, auth services and functions get.
+    pub fn format_target(&self) -> String {
+        let mut target = String::with_capacity(64);
+        target.push_str(&self.path);
+        if let Some(query) = self.query() {
+            target.push('?');
+            normalise(&mut target, query);
+        }
+        target
+    }
+
+    /// The URL with another path and query at the same host. `None`: `target` is invalid.
+    pub fn replace_target(&self, target: &str) -> Option<Uri> {
+        let mut parts = self.uri.clone().into_parts();
+        parts.path_and_query = Some(target.parse().ok()?);
+        Uri::from_parts(parts).ok()
+    }
+}
+
+fn is_plain(path: &str) -> bool {
+    let mut previous = 0;
+    path.bytes().all(|byte| {
+        let before = std::mem::replace(&mut previous, byte);
+        match byte {
+            b'.' => !matches!(before, b'/' | b'.'),
+            b'%' | b'"' | b'\\' | 0x80.. => false,
+            _ => true,
+        }
+    })
+}
+
+/// Normalises a path, or a path pattern of a rule, like that of a [`Destination`].
+pub fn normalize_path(path: &str) -> Cow<'_, str> {
+    let has_escapes = !path.is_ascii() || path.contains(['%', '"']);
+    if !has_escapes && !path.split('/').any(|segment| matches!(segment, "." | "..")) {
+        return Cow::Borrowed(path);
+    }
+    let mut normalized = String::with_capacity(path.len());
+    write_path(&mut normalized, path);
+    Cow::Owned(normalized)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_quick_scan_changes_no_result(path in r"(/|\.|a|%2[eEfF]|%73|%|;|\\|ä){0,12}") {
+            let Ok(uri) = format!("/{path}").parse::<Uri>() else { return Ok(()) };
+            let mut normalized = String::new();
+            write_path(&mut normalized, uri.path());
+            let destination = Destination::resolve(&uri);
+            prop_assert_eq!(destination.path(), normalized);
+            prop_assert_eq!(destination.is_ambiguous(), is_ambiguous(uri.path()));
+        }
+    }
+}

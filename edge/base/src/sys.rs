@@ -1,0 +1,21 @@
+//! The clock, sockets, threads and memory of the operating system.
+//!
+//! - [`clock`] · [`net`] sockets and threads, real or simulated · [`latch`] wakes one task
+//! - [`memory_file`] bodies that the kernel sends without copying · [`process_metrics`]
+//! - [`open_files`] shares of the open file limit
+//! - [`idle_sockets`] idle sockets without a task
+
+pub mod clock;
+pub mod latch;
+pub mod memory_file;
+pub mod meter;
+pub mod net;
+#[cfg(feature = "simulation")]
+pub mod idle_sockets_stub;
+pub mod open_files;
+pub mod process_metrics;
+#[cfg(not(feature = "simulation"))]
+pub mod idle_sockets;
+
+#[cfg(feature = "simulation")]
+pub use idle_sockets_stub as idle_sockets;

@@ -1,0 +1,29 @@
+//! A stub for parking idle sockets in a simulation, where each connection keeps its task.
+
+use std::io;
+
+use meridian_control_node::sys::TcpStream;
+
+/// Holds no socket.
+pub struct IdleSockets<T>(std::marker::PhantomData<T>);
+
+#[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "as with real sockets")]
+impl<T> IdleSockets<T> {
+    pub const fn new() -> io::Result<Self> {
+        Ok(Self(std::marker::PhantomData))
+    }
+
+    pub fn add(&mut self, _stream: TcpStream, _data: T) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub async fn next(&mut self) -> io::Result<(io::Result<TcpStream>, T)> {
+        std::future::pending().await
+    }
+
+    pub const fn pop_ready(&mut self) -> Option<(io::Result<TcpStream>, T)> {
+        None
+    }
+
+    pub fn wake_if(&mut self, _is_due: impl Fn(&mut T) -> bool) {}
+}

@@ -1,0 +1,190 @@
+//! Sockets and threads.
+//!
+//! The feature `simulation` replaces the network and runs everything on the simulator's thread. All
+//! other code of this package is the same as in production.
+
+use std::io;
+use std::ops::Range;
+#[cfg(not(feature = "simulation"))]
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use meridian_edge_http::http2::service::Transport;
+use meridian_control_node::sys::{self, TcpStream, platform};
+use meridian_edge_disk::FileRange;
+
+use crate::sys::memory_file::MemoryFile;
+
+/// Limit for sending a file in one call, so that other tasks on this core can run.
+#[cfg(not(feature = "simulation"))]
+const MAX_SENDFILE: usize = 1 << 20;
+
+/// Unsent bytes that the kernel buffers for an origin.
+const MAX_UNSENT: u32 = 128 << 10;
+
+/// Keeps unsent data for an origin in the edge rather than in the kernel. Otherwise a slow origin that
+/// is still reading would look stalled for many seconds.
+pub fn limit_unsent(stream: &TcpStream) {
+    if let Err(error) = sys::limit_unsent(stream, MAX_UNSENT) {
+        tracing::debug!(%error, "could not limit the kernel's send buffer");
+    }
+}
+
+/// Has the kernel close `stream` when sent data stays unacknowledged for `limit`. Otherwise it
+/// would retransmit for a quarter of an hour.
+#[cfg(not(feature = "simulation"))]
+pub fn set_ack_timeout(stream: &TcpStream, limit: Duration) {
+    if let Err(error) = platform::set_ack_timeout(stream, limit) {
+        tracing::debug!(%error, "could not set the timeout for unresponsive peers");
+    }
+}
+
+/// Simulated machines do not vanish.
+#[cfg(feature = "simulation")]
+pub(crate) fn set_ack_timeout(_: &TcpStream, _: Duration) {}
+
+/// A client's socket.
+pub trait Socket: Transport {
+    /// Sends `heads`, and then `file` without its first `offset` bytes. Returns the number of bytes
+    /// sent in total.
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        heads: &[u8],
+        file: &MemoryFile,
+        offset: u64,
+    ) -> Poll<io::Result<usize>>;
+
+    /// Sends `heads`, and then this part of a body on disk, which must be in the page cache. Only
+    /// where the kernel sends files ([`HAS_SENDFILE`]).
+    fn poll_send_disk(
+        &mut self,
+        _context: &mut Context<'_>,
+        _heads: &[u8],
+        _file: &FileRange,
+        _part: Range<u64>,
+    ) -> Poll<io::Result<usize>> {
+        Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Takes the socket's pending error; `None`: this system does not report it.
+    fn take_socket_error(&self) -> Option<io::Result<()>> {
+        None
+    }
+}
+
+/// Whether idle connections can be parked without a task. In a simulation each keeps its task.
+pub const CAN_PARK_IDLE: bool = cfg!(not(feature = "simulation"));
+
+/// Whether `sendfile` is available for cleartext connections.
+pub const HAS_SENDFILE: bool = cfg!(not(feature = "simulation")) && platform::HAS_ZERO_COPY;
+
+#[cfg(not(feature = "simulation"))]
+fn take_socket_error(stream: &TcpStream) -> io::Result<()> {
+    stream.take_error()?.map_or(Ok(()), Err)
+}
+
+/// The kernel sends the pages of the file directly.
+#[cfg(not(feature = "simulation"))]
+impl Socket for TcpStream {
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        heads: &[u8],
+        file: &MemoryFile,
+        offset: u64,
+    ) -> Poll<io::Result<usize>> {
+        poll_send_file(self, context, heads, file.file().as_fd(), (offset, MAX_SENDFILE))
+    }
+
+    fn poll_send_disk(
+        &mut self,
+        context: &mut Context<'_>,
+        heads: &[u8],
+        file: &FileRange,
+        part: Range<u64>,
+    ) -> Poll<io::Result<usize>> {
+        let length = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
+        let span = (file.offset() + part.start, length.min(MAX_SENDFILE));
+        poll_send_file(self, context, heads, file.as_fd(), span)
+    }
+
+    fn take_socket_error(&self) -> Option<io::Result<()>> {
+        Some(take_socket_error(self))
+    }
+}
+
+/// Sends `heads`, and then the bytes of a file, given as offset and max length.
+#[cfg(not(feature = "simulation"))]
+fn poll_send_file(
+    stream: &TcpStream,
+    context: &mut Context<'_>,
+    heads: &[u8],
+    file: BorrowedFd<'_>,
+    span: (u64, usize),
+) -> Poll<io::Result<usize>> {
+    let (offset, max) = span;
+    loop {
+        std::task::ready!(stream.poll_write_ready(context))?;
+        let writable = tokio::io::Interest::WRITABLE;
+        match stream.try_io(writable, || platform::send_file(stream, heads, file, offset, max)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            sent => return Poll::Ready(sent),
+        }
+    }
+}
+
+/// Copies the bytes.
+#[cfg(feature = "simulation")]
+impl Socket for TcpStream {
+    fn poll_send(
+        &mut self,
+        context: &mut Context<'_>,
+        heads: &[u8],
+        file: &MemoryFile,
+        offset: u64,
+    ) -> Poll<io::Result<usize>> {
+        let mut buffer = [0; 16 << 10];
+        let bytes = if heads.is_empty() {
+            let read = std::os::unix::fs::FileExt::read_at(file.file(), &mut buffer, offset)?;
+            buffer.get(..read).unwrap_or_default()
+        } else {
+            heads
+        };
+        tokio::io::AsyncWrite::poll_write(std::pin::Pin::new(self), context, bytes)
+    }
+}
+
+/// Runs `work` on a new thread with its own runtime. Tasks that are left end with it.
+#[cfg(not(feature = "simulation"))]
+pub fn spawn_runtime<F>(name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let (sender, receiver) = oneshot::channel();
+    let run = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(work)?;
+        runtime.shutdown_background();
+        Ok(())
+    };
+    std::thread::Builder::new().name(name).spawn(move || {
+        // Fails only if the edge is gone.
+        drop(sender.send(run()));
+    })?;
+    Ok(receiver)
+}
+
+/// Runs `work` on the simulator's only thread.
+#[cfg(feature = "simulation")]
+#[expect(clippy::disallowed_methods, reason = "like a thread, it reports its end on the channel")]
+pub(crate) fn spawn_runtime<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
+where
+    F: Future<Output = io::Result<()>> + Send + 'static,
+{
+    let (sender, receiver) = oneshot::channel();
+    drop(tokio::spawn(async move { drop(sender.send(work.await)) }));
+    Ok(receiver)
+}

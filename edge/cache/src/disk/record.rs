@@ -1,0 +1,505 @@
+//! The on-disk record of one URL: all of its variants, with their compressed encodings and ranges.
+//!
+//! It stores text, not hashes or derived structures: tags and groups are hashed again for the
+//! purges of this process, and the selecting headers are parsed again.
+//!
+//! # Invariants
+//! - Records up to [`VERSION`] stay readable forever: a new format gets a new number, and a fixture
+//!   of this one stays in the tests. A record may be padded with zeros.
+//! - A response keeps ageing on disk: by the boot clock, or by the wall clock after a reboot. If
+//!   the wall clock went back, the response is stale.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize};
+use tokio::sync::oneshot;
+use meridian_edge_disk::{FileRange, RecordBody};
+use meridian_edge_semantics::coding::Coding;
+use meridian_edge_semantics::groups::CACHE_GROUPS;
+use meridian_edge_semantics::persisted::PersistedHead;
+use meridian_edge_semantics::language::LanguagePolicy;
+use meridian_edge_semantics::partial::{ContentRange, PartLimits};
+use meridian_edge_semantics::ranges::ByteRange;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
+
+use crate::purge::epochs::{Epochs, PurgeMark, Tags};
+use crate::purge::tags::hash_labels;
+use crate::store::CacheObject;
+use crate::store::lower_tier::CopyState;
+use crate::store::body::{Rope, StoredBody};
+use crate::store::disk_body::DiskBody;
+use crate::store::encodings::{EncodedBody, Encodings};
+use crate::store::header_lines::{HeaderFormat as _, HeaderLines};
+use crate::store::key::CacheKey;
+
+/// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in milliseconds. It is
+/// written only for last-resort copies, so that an earlier release still reads all other records.
+const VERSION: u8 = 2;
+
+/// Codings by their number in records. Append only.
+const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
+
+/// The current time on all clocks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timestamp {
+    pub(super) now: Now,
+    pub(super) since_boot: Duration,
+    /// Identifies the current boot of the machine.
+    pub(super) boot: [u8; 16],
+    /// The wall clock is earlier than the modification time of files from before the reboot.
+    pub(super) clock_went_back: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct UrlRecord<'a> {
+    boot: [u8; 16],
+    #[serde(borrow)]
+    variants: Vec<VariantRecord<'a>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct VariantRecord<'a> {
+    head: PersistedHead,
+    /// The headers for clients, as HTTP/1 lines.
+    #[serde(borrow, deserialize_with = "borrow_bytes")]
+    fields: Cow<'a, [u8]>,
+    /// The headers that clients do not get.
+    #[serde(borrow, deserialize_with = "borrow_bytes")]
+    surrogate: Cow<'a, [u8]>,
+    /// When the response arrived: milliseconds since 1970, and since boot.
+    arrived: [u64; 2],
+    shape: BodyLayout,
+    /// Whether it may have compressed encodings.
+    has_forms: bool,
+    /// Coding and digest of each encoding. Their bodies follow the original body.
+    coded: Vec<(u8, u64)>,
+}
+
+/// Deserializes bytes without copying. As a `Vec` they would be copied one by one.
+fn borrow_bytes<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Cow<'a, [u8]>, D::Error> {
+    <&'a [u8]>::deserialize(deserializer).map(Cow::Borrowed)
+}
+
+/// Which bodies belong to a variant.
+#[derive(Debug, Serialize, Deserialize)]
+enum BodyLayout {
+    /// One complete body.
+    Whole,
+    /// One body for each range, given by its first and last byte.
+    Parts { length: u64, ranges: Vec<(u64, u64)> },
+    /// No body: each slice has its own record.
+    Sliced { length: u64, size: u64 },
+}
+
+/// The metadata and the bodies of a record.
+pub(super) type EncodedRecord = (Vec<u8>, Vec<Vec<Bytes>>);
+
+/// Encodes the variants of a URL. `None` if all of them have to stay in memory.
+pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<EncodedRecord> {
+    let (mut bodies, mut last_resort) = (Vec::new(), Vec::new());
+    let variants = variants.iter().filter_map(|stored| {
+        let body_count = bodies.len();
+        let record = encode_variant(stored, timestamp, &mut bodies);
+        if record.is_none() {
+            bodies.truncate(body_count); // the next variant would get them
+        } else {
+            last_resort.push(millis(stored.head().last_resort.get()));
+        }
+        record
+    });
+    let url = UrlRecord { boot: timestamp.boot, variants: variants.collect() };
+    if url.variants.is_empty() {
+        return None;
+    }
+    let meta = if last_resort.iter().all(|limit| *limit == 0) {
+        postcard::to_allocvec(&(1_u8, url))
+    } else {
+        postcard::to_allocvec(&(VERSION, url, last_resort))
+    };
+    Some((meta.ok()?, bodies))
+}
+
+fn encode_variant(
+    stored: &CacheObject,
+    timestamp: &Timestamp,
+    bodies: &mut Vec<Vec<Bytes>>,
+) -> Option<VariantRecord<'static>> {
+    let head = stored.head();
+    let record = PersistedHead::from_head(head).filter(|_| !stored.is_withdrawn())?;
+    let shape = match stored.body() {
+        StoredBody::Parts(parts) => {
+            bodies.extend(parts.ranges().map(|range| stored.body().slice(range).into()));
+            let ranges = parts.ranges().map(|range| (range.first, range.last));
+            BodyLayout::Parts { length: parts.complete_length(), ranges: ranges.collect() }
+        }
+        StoredBody::Sliced { len, size } => BodyLayout::Sliced { length: *len, size: *size },
+        body => {
+            bodies.push(body.load()?.into_owned());
+            BodyLayout::Whole
+        }
+    };
+    let mut coded = Vec::new();
+    for (coding, encoded) in stored.encodings().iter().flat_map(|encodings| encodings.bodies().iter()) {
+        let number = CODINGS.iter().position(|other| *other == coding);
+        coded.push((u8::try_from(number?).ok()?, encoded.digest));
+        bodies.push(encoded.body.load()?.into_owned());
+    }
+    let resident = timestamp.now.mono.saturating_duration_since(head.arrived);
+    let wall = timestamp.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let arrived = [wall, timestamp.since_boot].map(|clock| millis(clock.saturating_sub(resident)));
+    Some(VariantRecord {
+        head: record,
+        fields: head.headers.to_lines().into(),
+        surrogate: head.headers.surrogate_bytes().to_vec().into(),
+        arrived,
+        shape,
+        has_forms: stored.encodings().is_some(),
+        coded,
+    })
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The context for decoding a record.
+pub(super) struct RecordDecoder<'a> {
+    pub(super) key: &'a CacheKey,
+    pub(super) epochs: &'a Arc<Epochs>,
+    /// The stamp of the record, mapped to this process's purge numbers.
+    pub(super) stamp: u64,
+    pub(super) reading: LanguagePolicy,
+    pub(super) timestamp: Timestamp,
+}
+
+/// Decodes the variants of a URL. `None` if this release cannot read the record.
+pub(super) async fn decode(
+    meta: &[u8],
+    bodies: Vec<RecordBody>,
+    decoder: &RecordDecoder<'_>,
+) -> Option<Vec<CacheObject>> {
+    let (version, meta) = meta.split_first()?;
+    let (url, last_resort): (UrlRecord<'_>, Vec<u64>) = match *version {
+        1 => (postcard::from_bytes(meta).ok()?, Vec::new()),
+        VERSION => postcard::from_bytes(meta).ok()?,
+        _ => return None,
+    };
+    let mut last_resort = last_resort.into_iter().map(Duration::from_millis);
+    let mut bodies = bodies.into_iter();
+    let mut variants = Vec::with_capacity(url.variants.len());
+    for record in &url.variants {
+        variants.push(decoder.decode_variant(record, last_resort.next(), url.boot, &mut bodies).await?);
+    }
+    Some(variants)
+}
+
+impl RecordDecoder<'_> {
+    async fn decode_variant(
+        &self,
+        record: &VariantRecord<'_>,
+        last_resort: Option<Duration>,
+        boot: [u8; 16],
+        bodies: &mut impl Iterator<Item = RecordBody>,
+    ) -> Option<CacheObject> {
+        let now = self.timestamp.now;
+        let elapsed = self.elapsed_since(record.arrived, boot);
+        let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
+        // Most responses have no tags or groups, and need no header map.
+        let tags = if lines.surrogate_bytes().is_empty() && !lines.contains(&CACHE_GROUPS) {
+            Tags::default()
+        } else {
+            hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &lines.to_map())
+        };
+        let mut head = record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
+        if let Some(limit) = last_resort {
+            head.last_resort = limit.into();
+        }
+        let body = self.decode_body(&record.shape, bodies).await?;
+        let mark = PurgeMark::new(self.stamp, tags);
+        let encodings = record.has_forms.then(|| Encodings::new(self.key.clone(), body.clone()));
+        for (number, digest) in &record.coded {
+            let coding = *CODINGS.get(usize::from(*number))?;
+            let body = complete_body(bodies.next()?);
+            let encoded = encodings.as_ref()?.bodies();
+            encoded.claim(coding);
+            encoded.insert(coding, EncodedBody { length: body.len(), body, digest: *digest });
+        }
+        let stored = CacheObject::from_parts(head, body, mark).with_encodings(encodings);
+        stored.set_copy_state(CopyState::Current);
+        Some(if elapsed.is_none() { stored.to_outdated(now) } else { stored })
+    }
+
+    /// How long ago a response arrived. `None` if the clock has gone back since.
+    fn elapsed_since(&self, arrived: [u64; 2], boot: [u8; 16]) -> Option<Duration> {
+        let [wall, since_boot] = arrived.map(Duration::from_millis);
+        if boot == self.timestamp.boot {
+            return Some(self.timestamp.since_boot.saturating_sub(since_boot));
+        }
+        let now = self.timestamp.now.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+        now.checked_sub(wall).filter(|_| !self.timestamp.clock_went_back)
+    }
+
+    async fn decode_body(
+        &self,
+        shape: &BodyLayout,
+        bodies: &mut impl Iterator<Item = RecordBody>,
+    ) -> Option<StoredBody> {
+        let (length, ranges) = match shape {
+            BodyLayout::Whole => return Some(complete_body(bodies.next()?)),
+            BodyLayout::Sliced { length, size } if *size > 0 => {
+                return Some(StoredBody::Sliced { len: *length, size: *size });
+            }
+            BodyLayout::Sliced { .. } => return None,
+            BodyLayout::Parts { length, ranges } => (*length, ranges),
+        };
+        let limits = PartLimits { parts: ranges.len(), bytes: u64::MAX };
+        let mut all: Option<StoredBody> = None;
+        for (first, last) in ranges {
+            let content_range = ContentRange {
+                range: ByteRange { first: *first, last: *last },
+                complete_length: length,
+            };
+            let content = Rope::compact(&load_body(bodies.next()?).await?).await;
+            let len: usize = content.chunks().iter().map(Bytes::len).sum();
+            if first > last || *last >= length || content_range.range.length() != len as u64 {
+                return None;
+            }
+            all = Some(match all {
+                None => StoredBody::from_part(content_range, content),
+                Some(previous) => previous.with_part(content_range, content, limits)?,
+            });
+        }
+        all
+    }
+}
+
+/// A complete body: a large one stays on disk.
+fn complete_body(body: RecordBody) -> StoredBody {
+    match body {
+        RecordBody::Memory(bytes) => StoredBody::One(bytes),
+        RecordBody::File(file) => StoredBody::Disk(Arc::new(DiskBody::new(file))),
+    }
+}
+
+/// All bytes of a body.
+async fn load_body(body: RecordBody) -> Option<Vec<Bytes>> {
+    let file = match body {
+        RecordBody::Memory(bytes) => return Some(vec![bytes]),
+        RecordBody::File(file) => file,
+    };
+    let (mut chunks, mut offset) = (Vec::new(), 0);
+    while offset < file.len() {
+        let bytes = read_chunk(&file, offset).await?;
+        offset += bytes.len() as u64;
+        chunks.push(bytes);
+    }
+    Some(chunks)
+}
+
+/// Reads the chunk of a body that starts at `offset`.
+async fn read_chunk(file: &FileRange, offset: u64) -> Option<Bytes> {
+    let (sender, receiver) = oneshot::channel();
+    let end = file.len().min(offset + CHUNK_SIZE as u64);
+    file.read(offset..end, move |read| drop(sender.send(read)));
+    receiver.await.ok()?.ok().filter(|bytes| !bytes.is_empty())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use http::HeaderMap;
+    use meridian_edge_semantics::policy::Policy;
+    use meridian_edge_base::sys::clock::{Clock, SystemClock};
+
+    use super::*;
+    use crate::purge::epochs::{EpochLimits, PurgeState};
+    use crate::purge::selector::{Selector, PurgeStrength};
+    use crate::store::tests::judge_page;
+
+    const KEY: &str = "s http  /k";
+
+    /// A record as the first release wrote it.
+    const VERSION_1: &[u8] =
+        b"\x01\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x07\x03\xc8\x01\x00\
+        \x00\x01\x00\x01a\x00\x01\x80\xa4\xa7\xda\x06\x80\xc0\xe2\x85\xe3h\x04\x00\x00\x00\
+        \x00\x00\x80\x80\xbc\x8a\xc9\xd2\x13\x80\x80\xbc\x8a\xc9\xd2\x13\x00Mcache-control: \
+        max-age=3600\r\netag: \"a\"\r\ndate: Fri, 15 Jan 2027 08:00:00 GMT\r\n\x19surrogate-\
+        key: red blue\r\n\x80\xa0\xf1\xc2\xb14\xc0\x84=\x00\x01\x01\x01\t\xc8\x01\x00\x00\
+        \x01\x00\x01a\x00\x01\x80\xa4\xa7\xda\x06\x80\xc0\xe2\x85\xe3h\x04\x00\x00\x00\x00\
+        \x00\x80\x80\xbc\x8a\xc9\xd2\x13\x80\x80\xbc\x8a\xc9\xd2\x13\x00Mcache-control: max-\
+        age=3600\r\netag: \"a\"\r\ndate: Fri, 15 Jan 2027 08:00:00 GMT\r\n\x19surrogate-key: \
+        red blue\r\n\x80\xa0\xf1\xc2\xb14\xc0\x84=\x01d\x02\n\x132;\x00\x00\xc8\x01\x00\x00\
+        \x01\x00\x01a\x00\x01\x80\xa4\xa7\xda\x06\x80\xc0\xe2\x85\xe3h\x04\x00\x00\x00\x00\
+        \x00\x80\x80\xbc\x8a\xc9\xd2\x13\x80\x80\xbc\x8a\xc9\xd2\x13\x00Mcache-control: max-\
+        age=3600\r\netag: \"a\"\r\ndate: Fri, 15 Jan 2027 08:00:00 GMT\r\n\x19surrogate-key: \
+        red blue\r\n\x80\xa0\xf1\xc2\xb14\xc0\x84=\x02\x80\x80\x80\x80\x04\x80\x80@\x00\x00";
+
+    pub(in crate::disk) fn stored(epochs: &Arc<Epochs>, body: StoredBody, now: Now) -> CacheObject {
+        let key = CacheKey::from(KEY);
+        let (mut fields, mut surrogate) = (HeaderMap::new(), HeaderMap::new());
+        fields.insert("cache-control", "max-age=3600".parse().unwrap());
+        fields.insert("etag", "\"a\"".parse().unwrap());
+        surrogate.insert("surrogate-key", "red blue".parse().unwrap());
+        let head = judge_page(&HeaderMap::new(), &fields, now);
+        let mark = PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head.headers));
+        CacheObject::new(&key, &head, &surrogate, body, mark)
+    }
+
+    fn moment(now: Now, later: u64) -> Timestamp {
+        let later = Duration::from_secs(later);
+        Timestamp {
+            now: Now { wall: now.wall + later, mono: now.mono + later },
+            since_boot: Duration::from_secs(1_000) + later,
+            boot: [7; 16],
+            clock_went_back: false,
+        }
+    }
+
+    async fn again(written: &EncodedRecord, epochs: &Arc<Epochs>, timestamp: Timestamp) -> Option<Vec<CacheObject>> {
+        let key = CacheKey::from(KEY);
+        let reading = Policy::cdn().language;
+        let goal = RecordDecoder { key: &key, epochs, stamp: 0, reading, timestamp };
+        let bodies = written.1.iter().map(|chunks| RecordBody::Memory(chunks.concat().into()));
+        decode(&written.0, bodies.collect(), &goal).await
+    }
+
+    fn part(first: u64, last: u64) -> (ContentRange, Rope) {
+        let range = ByteRange { first, last };
+        let bytes = vec![u8::try_from(first).unwrap(); usize::try_from(range.length()).unwrap()];
+        let rope = futures_now(Rope::compact(&[bytes.into()]));
+        (ContentRange { range, complete_length: 100 }, rope)
+    }
+
+    fn futures_now<T>(future: impl Future<Output = T>) -> T {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(future)
+    }
+
+    /// One variant of each shape, one of them with a compressed form.
+    fn each_shape(epochs: &Arc<Epochs>, now: Now) -> [CacheObject; 3] {
+        let whole = StoredBody::One(Bytes::from_static(b"body"));
+        let forms = Encodings::new(CacheKey::from(KEY), whole.clone());
+        let coded = StoredBody::One(Bytes::from_static(b"br"));
+        forms.bodies().insert(Coding::Br, EncodedBody { body: coded, length: 2, digest: 9 });
+        let (of, content) = part(10, 19);
+        let (more, rest) = part(50, 59);
+        let limits = PartLimits { parts: 9, bytes: 1_000 };
+        let parts = StoredBody::from_part(of, content).with_part(more, rest, limits).unwrap();
+        let sliced = StoredBody::Sliced { len: 1 << 30, size: 1 << 20 };
+        [
+            stored(epochs, whole, now).with_encodings(Some(forms)),
+            stored(epochs, parts, now),
+            stored(epochs, sliced, now),
+        ]
+    }
+
+    /// If this fails, disks of earlier releases cannot be read: give the new format a new number.
+    #[test]
+    fn version_1_stays() {
+        let (epochs, wall) = (
+            Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1),
+            UNIX_EPOCH + Duration::from_secs(1_800_000_000),
+        );
+        let now = Now { wall, ..SystemClock.now() };
+        let all = each_shape(&epochs, now);
+        let (text, bodies) = encode(&all, &moment(now, 10)).unwrap();
+        assert_eq!(text.escape_ascii().to_string(), VERSION_1.escape_ascii().to_string());
+        let back = futures_now(again(&(VERSION_1.to_vec(), bodies), &epochs, moment(now, 10)));
+        assert_eq!(back.unwrap().len(), all.len());
+    }
+
+    #[test]
+    fn variants_come_back_with_bodies_forms_and_tags() {
+        let (epochs, now) =
+            (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
+        let all = each_shape(&epochs, now);
+        let written = encode(&all, &moment(now, 10)).unwrap();
+        assert_eq!(written.1.len(), 4);
+        let back = futures_now(again(&written, &epochs, moment(now, 70))).unwrap();
+        for (before, after) in all.iter().zip(&back) {
+            let later = moment(now, 70).now;
+            assert_eq!(format!("{:?}", after.head()), format!("{:?}", before.head()));
+            assert_eq!((after.head().ttl(later), after.key()), (3_530, KEY));
+            assert_eq!(format!("{:?}", after.body()), format!("{:?}", before.body()));
+            assert_eq!(after.surrogate(), before.surrogate());
+            assert_eq!(after.copy_state(), CopyState::Current);
+        }
+        let forms = back[0].encodings().unwrap().bodies();
+        assert_eq!(forms.get(Coding::Br).unwrap().body.chunks().concat(), b"br");
+        epochs.apply([Selector::Tag("blue")], PurgeStrength::Hard);
+        let key = CacheKey::from(KEY);
+        let state = epochs.purge_state(back[0].mark(), || key.resource());
+        assert_eq!(state, PurgeState::Purged);
+    }
+
+    #[test]
+    fn ages_follow_the_clock_that_can_be_trusted() {
+        let (epochs, now) =
+            (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
+        let one = [stored(&epochs, StoredBody::One(Bytes::new()), now)];
+        let written = encode(&one, &moment(now, 0)).unwrap();
+        let ttl = |moment: Timestamp| {
+            let back = futures_now(again(&written, &epochs, moment)).unwrap();
+            back[0].head().ttl(moment.now)
+        };
+        let hour = Duration::from_secs(3_600);
+        let later = moment(now, 100);
+        let stepped = |wall| Timestamp { now: Now { wall, ..later.now }, ..later };
+        let again = |wall| Timestamp { boot: [8; 16], since_boot: Duration::ZERO, ..stepped(wall) };
+        assert_eq!(ttl(later), 3_500);
+        assert_eq!(ttl(stepped(now.wall - hour)), 3_500, "the boot clock went on");
+        assert_eq!(ttl(again(later.now.wall)), 3_500);
+        assert!([-100, -101].contains(&ttl(again(later.now.wall + hour))), "in milliseconds");
+        assert_eq!(ttl(again(now.wall - hour)), 0, "nothing is known");
+        assert_eq!(ttl(Timestamp { clock_went_back: true, ..again(later.now.wall) }), 0);
+    }
+
+    #[test]
+    fn only_last_resort_copies_need_version_2() {
+        let (epochs, now) =
+            (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
+        let plain = stored(&epochs, StoredBody::One("a".into()), now);
+        let mut head = plain.head().clone();
+        head.last_resort = Duration::from_secs(36_000).into();
+        let copy = CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
+        for (variants, version) in [(vec![plain.clone()], 1), (vec![plain, copy], 2)] {
+            let written = encode(&variants, &moment(now, 0)).unwrap();
+            assert_eq!(written.0[0], version);
+            let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
+            let list =
+                |all: &[CacheObject]| all.iter().map(|one| one.head().last_resort).collect::<Vec<_>>();
+            assert_eq!(list(&read), list(&variants));
+            // After a 304 an hour later, only a copy has to be written again.
+            let (old, later) = (read.last().unwrap(), moment(now, 3_700).now);
+            let renewed = old.with_added_age(Duration::ZERO).mark_refresh_of(old, later);
+            assert_eq!(renewed.copy_state() == CopyState::Missing, version == 2);
+        }
+    }
+
+    #[test]
+    fn damaged_records_are_refused() {
+        let (epochs, now) =
+            (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
+        let (of, content) = part(10, 19);
+        let one = [stored(&epochs, StoredBody::from_part(of, content), now)];
+        let (text, bodies) = encode(&one, &moment(now, 0)).unwrap();
+        let reads = |text: &[u8], bodies: &[Vec<Bytes>]| {
+            let written = (text.to_vec(), bodies.to_vec());
+            futures_now(again(&written, &epochs, moment(now, 0))).is_some()
+        };
+        assert!(reads(&text, &bodies) && reads(&[&text[..], &[0; 63]].concat(), &bodies));
+        assert!(!reads(&text, &[]) && !reads(&text, &[vec![Bytes::from_static(b"short")]]));
+        assert!(!reads(&[&[VERSION + 1], &text[1..]].concat(), &bodies));
+        for end in 0..text.len() {
+            assert!(!reads(&text[..end], &bodies), "{end}");
+        }
+        for at in 0..text.len() {
+            let mut text = text.clone();
+            text[at] ^= 0x55;
+            reads(&text, &bodies); // whatever it says: no panic
+        }
+    }
+}

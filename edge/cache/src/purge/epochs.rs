@@ -1,0 +1,508 @@
+//! Purge epochs: decide which stored responses a purge has invalidated, without searching for them.
+//!
+//! The edge numbers the purges that it applies. Each selector (everything, a site, a URL, a prefix,
+//! a tag, a group) stores the number of its newest purge: its epoch, separately for hard and soft
+//! purges. Each fetch takes a stamp, the newest purge number, before its request is sent. A
+//! response is usable while its stamp is not older than the epoch of any matching selector. So a
+//! purge takes constant time however much it matches, and a body that was in flight during the
+//! purge is never used after it.
+//!
+//! # Invariants
+//! - A selector's epoch is in the table before the purge number is published, and readers read the
+//!   number first. A reader that has seen a number has thus seen all of its selectors.
+//! - A selector is removed only after every stored response that it matched is marked
+//!   ([`Epochs::update_mark`]), and every older fetch has ended ([`Stamp`]): no later stamp can be
+//!   older than a removed selector.
+//! - A [`PurgeLog`] receives a purge before its number is published. A table restored from the log
+//!   starts at a number that no earlier purge had, even a lost one.
+//!
+//! Out of scope: clocks, cursors, operation ids, files.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use serde::{Deserialize, Serialize};
+
+use crate::purge::prefix_lengths::PrefixCounts;
+use crate::purge::selector::{Group, Resource, Selector, PurgeStrength};
+use crate::purge::selector_table::{Entry, NewestEpochs, SelectorTable};
+use crate::purge::sync::{AtomicU64, Mutex, Ordering};
+
+/// Sentinels that replace the epoch in a [`PurgeMark`], so that the selector of its soft or hard
+/// purge can be removed.
+const OUTDATED: u64 = u64::MAX - 1;
+const PURGED: u64 = u64::MAX;
+
+/// Limits of the table.
+#[derive(Debug, Clone, Copy)]
+pub struct EpochLimits {
+    /// Max selectors in the table; beyond that they are folded.
+    pub selectors: usize,
+    /// Number of shards, each with its own lock. At least one.
+    pub shards: usize,
+}
+
+/// Effect of all purges so far on a stored response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PurgeState {
+    /// Not purged.
+    Current,
+    /// A soft purge made it stale.
+    Outdated,
+    /// A hard purge removed it: it is neither used, nor validated, nor served stale.
+    Purged,
+}
+
+/// Hashed tags and groups of a response. Cheap to clone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tags(Option<Arc<Hashes>>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Hashes(Box<[u64]>);
+
+impl Tags {
+    pub fn hashes(&self) -> &[u64] {
+        self.0.as_ref().map_or(&[], |hashes| &hashes.0)
+    }
+
+    /// Heap memory, in bytes.
+    pub fn weight(&self) -> usize {
+        size_of_val(self.hashes())
+    }
+}
+
+impl From<Vec<u64>> for Tags {
+    fn from(hashes: Vec<u64>) -> Self {
+        Self((!hashes.is_empty()).then(|| Arc::new(Hashes(hashes.into()))))
+    }
+}
+
+/// The purge state of a stored response.
+#[derive(Debug)]
+pub struct PurgeMark {
+    stamp: u64,
+    tags: Tags,
+    /// Purge number of the last check, or [`OUTDATED`] or [`PURGED`]. It only grows.
+    checked: AtomicU64,
+}
+
+impl PurgeMark {
+    /// For the response to a fetch with this stamp.
+    pub fn new(stamp: u64, tags: Tags) -> Self {
+        Self { stamp, tags, checked: AtomicU64::new(stamp) }
+    }
+
+    /// The stamp of its fetch.
+    pub fn stamp(&self) -> u64 {
+        self.stamp
+    }
+
+    /// Its tags.
+    pub fn tags(&self) -> &Tags {
+        &self.tags
+    }
+}
+
+/// The purge number when a request arrived. A fetch that it joins must reflect all matching purges
+/// up to this number.
+#[derive(Debug, Clone, Copy)]
+pub struct RequiredEpoch(u64);
+
+/// The stamp of a fetch, held until its result can no longer be used.
+pub struct Stamp {
+    epoch: u64,
+    epochs: Arc<Epochs>,
+}
+
+impl Stamp {
+    /// The purge number when it was taken.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+}
+
+impl fmt::Debug for Stamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Stamp").field(&self.epoch).finish()
+    }
+}
+
+impl Drop for Stamp {
+    fn drop(&mut self) {
+        let mut live_stamps = self.epochs.live_stamps.lock();
+        if let Some(count) = live_stamps.get_mut(&self.epoch) {
+            *count -= 1;
+            if *count == 0 {
+                live_stamps.remove(&self.epoch);
+            }
+        }
+    }
+}
+
+/// A running sweep of the whole store.
+#[derive(Debug, Clone, Copy)]
+pub struct Sweep {
+    /// Selectors up to this purge number may be removed at its end.
+    up_to: u64,
+}
+
+/// Persisted purge state: the whole table, or the part of it that one purge changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PersistedEpochs {
+    /// The number of the newest purge.
+    pub(crate) number: u64,
+    /// The newest purges of everything.
+    pub(crate) all: NewestEpochs,
+    /// Selectors by hash.
+    pub(crate) selectors: Vec<(u64, Entry)>,
+}
+
+impl PersistedEpochs {
+    /// Merges a later or separately stored state. A selector may then appear twice.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.number = self.number.max(other.number);
+        self.all.raise(other.all);
+        self.selectors.extend(other.selectors);
+    }
+}
+
+/// Persists purges for the next start.
+pub(crate) trait PurgeLog: Send + Sync {
+    /// Called in the order of the numbers, before the number is published. Must not block.
+    fn append(&self, purge: PersistedEpochs);
+}
+
+/// More purges than a log can lose when the power fails.
+pub(crate) const MAX_LOST: u64 = 1 << 20;
+
+/// The purge epochs of an edge.
+pub struct Epochs {
+    /// Number of purges applied.
+    current: AtomicU64,
+    table: SelectorTable,
+    /// The newest purge restored from before the start; 0: none.
+    restored_epoch: u64,
+    /// The first purge number of this process.
+    first_epoch: u64,
+    log: OnceLock<Box<dyn PurgeLog>>,
+    writer: Mutex<PrefixCounts>,
+    /// Number of running fetches, by stamp.
+    live_stamps: Mutex<BTreeMap<u64, usize>>,
+    stamps_taken: AtomicU64,
+}
+
+impl fmt::Debug for Epochs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Epochs").field("current", &self.current).finish_non_exhaustive()
+    }
+}
+
+impl Epochs {
+    /// An empty table; `seed` determines the hashes.
+    pub fn new(limits: EpochLimits, seed: u64) -> Arc<Self> {
+        Arc::new(Self::from_number(limits, seed, 0, 0))
+    }
+
+    /// An empty table whose hashes are the same in every release, for stored responses that outlive a restart.
+    pub fn with_stable_seed(limits: EpochLimits, seed: u64) -> Arc<Self> {
+        Self::new(limits, seed)
+    }
+
+    /// Restores the table of an earlier process of this edge, with the `seed` that it had.
+    pub(crate) fn restore(limits: EpochLimits, seed: u64, persisted: PersistedEpochs) -> Arc<Self> {
+        let first_epoch = persisted.number.saturating_add(MAX_LOST);
+        let epochs = Self::from_number(limits, seed, persisted.number, first_epoch);
+        epochs.table.raise_global(persisted.all);
+        let mut writer = epochs.writer.lock();
+        for (hash, entry) in persisted.selectors {
+            epochs.table.raise(&mut writer, hash, entry);
+        }
+        drop(writer);
+        Arc::new(epochs)
+    }
+
+    fn from_number(limits: EpochLimits, seed: u64, restored_epoch: u64, first_epoch: u64) -> Self {
+        Self {
+            current: AtomicU64::new(first_epoch),
+            table: SelectorTable::new(limits.selectors, limits.shards, seed),
+            restored_epoch,
+            first_epoch,
+            log: OnceLock::new(),
+            writer: Mutex::new(PrefixCounts::default()),
+            live_stamps: Mutex::new(BTreeMap::new()),
+            stamps_taken: AtomicU64::new(0),
+        }
+    }
+
+    /// From now on, every purge also goes to the log that `begin` returns. Only the first log is
+    /// used.
+    pub(crate) fn attach_log(&self, begin: impl FnOnce() -> Option<Box<dyn PurgeLog>>) {
+        // Block purges, so that each is either in the log's initial snapshot or appended after it.
+        let _writer = self.writer.lock();
+        if let Some(log) = begin() {
+            drop(self.log.set(log));
+        }
+    }
+
+    /// Merges the final state of the previous process. The purges that it applied after this
+    /// process started are applied again now. `false`: its purge numbers overlap with those of this
+    /// process.
+    pub(crate) fn merge_previous(&self, previous: &PersistedEpochs) -> bool {
+        let mut writer = self.writer.lock();
+        if previous.number >= self.first_epoch {
+            return false;
+        }
+        let epoch = self.current.load(Ordering::Relaxed) + 1;
+        let renumber = |newest: NewestEpochs| {
+            let renumber = |number| if number > self.restored_epoch { epoch } else { 0 };
+            NewestEpochs { hard: renumber(newest.hard), soft: renumber(newest.soft) }
+        };
+        self.table.raise_global(renumber(previous.all));
+        for (hash, entry) in &previous.selectors {
+            let newest = renumber(entry.newest);
+            if newest.latest() > 0 {
+                self.table.raise(&mut writer, *hash, Entry { newest, ..*entry });
+            }
+        }
+        self.current.store(epoch, Ordering::Release);
+        true
+    }
+
+    /// The state to persist for the next process. It may include purges that are still being
+    /// applied.
+    pub(crate) fn snapshot(&self) -> PersistedEpochs {
+        let (mut number, selectors) = (self.current(), self.table.entries());
+        let all = self.table.newest_global();
+        for newest in selectors.iter().map(|(_, entry)| entry.newest).chain([all]) {
+            number = number.max(newest.latest());
+        }
+        PersistedEpochs { number, all, selectors }
+    }
+
+    /// The seed of its hashes.
+    pub(crate) fn seed(&self) -> u64 {
+        self.table.hashes.seed()
+    }
+
+    /// Maps the stamp of a response on disk to this process's numbering: purges that were lost in
+    /// the restart have new numbers now.
+    pub fn map_disk_stamp(&self, stamp: u64) -> u64 {
+        if stamp < self.first_epoch { stamp.min(self.restored_epoch) } else { stamp }
+    }
+
+    /// Whether a response with this stamp was stored by an earlier process.
+    pub(crate) fn is_before_restart(&self, stamp: u64) -> bool {
+        stamp < self.first_epoch
+    }
+
+    /// Number of purges applied.
+    pub fn current(&self) -> u64 {
+        self.current.load(Ordering::Acquire)
+    }
+
+    /// Number of selectors in the table.
+    pub fn selector_count(&self) -> u64 {
+        self.table.selector_count()
+    }
+
+    /// Number of selectors that were folded because the table was full.
+    pub fn folded_count(&self) -> u64 {
+        self.table.folded_count()
+    }
+
+    pub fn stamps_taken(&self) -> u64 {
+        self.stamps_taken.load(Ordering::Relaxed)
+    }
+
+    /// Applies one purge, and returns its number.
+    pub fn apply<'s>(
+        &self,
+        selectors: impl IntoIterator<Item = Selector<'s>>,
+        strength: PurgeStrength,
+    ) -> u64 {
+        let mut writer = self.writer.lock();
+        let epoch = self.current.load(Ordering::Relaxed) + 1;
+        let newest = NewestEpochs::new(epoch, strength);
+        let log = self.log.get();
+        let mut purge = PersistedEpochs { number: epoch, ..PersistedEpochs::default() };
+        for selector in selectors {
+            let Some((hash, entry)) = self.table.entry(selector, newest) else {
+                self.table.raise_global(newest);
+                purge.all = newest;
+                continue;
+            };
+            self.table.raise(&mut writer, hash, entry);
+            if log.is_some() {
+                purge.selectors.push((hash, entry));
+            }
+        }
+        if let Some(log) = log {
+            log.append(purge);
+        }
+        self.current.store(epoch, Ordering::Release);
+        epoch
+    }
+
+    /// Takes the stamp for a fetch. Call it before the request is sent.
+    pub fn stamp(self: &Arc<Self>) -> Stamp {
+        let mut live_stamps = self.live_stamps.lock();
+        // Read under the lock, so that a later sweep sees either this stamp or a number not above
+        // it.
+        let epoch = self.current();
+        *live_stamps.entry(epoch).or_default() += 1;
+        self.stamps_taken.fetch_add(1, Ordering::Relaxed);
+        drop(live_stamps);
+        Stamp { epoch, epochs: Arc::clone(self) }
+    }
+
+    /// Retains the selectors of all purges after `stamp` until the result is dropped, for a
+    /// response that is being written to or read from disk. Call it before the last check of its
+    /// purge state, or before reading.
+    pub fn hold_stamp(self: &Arc<Self>, stamp: u64) -> Stamp {
+        *self.live_stamps.lock().entry(stamp).or_default() += 1;
+        Stamp { epoch: stamp, epochs: Arc::clone(self) }
+    }
+
+    /// Hashes the tags of a response.
+    pub fn hash_tags<'t>(&self, tags: impl Iterator<Item = &'t str>) -> Tags {
+        tags.map(|tag| self.table.hashes.tag(tag)).collect::<Vec<_>>().into()
+    }
+
+    /// Hashes the tags and groups of a response that will be stored for `resource`.
+    pub fn hash_labels<'t>(
+        &self,
+        tags: impl Iterator<Item = impl AsRef<str>>,
+        resource: &Resource<'_>,
+        groups: impl Iterator<Item = &'t str>,
+    ) -> Tags {
+        let Resource { site, host, .. } = *resource;
+        let groups = groups.map(|name| self.table.hashes.group(&Group { site, host, name }));
+        let tags = tags.map(|tag| self.table.hashes.tag(tag.as_ref()));
+        tags.chain(groups).collect::<Vec<_>>().into()
+    }
+
+    /// The hashes of the URL and of each prefix of `resource`. Used as tags, they make its purges
+    /// apply to another response.
+    pub fn hash_selectors(&self, resource: &Resource<'_>) -> Vec<u64> {
+        let hashes = &self.table.hashes;
+        let (this_site, any_site) = (hashes.site(Some(resource.site)), hashes.site(None));
+        let mut all = vec![
+            hashes.url(resource),
+            hashes.url(&Resource { host: "", ..*resource }),
+            hashes.prefix(this_site, 0, 0),
+        ];
+        let mut rolled = 0;
+        for (length, byte) in (1..).zip(resource.path().bytes()) {
+            rolled = hashes.roll(rolled, &[byte]);
+            all.extend([this_site, any_site].map(|site| hashes.prefix(site, rolled, length)));
+        }
+        all
+    }
+
+    /// The effect of all purges on a stored response. Calls `resource` only if there was a purge since
+    /// the last check.
+    pub fn purge_state<'p>(
+        &self,
+        mark: &PurgeMark,
+        resource: impl FnOnce() -> Resource<'p>,
+    ) -> PurgeState {
+        let now = self.current();
+        if mark.checked.load(Ordering::Relaxed) == now {
+            return PurgeState::Current;
+        }
+        let newest = self.newest(&resource(), &mark.tags);
+        if mark.stamp < newest.hard {
+            return PurgeState::Purged;
+        }
+        let outdated = mark.stamp < newest.soft;
+        // The mark preserves the result of a sweep after the selector was removed.
+        let found = if outdated {
+            mark.checked.load(Ordering::Acquire)
+        } else {
+            mark.checked.fetch_max(now, Ordering::AcqRel)
+        };
+        match found {
+            PURGED => PurgeState::Purged,
+            OUTDATED => PurgeState::Outdated,
+            _ if outdated => PurgeState::Outdated,
+            _ => PurgeState::Current,
+        }
+    }
+
+    /// What a request that arrives now requires of a running fetch.
+    pub fn required_epoch(&self) -> RequiredEpoch {
+        RequiredEpoch(self.current())
+    }
+
+    /// Whether a request with `required` may share the response of a fetch with `stamp`, as far as
+    /// its `tags` are known.
+    pub fn may_share(
+        &self,
+        required: RequiredEpoch,
+        stamp: u64,
+        resource: &Resource<'_>,
+        tags: &Tags,
+    ) -> bool {
+        // Only the newest of the later purges is known, so it decides for any in between.
+        stamp >= required.0 || stamp >= self.newest(resource, tags).latest()
+    }
+
+    /// The newest epochs of all matching selectors.
+    pub fn newest(&self, resource: &Resource<'_>, tags: &Tags) -> NewestEpochs {
+        self.table.newest(resource, tags.hashes())
+    }
+
+    /// The newest epochs of one selector.
+    pub fn newest_for_selector(&self, selector: Selector<'_>) -> NewestEpochs {
+        self.table.newest_for_selector(selector)
+    }
+
+    /// All matching prefixes in the table with their epochs; a whole site counts as the empty
+    /// prefix.
+    pub fn matching_prefixes<'p>(&self, resource: &Resource<'p>) -> Vec<(Selector<'p>, NewestEpochs)> {
+        self.table.matching_prefixes(resource)
+    }
+
+    /// Begins a sweep: then call [`Epochs::update_mark`] for every stored response.
+    pub fn begin_sweep(&self) -> Sweep {
+        let live_stamps = self.live_stamps.lock();
+        let current = self.current();
+        Sweep { up_to: live_stamps.keys().next().copied().unwrap_or(current).min(current) }
+    }
+
+    /// Stores the effect of all purges so far in `mark`.
+    pub fn update_mark<'p>(
+        &self,
+        mark: &PurgeMark,
+        resource: impl FnOnce() -> Resource<'p>,
+    ) -> PurgeState {
+        let state = self.purge_state(mark, resource);
+        match state {
+            PurgeState::Current => {}
+            PurgeState::Outdated => {
+                mark.checked.fetch_max(OUTDATED, Ordering::AcqRel);
+            }
+            PurgeState::Purged => {
+                mark.checked.fetch_max(PURGED, Ordering::AcqRel);
+            }
+        }
+        state
+    }
+
+    /// Removes selectors that are no longer needed. Call it after every response stored when
+    /// `sweep` began was marked. `oldest` is the minimum stamp of the records on disk, read after
+    /// the marking: selectors of later purges stay. Returns the number of removed selectors.
+    pub fn end_sweep(&self, sweep: Sweep, oldest: Option<u64>) -> usize {
+        // A response read from disk during the sweep may no longer be in any file.
+        let oldest_live = self.live_stamps.lock().keys().next().copied();
+        let up_to = [oldest, oldest_live].into_iter().flatten().fold(sweep.up_to, u64::min);
+        let mut removed = 0;
+        // Locked for each shard separately, so that a purge waits for one shard, not for all.
+        let prune = |shard| self.table.prune_shard(&mut self.writer.lock(), shard, up_to);
+        for count in (0..).map_while(prune) {
+            removed += count;
+        }
+        removed
+    }
+}

@@ -1,0 +1,81 @@
+//! The resource of a stored response, and the selectors of purges.
+//!
+//! Both in this edge's own terms: sites by name, paths and queries normalised as in keys.
+//! `meridian_edge_proxy::site::purge_selectors` converts selectors from the wire; [`crate::purge::epochs`]
+//! matches them.
+
+/// Separates the targets of a resource. No target contains it.
+pub const TARGET_SEPARATOR: char = ' ';
+
+/// What a purge selects, within this edge's sites.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Selector<'a> {
+    /// Everything.
+    All,
+    /// One site.
+    Site(&'a str),
+    /// One URL of a site, with all variants; without a host, at every host of the site.
+    Url(Resource<'a>),
+    /// Every path with this prefix, on one site or on all.
+    Prefix {
+        /// The site; `None` for all.
+        site: Option<&'a str>,
+        /// Normalised as in keys.
+        path: &'a str,
+    },
+    /// Every response with the tag.
+    Tag(&'a str),
+    /// Every response of one site with the tag.
+    SiteTag {
+        /// The name of the site.
+        site: &'a str,
+        /// The tag.
+        tag: &'a str,
+    },
+    /// Every response of a group. A group belongs to one origin (RFC 9875 §2.1).
+    Group(Group<'a>),
+}
+
+/// A group of responses of one origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Group<'a> {
+    /// The name of the site.
+    pub site: &'a str,
+    /// The host, if the key has one.
+    pub host: &'a str,
+    /// The name that the origin gives it.
+    pub name: &'a str,
+}
+
+/// The resource of a stored response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Resource<'a> {
+    /// The name of its site.
+    pub site: &'a str,
+    /// Its host, if the key has one.
+    pub host: &'a str,
+    /// Normalised path and query. After a space: another target by which clients request it.
+    pub target: &'a str,
+}
+
+impl<'a> Resource<'a> {
+    /// One resource for each of its targets.
+    pub fn split_targets(&self) -> impl Iterator<Item = Self> + use<'a> {
+        let all = *self;
+        self.target.split(TARGET_SEPARATOR).map(move |target| Self { target, ..all })
+    }
+
+    /// The path alone.
+    pub fn path(&self) -> &'a str {
+        self.target.split('?').next().unwrap_or_default()
+    }
+}
+
+/// The effect of a purge on matching responses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum PurgeStrength {
+    /// They are never used again.
+    Hard,
+    /// They are stale from now on.
+    Soft,
+}

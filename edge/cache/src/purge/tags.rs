@@ -1,0 +1,177 @@
+//! The tags of a response, by which purges select it, and its groups, by which other responses of
+//! its origin invalidate it.
+//!
+//! A value of a tag header is UTF-8 text, or ISO-8859-1 if its bytes are not UTF-8 (RFC 9110 §5.5
+//! leaves it open). [`normalize_tag`] decides which text is a valid tag.
+
+use std::borrow::Cow;
+use std::str::from_utf8;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use meridian_control_wire::tag::{InvalidTag, normalize_tag};
+use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
+
+use crate::purge::epochs::{Epochs, Tags};
+use crate::purge::selector::Resource;
+
+const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
+/// Earlier releases left these among the headers for clients, where responses on disk still have them.
+const LEGACY_TAG_HEADERS: [&str; 2] = ["xkey", "x-cache-tags"];
+
+/// Max tag headers in a combined response: half of the headers that another edge accepts.
+const MAX_HEADERS: usize = 128;
+/// Limit of their bytes: half of the head that another edge accepts.
+const MAX_BYTES: usize = 32 * 1024;
+
+/// Hashed tags and groups of a response that will be stored for `resource`.
+pub fn hash_labels<'r>(
+    epochs: &Epochs,
+    resource: impl FnOnce() -> Resource<'r>,
+    surrogate: &HeaderMap,
+    headers: &HeaderMap,
+) -> Tags {
+    let groups = parse_groups(headers, &CACHE_GROUPS);
+    let is_legacy = |name: &HeaderName| LEGACY_TAG_HEADERS.contains(&name.as_str());
+    if groups.is_empty() && surrogate.is_empty() && !headers.keys().any(is_legacy) {
+        return Tags::default();
+    }
+    let legacy =
+        headers.iter().filter(|(name, _)| is_legacy(name) && !surrogate.contains_key(*name));
+    let all = valid_tags(surrogate).chain(legacy.flat_map(|(name, line)| split_line(name, line)));
+    epochs.hash_labels(all, &resource(), groups.iter().map(String::as_str))
+}
+
+pub fn valid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
+    raw_tags(surrogate).filter_map(|value| match value {
+        Cow::Borrowed(text) => normalize_tag(text).ok().map(Cow::Borrowed),
+        Cow::Owned(text) => normalize_tag(&text).ok().map(|tag| Cow::Owned(tag.to_owned())),
+    })
+}
+
+/// Invalid tags: no purge can match the response by them.
+pub fn invalid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, InvalidTag)> {
+    raw_tags(surrogate).filter_map(|value| match normalize_tag(&value) {
+        Ok(_) | Err(InvalidTag::Empty) => None,
+        Err(reason @ (InvalidTag::TooLong(_) | InvalidTag::Control)) => Some((value, reason)),
+    })
+}
+
+fn raw_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
+    list_tag_lines(surrogate).flat_map(|(name, line)| split_line(name, line))
+}
+
+fn list_tag_lines(surrogate: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+    surrogate.iter().filter(|(name, _)| *name != "surrogate-control")
+}
+
+/// `Surrogate-Key` is separated by white space, `Cache-Tag` by commas, and other headers by both.
+fn split_line<'h>(
+    name: &HeaderName,
+    line: &'h HeaderValue,
+) -> impl Iterator<Item = Cow<'h, str>> + use<'h> {
+    let separators: &[u8] = match name {
+        name if name == "surrogate-key" => b" \t",
+        name if name == CACHE_TAG => b",",
+        _ => b" \t,",
+    };
+    line.as_bytes()
+        .split(move |byte| separators.contains(byte))
+        .map(|value| decode_text(value.trim_ascii()))
+}
+
+pub fn decode_text(value: &[u8]) -> Cow<'_, str> {
+    match from_utf8(value) {
+        Ok(text) => Cow::Borrowed(text),
+        Err(_) => Cow::Owned(value.iter().copied().map(char::from).collect()),
+    }
+}
+
+/// The surrogate headers of a response combined from two parts: those of `new`, plus the tags of
+/// `old`.
+///
+/// `None` if the combined tags are too many to send to another edge.
+pub fn merge_tags(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
+    let mut merged = new.clone();
+    for (name, line) in list_tag_lines(old) {
+        if !new.get_all(name).iter().any(|existing| existing == line) {
+            merged.append(name.clone(), line.clone());
+        }
+    }
+    let bytes: usize = merged.values().map(HeaderValue::len).sum();
+    let fits = merged.len() <= MAX_HEADERS && bytes <= MAX_BYTES;
+    (fits || merged.len() == new.len()).then_some(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields(lines: &[(&'static str, &[u8])]) -> HeaderMap {
+        let mut fields = HeaderMap::new();
+        for (name, value) in lines {
+            fields.append(*name, HeaderValue::from_bytes(value).unwrap());
+        }
+        fields
+    }
+
+    #[test]
+    fn each_tag_header_has_its_separators() {
+        let fields = fields(&[
+            ("surrogate-key", b"a  b"),
+            ("surrogate-key", b"c,d\te"),
+            ("cache-tag", b"f, g h,,"),
+            ("xkey", b"i j,k"),
+            ("surrogate-control", b"max-age=60"),
+        ]);
+        let want = ["a", "b", "c,d", "e", "f", "g h", "i", "j", "k"];
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), want);
+        assert_eq!(invalid_tags(&fields).count(), 0);
+    }
+
+    #[test]
+    fn tags_are_utf_8_or_iso_8859_1() {
+        let fields = fields(&[
+            ("cache-tag", "sale, été".as_bytes()),
+            ("cache-tag", b"\xe9t\xe9 \xe0 Paris,new"),
+            ("surrogate-key", "日本 Ünicode".as_bytes()),
+        ]);
+        let want = ["sale", "été", "été à Paris", "new", "日本", "Ünicode"];
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), want);
+    }
+
+    #[test]
+    fn combined_parts_keep_all_tags_within_limits() {
+        let line = |n: usize, length| format!("{n:0length$}");
+        for (length, parts) in [(4, MAX_HEADERS), (1_000, MAX_BYTES / 1_000)] {
+            let mut all = HeaderMap::new();
+            for part in 0..parts {
+                let new = fields(&[("surrogate-key", line(part, length).as_bytes())]);
+                all = merge_tags(&new, &all).unwrap();
+            }
+            assert_eq!(valid_tags(&all).count(), parts);
+            let last = fields(&[("surrogate-key", line(parts - 1, length).as_bytes())]);
+            assert_eq!(merge_tags(&last, &all).map(|all| all.len()), Some(parts), "no new tag");
+            let next = fields(&[("surrogate-key", line(parts, length).as_bytes())]);
+            assert_eq!(merge_tags(&next, &all), None, "{parts} tags of {length} bytes, and one more");
+        }
+        let large = fields(&[("cache-tag", &[b'x'; MAX_BYTES])]);
+        assert_eq!(merge_tags(&large, &large), Some(large.clone()), "as its origin sent it");
+    }
+
+    #[test]
+    fn invalid_tags_do_not_affect_others() {
+        let long = "x".repeat(1_025);
+        let fields = fields(&[
+            ("surrogate-key", format!("a {long} b").as_bytes()),
+            ("cache-tag", b"c\td, e\x92, f"),
+        ]);
+        assert_eq!(valid_tags(&fields).collect::<Vec<_>>(), ["a", "b", "f"]);
+        let refused: Vec<_> = invalid_tags(&fields).collect();
+        let want = [
+            (long.as_str(), InvalidTag::TooLong(1_025)),
+            ("c\td", InvalidTag::Control),
+            ("e\u{92}", InvalidTag::Control),
+        ];
+        assert_eq!(refused, want.map(|(value, why)| (value.into(), why)));
+    }
+}

@@ -1,0 +1,92 @@
+//! Why recent responses were not stored, for `explain` and outage reports.
+//!
+//! It keeps hashes of keys in two generations, and forgets the older one when the newer one is full.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use foldhash::fast::RandomState;
+use http::StatusCode;
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::store::key::CacheKey;
+
+/// Keys of one generation: what a table of 0.8 MB holds.
+const MAX_KEYS: usize = 14_336;
+
+/// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NotStoredReason(pub &'static str);
+
+impl NotStoredReason {
+    /// The body exceeds `cache.max_body` or `cache.in_flight`.
+    pub const MAX_BODY: Self = Self("max-body");
+    /// There is no memory for it now (`cache.in_flight`, `memory.limit`).
+    pub const NO_MEMORY: Self = Self("no-room");
+    /// An error, while a stored response can replace it.
+    pub const SERVER_ERROR: Self = Self("server-error");
+    /// It came through a shield that did not report which purges it had applied.
+    pub const UNKNOWN_AGE: Self = Self("unknown-fill");
+    /// It is a shield's last-resort copy.
+    pub const LAST_RESORT: Self = Self("last-resort");
+    /// The request could not be collapsed, and went upstream on its own.
+    pub const NOT_SHARED: Self = Self("not-shared");
+    /// The body was cut off.
+    pub const INCOMPLETE: Self = Self("incomplete");
+}
+
+/// The latest response for a key that was not stored.
+#[derive(Debug, Clone, Copy)]
+pub struct NotStoredEntry {
+    pub reason: NotStoredReason,
+    pub at: Instant,
+    /// Set if its head was the reason.
+    pub status: Option<StatusCode>,
+}
+
+/// The newer generation comes first.
+#[derive(Debug, Default)]
+pub struct NotStoredLog(Mutex<[HashMap<u64, NotStoredEntry, RandomState>; 2]>);
+
+impl NotStoredLog {
+    /// Records why a response for `key` was not stored.
+    pub fn record_reason(&self, key: &CacheKey, reason: NotStoredReason, at: Instant) {
+        self.record(key, NotStoredEntry { reason, at, status: None });
+    }
+
+    pub fn record(&self, key: &CacheKey, entry: NotStoredEntry) {
+        let hash = xxh3_64(key.as_str().as_bytes());
+        let [newer, older] = &mut *self.0.lock();
+        if newer.len() >= MAX_KEYS {
+            std::mem::swap(newer, older);
+            newer.clear();
+        }
+        newer.insert(hash, entry);
+    }
+
+    pub fn last(&self, key: &CacheKey) -> Option<NotStoredEntry> {
+        let hash = xxh3_64(key.as_str().as_bytes());
+        self.0.lock().iter().find_map(|generation| generation.get(&hash).copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_edge_base::sys::clock::{Clock, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn remembers_the_latest_keys_in_fixed_memory() {
+        let (known, now) = (NotStoredLog::default(), SystemClock.mono());
+        let key = |number: usize| CacheKey::from(number.to_string().as_str());
+        (0..=2 * MAX_KEYS).for_each(|number| known.record_reason(&key(number), NotStoredReason::NO_MEMORY, now));
+        assert!(
+            (0..=2 * MAX_KEYS)
+                .all(|number| known.last(&key(number)).is_some() == (number >= MAX_KEYS))
+        );
+        known.record_reason(&key(MAX_KEYS), NotStoredReason::MAX_BODY, now);
+        assert_eq!(known.last(&key(MAX_KEYS)).unwrap().reason, NotStoredReason::MAX_BODY);
+    }
+}

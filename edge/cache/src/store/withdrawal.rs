@@ -1,0 +1,100 @@
+//! Applies the findings from a newer response to the cached ones: outdates, withdraws or reinstates
+//! them.
+//!
+//! # Invariants
+//! - A withdrawn response keeps its body and validators, but is served only after the origin has
+//!   confirmed it.
+//! - It is not on disk, so a restart does not bring it back.
+
+use http::{HeaderMap, StatusCode};
+use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::verdict::{CacheEffect, UrlFinding};
+
+use crate::store::lower_tier::CopyState;
+use crate::store::key::CacheKey;
+use crate::store::table::TableUpdate;
+use crate::store::ticket::Ticket;
+use crate::store::{VariantUpdate, Store, CacheObject};
+
+impl Store {
+    /// Changes the variants of `key` as `finding` demands. `ticket`, `request` and `identity` belong to its response.
+    /// Returns the variants that it withdraws, also if they were withdrawn before.
+    pub fn apply_finding(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        finding: &UrlFinding,
+        request: &HeaderMap,
+        identity: &Identity,
+        now: Now,
+    ) -> Vec<CacheObject> {
+        let decide = |old: &CacheObject| match self.apply_purges(key.as_str(), old, now) {
+            Some(visible) => finding.decide_effect(visible.head(), request, identity, now),
+            None => CacheEffect::Keep,
+        };
+        let mut withdraws = finding.withdraws_page(identity);
+        if !withdraws {
+            let effects: Vec<_> = self.variants(key.as_str()).iter().map(decide).collect();
+            if effects.iter().all(|effect| *effect == CacheEffect::Keep) {
+                return Vec::new();
+            }
+            withdraws = effects.contains(&CacheEffect::Withdraw);
+        }
+        if withdraws {
+            self.tickets.void_others(key.as_str(), ticket);
+        }
+        let mut withdrawn = Vec::new();
+        self.update(key, |old| match decide(old) {
+            CacheEffect::Keep => VariantUpdate::Keep,
+            CacheEffect::Outdate => old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace),
+            CacheEffect::Withdraw => {
+                withdrawn.push(old.clone());
+                if old.is_withdrawn() {
+                    return VariantUpdate::Keep;
+                }
+                self.invalidate_lower_tier(key.as_str());
+                old.set_withdrawn(true);
+                VariantUpdate::Replace(old.clone())
+            }
+        });
+        withdrawn
+    }
+
+    /// Ends the withdrawal of the public variants with this `status`. Returns how many with that status are usable now;
+    /// `None`: the ticket is void.
+    pub fn reinstate(
+        &self,
+        key: &CacheKey,
+        ticket: &Ticket,
+        status: StatusCode,
+    ) -> Option<usize> {
+        let mut count = None;
+        self.modify(key.as_str(), |existing| {
+            if !ticket.allows_write() {
+                return TableUpdate::Keep;
+            }
+            let count = count.insert(0);
+            let Some(existing) = existing else { return TableUpdate::Keep };
+            for stored in existing.variants() {
+                if stored.head().status == status && !stored.head().vary.has_credential() {
+                    stored.set_withdrawn(false);
+                    *count += 1;
+                }
+                stored.set_copy_state(CopyState::Missing); // the disk gets all variants again
+            }
+            TableUpdate::Put(existing.clone())
+        });
+        count
+    }
+
+    /// Frees the withdrawn public variants of a page that the origin has closed to everyone.
+    pub fn drop_withdrawn(&self, key: &CacheKey) {
+        self.update(key, |old| if is_withdrawn_public(old) { VariantUpdate::Drop } else { VariantUpdate::Keep });
+    }
+}
+
+/// Whether a request without credentials can show that `stored` may be used again.
+pub fn is_withdrawn_public(stored: &CacheObject) -> bool {
+    stored.is_withdrawn() && !stored.head().vary.has_credential()
+}

@@ -1,0 +1,136 @@
+//! The admin listener of a front door: `/metrics`, `/healthz`, `/readyz`, `/v1/status`, `POST /v1/reload` and `/v1/upgrade`.
+//!
+//! `/readyz?edges=N` also requires that at least N edges are healthy.
+
+use std::sync::Arc;
+
+use http::header::AUTHORIZATION;
+use http::{Method, Request, StatusCode};
+use meridian_config::shared::Scope;
+use meridian_control_node::boxed::BoxFuture;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
+use meridian_edge_http::listener::api::ApiHandler;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_control_node::reload::{self, ReloadError};
+use meridian_control_node::response::{ApiResponse, json, text, without_body};
+use meridian_control_node::{sys, upgrade};
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_steering::api_error::ApiError;
+
+use crate::state::FrontState;
+use crate::problems::build_status;
+use crate::proxy::Proxy;
+
+/// Handles requests to the admin listener.
+#[derive(Debug)]
+pub(crate) struct AdminHandler {
+    pub(crate) front: Arc<FrontState>,
+    pub(crate) proxy: Option<Proxy>,
+    /// Changes need no token on a loopback listener.
+    pub(crate) is_loopback: bool,
+}
+
+impl ApiHandler for AdminHandler {
+    fn handle_request(
+        &self,
+        request: Request<ClientBody>,
+        connection: Arc<Connection>,
+    ) -> BoxFuture<'_, ApiResponse> {
+        let request = request.map(drop);
+        Box::pin(async move {
+            let (path, is_head) = (request.uri().path(), *request.method() == Method::HEAD);
+            let response = match path {
+                "/v1/reload" => self.reload(&request, &connection).await,
+                "/v1/upgrade" => self.upgrade(&request, &connection).await,
+                "/metrics" | "/v1/status" if self.front.config.require_read_token => self
+                    .authorize(&request, &connection, Scope::Read)
+                    .and_then(|_operator| handle_read(self, &request)),
+                _ => handle_read(self, &request),
+            };
+            let response = response.unwrap_or_else(ApiError::into_response);
+            if is_head { without_body(response) } else { response }
+        })
+    }
+}
+
+impl AdminHandler {
+    /// Authorizes a POST, and returns the operator's name.
+    fn authorize_change(&self, request: &Request<()>, connection: &Connection) -> Result<String, ApiError> {
+        if *request.method() != Method::POST {
+            return Err(ApiError::method_not_allowed(request.method(), "POST"));
+        }
+        self.authorize(request, connection, Scope::Operate)
+    }
+
+    fn authorize(
+        &self,
+        request: &Request<()>,
+        connection: &Connection,
+        scope: Scope,
+    ) -> Result<String, ApiError> {
+        let (front, headers) = (&self.front, request.headers());
+        let accepts_tokens = front.identity.accepts_tokens(connection.handshake(), connection.client_ip());
+        if !accepts_tokens && headers.contains_key(AUTHORIZATION) {
+            return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
+        }
+        if self.is_loopback && !front.config.require_read_token {
+            return Ok("loopback".to_owned());
+        }
+        Ok(front.tokens.authorize(headers, scope)?)
+    }
+
+    async fn reload(
+        &self,
+        request: &Request<()>,
+        connection: &Connection,
+    ) -> Result<ApiResponse, ApiError> {
+        let operator = self.authorize_change(request, connection)?;
+        let reloaded = match self.front.reloads.get() {
+            Some(reloads) => Arc::clone(reloads).reload_async(operator).await,
+            None => Err(ReloadError::NoFile),
+        };
+        Ok(reload::build_reload_response(reloaded))
+    }
+
+    async fn upgrade(
+        &self,
+        request: &Request<()>,
+        connection: &Connection,
+    ) -> Result<ApiResponse, ApiError> {
+        let operator = self.authorize_change(request, connection)?;
+        Ok(upgrade::handle_upgrade(operator).await)
+    }
+}
+
+fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<ApiResponse, ApiError> {
+    let (front, method, path) = (&admin.front, request.method(), request.uri().path());
+    if !matches!(path, "/metrics" | "/healthz" | "/readyz" | "/v1/status") {
+        return Err(ApiError::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
+    }
+    if *method != Method::GET && *method != Method::HEAD {
+        return Err(ApiError::method_not_allowed(method, "GET, HEAD"));
+    }
+    match path {
+        "/metrics" => {
+            let updated_at = front.view.load().updated_at;
+            let age = updated_at.map(|updated_at| sys::now().saturating_duration_since(updated_at));
+            front.metrics.certificate_expiry.observe(front.identity.expires_at(), sys::wall());
+            Ok(front.metrics.render(age.map(|age| age.as_secs_f64()), request.headers()))
+        }
+        "/readyz" => {
+            let min_edges = parse_min_edges(request.uri().query())?;
+            front.check_ready(min_edges).map(|()| text(StatusCode::OK, "ready\n"))
+        }
+        "/v1/status" => Ok(json(StatusCode::OK, &build_status(front, admin.proxy.as_ref()))),
+        _ => Ok(text(StatusCode::OK, "ok\n")),
+    }
+}
+
+/// The required number of healthy edges from `edges=N`, if given.
+fn parse_min_edges(query: Option<&str>) -> Result<usize, ApiError> {
+    let Some(value) = query.and_then(|query| query.strip_prefix("edges=")) else { return Ok(0) };
+    value.parse().map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, format!("edges = {value:?}: must be a count: {error}"))
+    })
+}

@@ -1,0 +1,51 @@
+//! The front door: redirects each client to the nearest usable edge with a 307, or proxies its
+//! requests.
+//!
+//! - `state.rs`: the state of the edges. `poller.rs`: updates it from any replica, and keeps it
+//!   while none is reachable
+//! - `edge_monitor.rs`: detects immediately when an edge stops listening. `edge_probes.rs`: whether
+//!   this node can reach edges that the control plane reports as unhealthy
+//! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;
+//!   `dns_message.rs`: the wire format
+//! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics and health;
+//!   `problems.rs`: the status
+//! - `proxy.rs`: the proxy listener, which forwards requests to edges
+//! - `reload.rs`: applies a changed configuration
+//! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
+//!   challenges from the control plane; `renewal.rs` refreshes both
+//! - `sockets.rs`: opens the sockets, or gets them from [`hold_sockets`], which keeps them open
+//!   while front doors restart: `socket_holder.rs`
+//! - `run.rs`: startup and shutdown
+//!
+//! It is a separate process. `control/steering` chooses the edge.
+//!
+//! # Invariants
+//! - A client is only ever sent to the URL of a registered edge, or to this node's own proxy
+//!   listener. Its request determines only the path, the query, and the host name used for this
+//!   machine.
+//! - A request never causes a call to the control plane.
+
+mod admin;
+mod dns;
+mod state;
+mod poller;
+#[cfg(not(feature = "simulation"))]
+mod socket_holder;
+mod edge_probes;
+mod dns_message;
+mod metrics;
+mod dns_zone;
+mod acme_certificates;
+mod problems;
+mod redirect;
+pub mod reload;
+mod renewal;
+mod run;
+mod proxy;
+mod sockets;
+mod edge_monitor;
+mod tls;
+
+#[cfg(not(feature = "simulation"))]
+pub use crate::socket_holder::hold_sockets;
+pub use crate::run::{BoundFront, bind, run};

@@ -1,0 +1,215 @@
+//! The metrics of a front door. Labels never come from client requests.
+
+use http::HeaderMap;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::response::ApiResponse;
+use meridian_control_client::traces;
+use meridian_control_wire::problem::ErrorCode;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RegionLabel {
+    region: String,
+}
+
+type CounterFamily<L> = Family<L, Counter>;
+type GaugeFamily<L> = Family<L, Gauge>;
+
+/// The outcome of a request to the redirect listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RedirectOutcome {
+    /// Sent to an edge.
+    Redirected,
+    /// Invalid request.
+    Rejected,
+    /// No edge is available.
+    NoEdge,
+}
+
+impl RedirectOutcome {
+    const ALL: [Self; 3] = [Self::Redirected, Self::Rejected, Self::NoEdge];
+
+    /// The label value in metrics.
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Redirected => "redirected",
+            Self::Rejected => "refused",
+            Self::NoEdge => "no_edge",
+        }
+    }
+}
+
+/// The outcome of a request to the proxy listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProxyOutcome {
+    /// An edge responded.
+    Proxied,
+    /// The request is invalid, or a limit is reached.
+    Rejected,
+    /// No edge is available.
+    NoEdge,
+    /// None of the edges that were tried responded.
+    Failed,
+}
+
+impl ProxyOutcome {
+    const ALL: [Self; 4] = [Self::Proxied, Self::Rejected, Self::NoEdge, Self::Failed];
+
+    /// The outcome of a request that fails with this error.
+    pub(crate) const fn from_error(error: ErrorCode) -> Self {
+        match error {
+            ErrorCode::NoEdge => Self::NoEdge,
+            ErrorCode::UpstreamUnreachable
+            | ErrorCode::UpstreamBadAnswer
+            | ErrorCode::UpstreamTimeout => Self::Failed,
+            _ => Self::Rejected,
+        }
+    }
+
+    /// The label value in metrics.
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Proxied => "passed",
+            Self::Rejected => "refused",
+            Self::NoEdge => "no_edge",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct OutcomeLabel {
+    outcome: &'static str,
+}
+
+/// Metrics of a front door.
+#[derive(Debug)]
+pub(crate) struct FrontMetrics {
+    registry: Registry,
+    requests: CounterFamily<OutcomeLabel>,
+    redirects: CounterFamily<RegionLabel>,
+    proxy_requests: CounterFamily<OutcomeLabel>,
+    /// Requests that were retried at another edge after one did not respond.
+    pub(crate) proxy_retries: Counter,
+    usable: GaugeFamily<RegionLabel>,
+    /// Successful polls.
+    pub(crate) polls: Counter,
+    /// Failed polls.
+    pub(crate) poll_failures: Counter,
+    pub(crate) dns_queries: Counter,
+    /// DNS queries for which no edge was available.
+    pub(crate) dns_failures: Counter,
+    view_age: Gauge<f64, std::sync::atomic::AtomicU64>,
+    pub(crate) certificate_expiry: CertificateGauge,
+}
+
+impl FrontMetrics {
+    /// All metrics, at zero.
+    pub(crate) fn new() -> Self {
+        let mut metrics = Self {
+            registry: Registry::with_prefix("front"),
+            requests: Family::default(),
+            redirects: Family::default(),
+            proxy_requests: Family::default(),
+            proxy_retries: Counter::default(),
+            usable: Family::default(),
+            polls: Counter::default(),
+            poll_failures: Counter::default(),
+            dns_queries: Counter::default(),
+            dns_failures: Counter::default(),
+            view_age: Gauge::default(),
+            certificate_expiry: CertificateGauge::default(),
+        };
+        let registry = &mut metrics.registry;
+        let help = "Requests by outcome. A rise of `no_edge`: every edge is dead or drained";
+        registry.register("requests", help, metrics.requests.clone());
+        let help = "Clients sent to a region. A shift: another region is down or drained";
+        registry.register("redirects", help, metrics.redirects.clone());
+        let help = "Requests proxied at `site`, by outcome. A rise of `failed`: edges die";
+        registry.register("site_requests", help, metrics.proxy_requests.clone());
+        let help = "Requests sent to another edge after one did not answer. A rise: edges die";
+        registry.register("site_retries", help, metrics.proxy_retries.clone());
+        let help = "1 if a region accepts clients. 0: it is down or drained";
+        registry.register("region_usable", help, metrics.usable.clone());
+        let help = "Successful polls of the control plane for the list of edges";
+        registry.register("polls", help, metrics.polls.clone());
+        let help = "Polls that no replica answered. A rise: the control plane is unreachable; this \
+                    front door continues with the last known edges";
+        registry.register("poll_failures", help, metrics.poll_failures.clone());
+        let help = "DNS queries. A rise without more clients: a possible reflection attack";
+        registry.register("dns_queries", help, metrics.dns_queries.clone());
+        let help = "Queries that led to no edge. A rise: every edge is dead or drained";
+        registry.register("dns_failures", help, metrics.dns_failures.clone());
+        let help = "Age of the list of edges at this front door. A rise: see poll_failures";
+        registry.register("view_age_seconds", help, metrics.view_age.clone());
+        metrics.certificate_expiry.register(registry);
+        traces::register_metrics(registry);
+        for outcome in RedirectOutcome::ALL {
+            drop(metrics.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
+        }
+        for outcome in ProxyOutcome::ALL {
+            drop(metrics.proxy_requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }));
+        }
+        metrics
+    }
+
+    /// Counts a request to the proxy listener.
+    pub(crate) fn count_proxied(&self, outcome: ProxyOutcome) {
+        self.proxy_requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }).inc();
+    }
+
+    /// Counts a request to the redirect listener.
+    pub(crate) fn count_request(&self, outcome: RedirectOutcome) {
+        self.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }).inc();
+    }
+
+    /// Counts a client sent to `region`.
+    pub(crate) fn count_redirect(&self, region: &str) {
+        self.redirects.get_or_create(&RegionLabel { region: region.to_owned() }).inc();
+    }
+
+    /// Updates the current regions and which of them take clients; `previous` are the previous ones.
+    pub(crate) fn update_regions<'r>(
+        &self,
+        previous: impl Iterator<Item = &'r str>,
+        now: impl Iterator<Item = (&'r str, bool)>,
+    ) {
+        for region in previous {
+            self.usable.remove(&RegionLabel { region: region.to_owned() });
+        }
+        for (region, usable) in now {
+            let label = RegionLabel { region: region.to_owned() };
+            self.usable.get_or_create(&label).set(i64::from(usable));
+            drop(self.redirects.get_or_create(&label));
+        }
+    }
+
+    /// Renders all metrics in the format that `request` accepts. `age_seconds` is the age of the
+    /// view, if there is one.
+    pub(crate) fn render(&self, age_seconds: Option<f64>, request: &HeaderMap) -> ApiResponse {
+        self.view_age.set(age_seconds.unwrap_or(f64::INFINITY));
+        render_metrics(&self.registry, request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderMap;
+    use http_body_util::BodyExt;
+
+    use super::FrontMetrics;
+
+    #[tokio::test]
+    async fn exports_everything_from_zero() {
+        let body = FrontMetrics::new().render(None, &HeaderMap::new()).into_body();
+        let text = String::from_utf8(body.collect().await.unwrap().to_bytes().to_vec()).unwrap();
+        for line in [r#"front_requests_total{outcome="no_edge"} 0"#, "front_poll_failures_total 0"]
+        {
+            assert!(text.lines().any(|have| have == line), "{line} in {text}");
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Polls one control replica for the edges, and moves to the next one if it fails or is isolated
+//! from the others.
+//!
+//! One request to `GET /v1/edges` is enough: each edge includes the state of its region, and a
+//! single response is consistent. Any replica responds with its own state, so a failover of clients
+//! does not depend on a leader or an election.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, ETAG, IF_NONE_MATCH};
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use tokio_util::sync::CancellationToken;
+use meridian_config::control::Front;
+use meridian_config::units::{Address, NodeName};
+use meridian_control_client::client::pool::Pool;
+use meridian_control_client::client::request::CONSISTENCY;
+use meridian_control_client::client::{ApiClient, CallError};
+use meridian_control_node::sys;
+use meridian_control_node::tokens::{format_bearer, read_secret};
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::Edges;
+use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
+use meridian_control_wire::observation::Observers;
+use meridian_control_node::error::NodeError;
+
+use crate::state::FrontState;
+
+/// The local state of a replica is enough: a quorum read might wait for an election.
+const READ_LEVEL: HeaderValue = HeaderValue::from_static("local");
+
+/// Max size of the response with the certificates: enough for a few thousand sites.
+const MAX_TLS_RESPONSE: usize = 64 << 20;
+/// Interval between polls for the hosts whose certificates the local CA issues.
+const HOSTS_INTERVAL: Duration = Duration::from_secs(1);
+/// Max characters of an unusable response in the log.
+const MAX_LOGGED_CHARS: usize = 500;
+
+/// Why a poll failed.
+#[derive(Debug, thiserror::Error)]
+enum PollError {
+    #[error("{address}: {source}")]
+    Call { address: Address, source: CallError },
+    #[error("{address} answered {status}")]
+    Status { address: Address, status: StatusCode },
+    #[error("{address} did not return a list of edges: {source}")]
+    InvalidJson { address: Address, source: serde_json::Error },
+}
+
+/// Min timeout of a poll, which is otherwise two poll intervals. It grows after a round without any
+/// response, since all replicas may be slow.
+const MIN_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Min timeout until the first response: a new process has no connection yet, and no edges to fall
+/// back on.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A raised timeout is halved after this many consecutive responses. Each timeout costs a new TLS
+/// handshake, which makes a busy machine slower still.
+const SUCCESSES_TO_HALVE: u32 = 50;
+
+/// Max number of times that the timeout is doubled.
+const MAX_DOUBLINGS: u32 = 5;
+
+/// Polls until `stop`. Cancel-safe.
+pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: CancellationToken) {
+    let mut poller = Poller::default();
+    let forever = async {
+        let mut replicas = Vec::new();
+        loop {
+            if *front.replicas.borrow() != replicas {
+                replicas.clone_from(&front.replicas.borrow());
+                poller.pool.clear(); // it may lead to a removed replica
+            }
+            poller.poll(&front, &replicas).await;
+            front.identity.refresh();
+            tokio::time::sleep(sys::jittered(front.config.poll.get())).await;
+        }
+    };
+    stop.run_until_cancelled(forever).await;
+}
+
+/// Whether this response is reliable enough to skip the other replicas.
+fn is_authoritative(edges: &Edges) -> bool {
+    !edges.recovering && edges.observers.is_none_or(Observers::is_majority)
+}
+
+/// The polling state: the next replica, and the open connection to it.
+#[derive(Default)]
+struct Poller {
+    index: usize,
+    pool: Pool,
+    /// Consecutive rounds without a response. Only the first and the recovery are logged.
+    failures: u32,
+    /// How many times the timeout has been doubled.
+    doublings: u32,
+    /// Successful polls since the timeout last changed.
+    successes: u32,
+    /// The `ETag` of the last response with certificates.
+    tls_etag: Option<HeaderValue>,
+    /// The log position of that response.
+    tls_position: (u64, u64),
+    /// Whether the control plane's rejection of the certificate request has been logged.
+    has_warned: bool,
+    /// When the hosts for the local CA were last polled.
+    hosts_polled_at: Option<Instant>,
+}
+
+impl Poller {
+    /// Runs one round: polls each replica at most once, until one responds that is connected to
+    /// enough others. If there is none, uses the response of an isolated replica.
+    async fn poll(&mut self, front: &Arc<FrontState>, replicas: &[(NodeName, Address)]) {
+        let (mut last_error, mut isolated) = (None, None);
+        for _ in replicas {
+            let Some((name, address)) = replicas.get(self.index % replicas.len()) else {
+                break;
+            };
+            match self.fetch_edges(front, address).await {
+                Ok(edges) if is_authoritative(&edges) => {
+                    self.on_success(front, name, edges);
+                    self.sync_certificates(front, address).await;
+                    self.sync_local_hosts(front, address).await;
+                    return;
+                }
+                Ok(edges) => isolated = Some((name, edges)),
+                Err(error) => {
+                    tracing::debug!(replica = %name, %error, "poll failed");
+                    last_error = Some(error);
+                }
+            }
+            self.index = self.index.wrapping_add(1);
+            self.pool.clear();
+        }
+        if let Some((name, edges)) = isolated {
+            self.on_success(front, name, edges);
+            return;
+        }
+        front.metrics.poll_failures.inc();
+        if let Some(error) = last_error.filter(|_| self.failures == 0) {
+            tracing::warn!(%error, "no replica answers; continuing with the last known edges");
+        }
+        self.failures = self.failures.saturating_add(1);
+        (self.doublings, self.successes) = ((self.doublings + 1).min(MAX_DOUBLINGS), 0);
+    }
+
+    fn on_success(&mut self, front: &FrontState, name: &NodeName, edges: Edges) {
+        front.metrics.polls.inc();
+        if std::mem::take(&mut self.failures) > 0 {
+            tracing::info!(replica = %name, "control plane reachable again");
+        }
+        self.successes += 1;
+        if self.successes >= SUCCESSES_TO_HALVE {
+            (self.doublings, self.successes) = (self.doublings.saturating_sub(1), 0);
+        }
+        front.update_edges(edges);
+    }
+
+    async fn fetch_edges(&self, front: &FrontState, address: &Address) -> Result<Edges, PollError> {
+        let is_first = front.view.load().updated_at.is_none();
+        let min = if is_first { FIRST_TIMEOUT } else { MIN_TIMEOUT };
+        let timeout = front.config.poll.get().saturating_mul(2).max(min);
+        let timeout = timeout.saturating_mul(2_u32.saturating_pow(self.doublings));
+        let limit = timeout.min(front.config.limits.call_timeout.get());
+        let max_size = front.config.limits.body_size.to_usize();
+        let mut request = build_get(front, "/v1/edges");
+        request.headers_mut().insert(CONSISTENCY, READ_LEVEL);
+        let response = self
+            .send_request(front, address, request, max_size, limit)
+            .await
+            .map_err(|source| PollError::Call { address: address.clone(), source })?;
+        if response.status() != StatusCode::OK {
+            let status = response.status();
+            return Err(PollError::Status { address: address.clone(), status });
+        }
+        serde_json::from_slice(response.body())
+            .map_err(|source| PollError::InvalidJson { address: address.clone(), source })
+    }
+
+    async fn send_request(
+        &self,
+        front: &FrontState,
+        address: &Address,
+        request: Request<Bytes>,
+        max_size: usize,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, CallError> {
+        let client = ApiClient::with_identity(address.as_str(), &front.identity, NodeRole::Control);
+        self.pool.call(address.as_str(), &client, request, max_size, sys::now() + timeout).await
+    }
+
+    /// Fetches and installs changed certificates and ACME challenges. On failure, the previous ones
+    /// stay in use.
+    async fn sync_certificates(&mut self, front: &Arc<FrontState>, address: &Address) {
+        let Some(acme) = &front.acme else { return };
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = Uri::from_static("/v1/tls");
+        request.headers_mut().insert(AUTHORIZATION, acme.authorization());
+        if let Some(value) = &self.tls_etag {
+            request.headers_mut().insert(IF_NONE_MATCH, value.clone());
+        }
+        let timeout = front.config.limits.call_timeout.get();
+        let response = match self.send_request(front, address, request, MAX_TLS_RESPONSE, timeout).await {
+            Ok(response) if response.status() == StatusCode::NOT_MODIFIED => return,
+            Ok(response) => response,
+            Err(error) => return tracing::debug!(%error, "cannot request certificates"),
+        };
+        let FrontTls { position, sealed } = match serde_json::from_slice(response.body()) {
+            Ok(value) if response.status() == StatusCode::OK => value,
+            _ => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    let body = String::from_utf8_lossy(response.body());
+                    let body: String = body.chars().take(MAX_LOGGED_CHARS).collect();
+                    tracing::warn!(%address, said = %body, "the control plane refuses to send certificates to this node");
+                }
+                return;
+            }
+        };
+        self.has_warned = false;
+        if position < self.tls_position {
+            return tracing::debug!(%address, "this replica has only older certificates");
+        }
+        self.tls_position = position;
+        acme.replace_values(sealed);
+        if front.tls.is_some() {
+            let front = Arc::clone(front);
+            let install = move || {
+                if let (Some(acme), Some((tls, _))) = (&front.acme, &front.tls) {
+                    acme.install(&tls.certs);
+                }
+            };
+            if let Err(error) = sys::blocking(install).await {
+                tracing::error!(%error, "cannot install new certificates");
+            }
+        }
+        self.tls_etag = response.headers().get(ETAG).cloned();
+    }
+
+    /// Fetches the hosts whose certificates the local CA issues. On failure, the previous list
+    /// stays in use.
+    async fn sync_local_hosts(&mut self, front: &FrontState, address: &Address) {
+        let config = front.config.tls.as_ref();
+        let has_ca = config.is_some_and(|tls| tls.local_authority.is_some());
+        let Some((tls, _)) = front.tls.as_ref().filter(|_| has_ca) else { return };
+        let now = sys::now();
+        if self.hosts_polled_at.is_some_and(|last| now.saturating_duration_since(last) < HOSTS_INTERVAL) {
+            return;
+        }
+        self.hosts_polled_at = Some(now);
+        let request = build_get(front, "/v1/tls/hosts");
+        let limits = &front.config.limits;
+        let max_size = limits.body_size.to_usize();
+        let response = self.send_request(front, address, request, max_size, limits.call_timeout.get()).await;
+        let response = response.ok().filter(|response| response.status() == StatusCode::OK);
+        match response.map(|response| serde_json::from_slice::<LocalHosts>(response.body())) {
+            Some(Ok(local)) => tls.certs.set_local_hosts(local.hosts.into_iter().collect()),
+            _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
+        }
+    }
+}
+
+/// A GET with the token of `token_file`, if there is one.
+fn build_get(front: &FrontState, path: &'static str) -> Request<Bytes> {
+    let mut request = Request::new(Bytes::new());
+    *request.uri_mut() = Uri::from_static(path);
+    request
+        .headers_mut()
+        .extend(front.read_token.lock().clone().map(|token| (AUTHORIZATION, token)));
+    request
+}
+
+/// Reads the `Authorization` header for replicas that require a read token. Blocks.
+pub(crate) fn read_token(config: &Front) -> Result<Option<HeaderValue>, NodeError> {
+    let Some(file) = &config.token_file else { return Ok(None) };
+    let to_error = |why| NodeError::Secret { key: "token_file", file: file.clone(), why };
+    Ok(format_bearer(&read_secret(file).map_err(to_error)?))
+}

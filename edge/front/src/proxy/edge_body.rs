@@ -1,0 +1,135 @@
+//! The body of an edge's response. It does not wait for an edge that hangs, and releases its connection at its end.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use meridian_edge_http::listener::connection::Connection;
+use meridian_control_client::liveness::body::BodyWatch;
+use meridian_control_node::sys;
+
+use crate::proxy::edge_pool::{UpstreamEdge, EdgeConnection};
+
+/// A connection that is checked out for one request.
+#[derive(Debug)]
+pub(super) struct ActiveConnection {
+    pub(super) conn: EdgeConnection,
+    pub(super) edge: Arc<UpstreamEdge>,
+    pub(super) reuse: Reuse,
+}
+
+/// Where a connection goes after a complete exchange.
+#[derive(Debug)]
+pub(super) enum Reuse {
+    Pool,
+    /// To a client that logs in with NTLM or Negotiate. The edge pins an origin connection to it, so it never enters
+    /// the pool.
+    Dedicated(Arc<Connection>),
+    Close,
+}
+
+/// The idle edge connection of an NTLM or Negotiate client. It closes with the client's connection.
+pub(super) struct Dedicated {
+    pub(super) conn: EdgeConnection,
+    pub(super) edge: Arc<UpstreamEdge>,
+}
+
+impl ActiveConnection {
+    fn release(self) {
+        let Self { conn, edge, reuse } = self;
+        let Some(conn) = conn.into_idle() else { return };
+        match reuse {
+            Reuse::Pool => edge.pool.put(0, conn, Duration::MAX, sys::now()),
+            Reuse::Dedicated(client) => client.attach(Dedicated { conn, edge }),
+            Reuse::Close => {}
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum EdgeBody {
+    /// The body arrived with its head, or has ended.
+    Complete(Bytes),
+    Streaming(Box<Streaming>),
+    Failed,
+}
+
+/// A body that is still being read.
+#[derive(Debug)]
+pub(crate) struct Streaming {
+    /// `None` once the edge has been abandoned.
+    active: Option<ActiveConnection>,
+    pub(super) watch: BodyWatch<EdgeBody>,
+}
+
+impl EdgeBody {
+    /// `can_fail_over`: whether another edge can serve the request.
+    pub(super) fn new(mut active: ActiveConnection, can_fail_over: impl FnOnce() -> bool) -> Self {
+        if let Some(bytes) = active.conn.take_complete_body() {
+            active.release();
+            return Self::Complete(bytes);
+        }
+        let watch = BodyWatch::new(active.edge.liveness.clone(), can_fail_over());
+        Self::Streaming(Box::new(Streaming { active: Some(active), watch }))
+    }
+}
+
+impl Body for EdgeBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let Streaming { active, watch } = match &mut *self {
+            Self::Complete(bytes) if bytes.is_empty() => return Poll::Ready(None),
+            Self::Complete(bytes) => {
+                return Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))));
+            }
+            Self::Streaming(streaming) => &mut **streaming,
+            Self::Failed => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
+        };
+        if let Some(ActiveConnection { conn, .. }) = active {
+            if let Poll::Ready(frame) = conn.poll_frame(context) {
+                if let Some(Ok(frame)) = &frame {
+                    watch.record_data(frame.data_ref().map_or(0, Bytes::len));
+                }
+                if let Some(active) = active.take_if(|active| active.conn.is_end_stream()) {
+                    active.release();
+                    *self = Self::Complete(Bytes::new());
+                }
+                if let Some(Err(error)) = frame {
+                    // hyper discards its unsent bytes on an error, so the error has to wait.
+                    tracing::debug!(?error, "incomplete response from an edge");
+                    *self = Self::Failed;
+                    context.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                return Poll::Ready(frame.and_then(Result::ok).map(Ok));
+            }
+            ready!(watch.poll_abandoned(context));
+            *active = None;
+        }
+        watch.poll_remainder(context).map_err(io::Error::other)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.size_hint().exact() == Some(0)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming(streaming) => match &streaming.active {
+                Some(active) => active.conn.size_hint(),
+                None => streaming.watch.remaining_len().map(SizeHint::with_exact).unwrap_or_default(),
+            },
+            Self::Failed => SizeHint::new(),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The edges that requests were proxied to: their idle connections, and whether they hang. This
+//! works without the control plane.
+//!
+//! Redirects and DNS ignore a hang: their clients do not use this node's path to an edge.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue};
+use parking_lot::RwLock;
+use tokio::time::timeout;
+use meridian_config::units::{Address, NodeName};
+use meridian_edge_http::http1::client::ClientConnection;
+use meridian_edge_http::http1::limits::{HeadLimits, MAX_HEADERS};
+use meridian_edge_http::http1::pool::Pools;
+use meridian_control_client::liveness::{HUNG_EDGE, Liveness, ProbeTarget};
+use meridian_control_node::sys;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::EdgeState;
+use meridian_control_steering::nearest_edge::Candidate;
+
+use crate::state::FrontState;
+use crate::proxy::upload::AttemptBody;
+
+/// Max hung edges that one request reports.
+const MAX_REPORTED: usize = 4;
+
+/// Idle timeout of connections to edges: half of the edges' own timeout.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Max idle connections per edge.
+const MAX_IDLE: u32 = 1_024;
+
+/// Interval of TCP keep-alive probes.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
+
+/// Higher than the limits that an edge applies to its origins.
+const LIMITS: HeadLimits = HeadLimits { headers: MAX_HEADERS, bytes: 2 << 20 };
+
+/// A connection to an edge.
+pub(super) type EdgeConnection = Box<ClientConnection<AttemptBody>>;
+
+#[derive(Debug)]
+pub(super) struct EdgePool {
+    front: Arc<FrontState>,
+    edges: RwLock<BTreeMap<NodeName, Arc<UpstreamEdge>>>,
+}
+
+/// The connection pool and liveness of one edge.
+#[derive(Debug)]
+pub(super) struct UpstreamEdge {
+    pub(super) name: NodeName,
+    pub(super) authority: String,
+    pub(super) liveness: Liveness,
+    pub(super) pool: Pools<AttemptBody>,
+}
+
+impl UpstreamEdge {
+    /// Opens a connection: over TLS, if this front door has an identity.
+    pub(super) async fn connect(&self, front: &FrontState) -> io::Result<EdgeConnection> {
+        let address = add_port(&self.authority);
+        let dial = || async {
+            let stream = sys::connect(&address).await?;
+            sys::set_keepalive(&stream, KEEP_ALIVE)?;
+            Ok(stream)
+        };
+        // Boxed, or it would be most of the future of each request.
+        let connecting = Box::pin(front.identity.connect_with(&address, NodeRole::Edge, dial));
+        let stream = timeout(front.config.limits.call_timeout.get(), connecting).await??;
+        Ok(ClientConnection::new(stream, LIMITS, sys::now()))
+    }
+}
+
+impl EdgePool {
+    pub(super) fn new(front: &Arc<FrontState>) -> Self {
+        Self { front: Arc::clone(front), edges: RwLock::default() }
+    }
+
+    pub(super) fn is_hung(&self, edge: &Candidate) -> bool {
+        self.edges.read().get(&edge.name).is_some_and(|entry| {
+            entry.liveness.is_hung()
+                && find_authority(&self.front, edge) == Some(&entry.authority)
+        })
+    }
+
+    /// Closes connections that were idle for too long, or that their edge has closed.
+    pub(super) fn close_idle(&self) {
+        self.edges.read().values().for_each(|edge| edge.pool.reap(sys::now()));
+    }
+
+    /// The registered edges that hang.
+    pub(super) fn list_hung(&self) -> Vec<NodeName> {
+        let (edges, view) = (self.edges.read(), self.front.view.load());
+        let is_hung =
+            |name: &&NodeName| edges.get(*name).is_some_and(|entry| entry.liveness.is_hung());
+        view.edges.iter().map(|edge| &edge.name).filter(is_hung).cloned().collect()
+    }
+
+    /// Lists the hung edges in the headers of a request that fails over.
+    pub(super) fn report_hung(&self, headers: &mut HeaderMap) {
+        headers.remove(HUNG_EDGE);
+        let hung = self.list_hung();
+        let names = hung.iter().filter_map(|name| HeaderValue::from_str(name.as_str()).ok());
+        headers.extend(names.take(MAX_REPORTED).map(|name| (HUNG_EDGE, name)));
+    }
+
+    /// The state for `candidate`. `None`: it only has an address for HTTPS.
+    pub(super) fn find_edge(&self, candidate: &Candidate) -> Option<Arc<UpstreamEdge>> {
+        let name = &candidate.name;
+        let authority = find_authority(&self.front, candidate)?;
+        let find = |edges: &BTreeMap<NodeName, Arc<UpstreamEdge>>| {
+            edges.get(name).filter(|existing| existing.authority == authority).cloned()
+        };
+        if let Some(edge) = find(&self.edges.read()) {
+            return Some(edge);
+        }
+        let mut edges = self.edges.write();
+        find(&edges).or_else(|| {
+            let registered = self.front.edge_urls();
+            edges.retain(|name, _| registered.contains_key(name));
+            let edge = Arc::new(UpstreamEdge {
+                name: name.clone(),
+                authority: authority.to_owned(),
+                liveness: Liveness::new(self.describe_peer(name, authority)),
+                pool: Pools::new(1, MAX_IDLE, IDLE_TIMEOUT),
+            });
+            edges.insert(name.clone(), Arc::clone(&edge));
+            Some(edge)
+        })
+    }
+
+    fn describe_peer(&self, name: &NodeName, authority: &str) -> ProbeTarget {
+        let (front, edge) = (Arc::clone(&self.front), name.clone());
+        ProbeTarget {
+            name: name.to_string(),
+            address: add_port(authority),
+            identity: front.identity.clone(),
+            probe_timeout: front.config.probe_timeout.get(),
+            is_marked_unhealthy: Box::new(move || {
+                let view = front.view.load();
+                view.edges.iter().any(|entry| entry.name == edge && entry.state == EdgeState::Unhealthy)
+            }),
+        }
+    }
+}
+
+/// Where requests for `edge` go. `None`: it only has an address for HTTPS.
+pub(super) fn find_authority<'a>(front: &'a FrontState, edge: &'a Candidate) -> Option<&'a str> {
+    let from_url = || (!edge.url.is_https()).then(|| edge.url.authority());
+    front.config.peers.get(&edge.name).map(Address::as_str).or_else(from_url)
+}
+
+fn add_port(authority: &str) -> String {
+    let has_port = authority.parse::<Authority>().is_ok_and(|parsed| parsed.port().is_some());
+    if has_port { authority.to_owned() } else { format!("{authority}:80") }
+}

@@ -1,0 +1,296 @@
+//! Sends a request to one edge after another, until one responds.
+//!
+//! # Invariants
+//! - A request that an edge may have read is retried only if that is safe: its method is
+//!   idempotent, and no part of its body was sent (RFC 9110 §9.2.2).
+//! - There are at most [`MAX_ATTEMPTS`] attempts, with one deadline for all of them. An edge is
+//!   tried twice only if no other is left: an idle connection may have closed just as it was
+//!   reused.
+//! - A request to a hung edge fails over immediately if it can, and fails later otherwise.
+//! - A request that cannot be retried uses a new connection: an idle one may close just as it is
+//!   reused.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Response, header};
+use tokio_util::task::TaskTracker;
+use meridian_config::units::NodeName;
+use meridian_edge_http::batch::join_batch;
+use meridian_edge_http::connection_auth::{DEDICATED, has_connection_auth};
+use meridian_edge_http::http1::client::ClientError;
+use meridian_edge_http::interim::Interims;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_control_node::sys;
+use meridian_edge_http::trailers::is_grpc;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::nearest_edge::Candidate;
+
+use crate::state::FrontState;
+use crate::redirect::{SteeringInput, no_edge_error};
+use crate::proxy::edge_body::{Dedicated, EdgeBody, ActiveConnection, Reuse};
+use crate::proxy::edge_pool::{UpstreamEdge, EdgePool, EdgeConnection, find_authority};
+use crate::proxy::upload::{BoxError, Upload};
+
+/// Max edges that one request is sent to.
+const MAX_ATTEMPTS: usize = 3;
+
+/// Timeout for the response headers of an idle gRPC call: the default of edges.
+const GRPC_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Sends requests to edges.
+#[derive(Debug)]
+pub(super) struct Failover {
+    front: Arc<FrontState>,
+    pub(super) edges: EdgePool,
+    /// Uploads that continue after the response headers. Each ends with its client's body.
+    uploads: TaskTracker,
+}
+
+/// A request on its way to an edge.
+pub(super) struct ProxiedRequest<'a> {
+    pub(super) input: &'a SteeringInput,
+    pub(super) head: &'a mut Parts,
+    pub(super) upload: &'a Upload,
+    /// The edges that have failed.
+    pub(super) tried: Vec<NodeName>,
+}
+
+/// Why one edge gave no response.
+#[derive(Debug)]
+enum AttemptError {
+    Connect(io::Error),
+    Exchange(ClientError<BoxError>),
+    /// It did not respond to probes for this long.
+    Hung(Duration),
+}
+
+impl Failover {
+    pub(super) fn new(front: &Arc<FrontState>) -> Self {
+        Self { front: Arc::clone(front), edges: EdgePool::new(front), uploads: TaskTracker::new() }
+    }
+
+    /// Returns the response of the first edge that responds. `single_client` is the client's
+    /// connection, if it carries only one client.
+    pub(super) async fn send_request(
+        &self,
+        request: &mut ProxiedRequest<'_>,
+        single_client: Option<&Arc<Connection>>,
+    ) -> Result<Response<ActiveConnection>, ApiError> {
+        let limit = self.choose_timeout(request);
+        let upload = request.upload;
+        tokio::select! { // dropping the exchange closes its connection
+            biased;
+            response = self.try_edges(request, single_client) => response,
+            () = upload.wait_until_idle(limit) => {
+                let detail = format!("no edge responded within {limit:?}");
+                Err(ApiError::new(ErrorCode::UpstreamTimeout, detail))
+            }
+        }
+    }
+
+    /// The max time without a byte of the request, until the response begins.
+    fn choose_timeout(&self, request: &ProxiedRequest<'_>) -> Duration {
+        let timeout = self.front.config.site_timeout.get();
+        let is_grpc_call = request.head.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc);
+        if is_grpc_call { timeout.max(GRPC_TIMEOUT) } else { timeout }
+    }
+
+    /// The body of the response to `request`.
+    pub(super) fn open_body(&self, request: &ProxiedRequest<'_>, active: ActiveConnection) -> EdgeBody {
+        let edge = Arc::clone(&active.edge);
+        EdgeBody::new(active, || self.can_fail_over(request, &edge))
+    }
+
+    /// Repeats a GET whose edge hangs in the middle of the body. `range`: the missing bytes.
+    pub(super) async fn refetch(
+        &self,
+        input: &SteeringInput,
+        mut head: Parts,
+        range: HeaderValue,
+    ) -> Option<Response<EdgeBody>> {
+        // Credentials may be a signature over the headers.
+        if !head.headers.contains_key(header::AUTHORIZATION) {
+            head.headers.remove(header::IF_RANGE);
+            head.headers.insert(header::RANGE, range);
+        }
+        head.headers.remove(DEDICATED);
+        head.extensions.clear(); // no interim response may follow
+        self.front.metrics.proxy_retries.inc();
+        self.edges.report_hung(&mut head.headers);
+        let upload = &Upload::new(Default::default());
+        let mut request = ProxiedRequest { input, head: &mut head, upload, tried: Vec::new() };
+        let response = self.send_request(&mut request, None).await.ok()?;
+        Some(response.map(|active| self.open_body(&request, active)))
+    }
+
+    /// The nearest edge that has not been tried yet; one that hangs only if there is no other.
+    fn select_edge(&self, request: &ProxiedRequest<'_>) -> Option<Arc<UpstreamEdge>> {
+        let ProxiedRequest { input: SteeringInput { client, path, .. }, tried, .. } = request;
+        let view = self.front.view.load();
+        let select = |allow_hung: bool| {
+            let filter = |edge: &Candidate| {
+                self.is_untried(request, edge) && (allow_hung || !self.edges.is_hung(edge))
+            };
+            if tried.is_empty() {
+                let chosen = view.map.choose_edge(client, path, &mut self.front.lock_loads(), filter);
+                return chosen.map(|(_group, edge)| edge);
+            }
+            view.map.nearest_edges(client, path, filter).first().copied()
+        };
+        self.edges.find_edge(select(false).or_else(|| select(true))?)
+    }
+
+    fn is_untried(&self, request: &ProxiedRequest<'_>, edge: &Candidate) -> bool {
+        !request.tried.contains(&edge.name) && find_authority(&self.front, edge).is_some()
+    }
+
+    /// Whether the request could fail over from `current` to an edge that does not hang.
+    fn can_fail_over(&self, request: &ProxiedRequest<'_>, current: &UpstreamEdge) -> bool {
+        let filter = |edge: &Candidate| {
+            edge.name != current.name && self.is_untried(request, edge) && !self.edges.is_hung(edge)
+        };
+        request.is_replayable()
+            && !request.head.headers.contains_key(DEDICATED)
+            && request.tried.len() + 1 < MAX_ATTEMPTS
+            && self.front.view.load().map.has_usable(filter)
+    }
+
+    /// The dedicated connection of a client that has authenticated with NTLM or Negotiate, or is
+    /// doing so now.
+    async fn find_dedicated(
+        &self,
+        request: &ProxiedRequest<'_>,
+        client: &Connection,
+    ) -> Option<Dedicated> {
+        if let Some(mut existing) = client.detach::<Dedicated>()
+            && existing.conn.is_open()
+        {
+            return Some(existing);
+        }
+        if !has_connection_auth(&request.head.headers) {
+            return None;
+        }
+        let edge = self.select_edge(request)?;
+        Some(Dedicated { conn: edge.connect(&self.front).await.ok()?, edge })
+    }
+
+    async fn try_edges(
+        &self,
+        request: &mut ProxiedRequest<'_>,
+        single_client: Option<&Arc<Connection>>,
+    ) -> Result<Response<ActiveConnection>, ApiError> {
+        if let Some(client) = single_client
+            && let Some(Dedicated { conn, edge }) = self.find_dedicated(request, client).await
+        {
+            request.head.headers.insert(DEDICATED, HeaderValue::from_static("yes"));
+            let reuse = Reuse::Dedicated(Arc::clone(client));
+            let response = self.try_edge(request, &edge, Some(conn), reuse).await;
+            return response.map_err(|error| error.into_api_error(&edge.name));
+        }
+        let mut retry_edge = None;
+        let mut failure = None;
+        while request.tried.len() < MAX_ATTEMPTS
+            && let Some(edge) = self.select_edge(request).or_else(|| retry_edge.take())
+        {
+            if failure.is_some() {
+                self.front.metrics.proxy_retries.inc();
+                self.edges.report_hung(&mut request.head.headers);
+            }
+            join_batch().await;
+            let is_pooled = request.is_replayable() && failure.is_none();
+            let idle = is_pooled.then(|| edge.pool.take(0, sys::now())).flatten();
+            let reuse = if is_pooled { Reuse::Pool } else { Reuse::Close };
+            let error = match self.try_edge(request, &edge, idle, reuse).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let can_retry = match error {
+                AttemptError::Connect(_) => true,
+                AttemptError::Hung(_) => self.can_fail_over(request, &edge),
+                AttemptError::Exchange(ClientError::Closed(_)) => {
+                    retry_edge = is_pooled.then(|| Arc::clone(&edge));
+                    request.head.method.is_idempotent() && request.upload.is_unread()
+                }
+                AttemptError::Exchange(_) => false,
+            };
+            failure = Some(error.into_api_error(&edge.name));
+            if !can_retry {
+                break;
+            }
+            request.tried.push(edge.name.clone());
+        }
+        Err(failure.unwrap_or_else(no_edge_error))
+    }
+
+    /// Sends the request to one edge, over an `idle` connection or a new one.
+    async fn try_edge(
+        &self,
+        request: &ProxiedRequest<'_>,
+        edge: &Arc<UpstreamEdge>,
+        idle: Option<EdgeConnection>,
+        reuse: Reuse,
+    ) -> Result<Response<ActiveConnection>, AttemptError> {
+        let ProxiedRequest { input, head, upload, .. } = request;
+        let forward_interim = |status, headers: &HeaderMap| {
+            if let Some(interims) = head.extensions.get::<Arc<Interims>>() {
+                interims.forward(status, headers.clone());
+            }
+        };
+        // Pinned in place, so that `select!` does not copy it.
+        let exchange = pin!(async {
+            let mut conn = match idle {
+                Some(conn) => conn,
+                None => edge.connect(&self.front).await.map_err(AttemptError::Connect)?,
+            };
+            // HTTP/1.0 clients may omit `Host`, but HTTP/1.1 requires it.
+            let lacks_host = !head.headers.contains_key(header::HOST);
+            let host = lacks_host.then(|| HeaderValue::from_str(&edge.authority).ok()).flatten();
+            let headers = head.headers.iter().chain(host.iter().map(|host| (&header::HOST, host)));
+            conn.start_request(&head.method, &input.path, headers, upload.attempt_body());
+            let response = conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
+            edge.liveness.record_response();
+            let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
+            Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))
+        });
+        let can_fail_over = || self.can_fail_over(request, edge);
+        tokio::select! {
+            biased;
+            response = exchange => response,
+            limit = edge.liveness.wait_until_abandoned(can_fail_over) => Err(AttemptError::Hung(limit)),
+        }
+    }
+}
+
+impl ProxiedRequest<'_> {
+    /// Whether it may be sent any number of times.
+    fn is_replayable(&self) -> bool {
+        self.head.method.is_idempotent() && self.upload.is_empty()
+    }
+}
+
+impl AttemptError {
+    fn into_api_error(self, edge: &NodeName) -> ApiError {
+        let reason = match self {
+            Self::Connect(error) => {
+                tracing::debug!(%edge, %error, "cannot connect to an edge");
+                "cannot be reached"
+            }
+            Self::Exchange(error) => {
+                tracing::debug!(%edge, ?error, "an edge did not answer");
+                "closed the connection"
+            }
+            Self::Hung(limit) => {
+                let detail = format!(
+                    "edge {edge} did not respond to probes for {limit:?}: see probe_timeout"
+                );
+                return ApiError::new(ErrorCode::UpstreamTimeout, detail);
+            }
+        };
+        ApiError::new(ErrorCode::UpstreamUnreachable, format!("edge {edge} {reason}"))
+    }
+}

@@ -1,0 +1,370 @@
+//! Starts a front door, and runs its listeners and tasks.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use http::Request;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+use meridian_config::control::Front;
+use meridian_config::loopback::LoopbackGuard;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::http3::shared::Http3Shared;
+use meridian_control_node::identity::Identity;
+use meridian_edge_http::listener::{self, quic};
+use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::listener::api::serve_api;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::loopback::Guarded;
+use meridian_control_node::response::{ApiResponse, Body};
+use meridian_control_node::sys::{self, TcpListener, handover};
+use meridian_control_node::tasks::Tasks;
+use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_node::error::{NodeError, NodeFuture};
+use meridian_edge_http::start::{require_token_or_loopback, join_tasks, listener_limits, listen};
+use meridian_control_steering::nearest_edge::{LocalHealth, EdgeLoads};
+use meridian_control_steering::settings::SteeringSettings;
+
+use crate::admin::AdminHandler;
+use crate::dns::Nameserver;
+use crate::state::{FrontState, self};
+use crate::metrics::{FrontMetrics, RedirectOutcome};
+use crate::acme_certificates::AcmeCertificates;
+use crate::redirect::{request_host, redirect};
+use crate::proxy::Proxy;
+use crate::sockets::Sockets;
+use crate::tls::FrontTlsState;
+use crate::{poller, edge_probes, renewal, edge_monitor};
+
+/// Runs a front door until `stop`, then drains running requests and cuts those left after
+/// `limits.drain_timeout`.
+///
+/// # Errors
+/// If the front door cannot start, or one of its tasks fails.
+pub async fn run(config: Front, stop: CancellationToken) -> Result<(), NodeError> {
+    bind(config).await?.serve(stop).await
+}
+
+/// A front door with open listeners that does not serve yet.
+#[derive(Debug)]
+pub struct BoundFront {
+    pub(crate) front: Arc<FrontState>,
+    listener: TcpListener,
+    address: SocketAddr,
+    admin_listener: TcpListener,
+    admin: SocketAddr,
+    site: Option<(TcpListener, Proxy)>,
+    https: Option<HttpsSockets>,
+    nameserver: Option<Nameserver>,
+    sockets: Sockets,
+}
+
+/// The sockets of the HTTPS listener.
+#[derive(Debug)]
+struct HttpsSockets {
+    listener: TcpListener,
+    /// For HTTP/3, if enabled.
+    udp: Option<UdpSocket>,
+}
+
+/// Checks tokens, prefixes and replicas, and binds the listeners. Port 0 selects a free port.
+///
+/// # Errors
+/// Names the setting to change.
+pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
+    require_token_or_loopback("admin", config.admin, config.token.is_empty())?;
+    let replicas = config
+        .replicas
+        .iter()
+        .map(|name| match config.peers.get(name) {
+            Some(address) => Ok((name.clone(), address.clone())),
+            None => Err(NodeError::NoAddress { name: name.to_string() }),
+        })
+        .collect::<Result<Vec<_>, _>>()?;
+    let (config, identity, tls, acme, tokens, steering, secret) = sys::blocking(move || {
+        let identity = Identity::read(config.identity.as_ref(), NodeRole::Front)?;
+        let (tls, acme) = (FrontTlsState::read(&config)?, AcmeCertificates::load(&config)?);
+        if let (Some(tls), Some(acme)) = (&tls, &acme) {
+            acme.enable_tls_alpn(&tls.certs);
+            acme.install(&tls.certs); // HTTPS starts without the control plane
+        }
+        let tokens = Tokens::read_distinct(&config.token)?;
+        let steering = SteeringSettings::for_front(&config)?;
+        let secret = config.secret_file.as_ref().map(|file| {
+            let to_error = |why| NodeError::Secret { key: "secret_file", file: file.clone(), why };
+            read_secret(file).map_err(to_error)
+        });
+        Ok::<_, NodeError>((config, identity, tls, acme, tokens, steering, secret.transpose()?))
+    })
+    .await??;
+    let mut sockets = Sockets::connect(config.holder.as_deref()).await?;
+    let (listener, address) = sockets.listen("listen", config.listen).await?;
+    let (admin_listener, admin) = listen("admin", config.admin).await?;
+    let site = match config.site {
+        Some(site) => Some(sockets.listen("site", site).await?),
+        None => None,
+    };
+    let (mut https, mut http3, mut tls_state) = (None, None, None);
+    if let (Some(tls_config), Some(tls)) = (&config.tls, tls) {
+        let (listener, address) = sockets.listen("tls.listen", tls_config.listen).await?;
+        http3 = Http3Shared::new(tls_config, &tls.certs, state::public_https_port(&config, Some(address)))?;
+        let udp = if http3.is_some() { Some(sockets.bind_quic(address).await?) } else { None };
+        https = Some(HttpsSockets { listener, udp });
+        tls_state = Some((tls, address));
+    }
+    let nameserver = match &config.dns {
+        Some(dns) => Some(Nameserver::bind(dns, &mut sockets).await?),
+        None => None,
+    };
+    let health = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
+    let front = Arc::new(FrontState {
+        read_token: Mutex::new(poller::read_token(&config)?),
+        config,
+        identity,
+        listen: address,
+        site: site.as_ref().map(|(_, address)| *address),
+        tls: tls_state,
+        http3,
+        acme,
+        replicas: watch::Sender::new(replicas),
+        steering: ArcSwap::from_pointee(steering),
+        tokens: CurrentTokens::new(tokens),
+        reloads: OnceLock::new(),
+        view: ArcSwap::default(),
+        health: Mutex::new(health),
+        edges_changed: Notify::new(),
+        edge_unhealthy: Notify::new(),
+        loads: Mutex::new(EdgeLoads::new(sys::now())),
+        metrics: FrontMetrics::new(),
+        ready: watch::Sender::new(false),
+    });
+    let site = site.map(|(listener, _)| (listener, Proxy::new(&front, secret.as_deref())));
+    Ok(BoundFront { front, listener, address, admin_listener, admin, site, https, nameserver, sockets })
+}
+
+impl BoundFront {
+    /// The address for clients.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The address of the admin listener.
+    pub fn admin(&self) -> SocketAddr {
+        self.admin
+    }
+
+    /// The address of the proxy listener, if configured.
+    pub fn site(&self) -> Option<SocketAddr> {
+        self.front.site
+    }
+
+    /// The address of the HTTPS listener, if enabled.
+    pub fn https(&self) -> Option<SocketAddr> {
+        self.front.tls.as_ref().map(|(_, address)| *address)
+    }
+
+    /// The address for DNS resolvers, if any.
+    pub fn dns_address(&self) -> Option<SocketAddr> {
+        self.nameserver.as_ref().map(|nameserver| nameserver.address)
+    }
+
+    /// Serves until `stop`, then drains.
+    ///
+    /// # Errors
+    /// If one of its tasks fails, or the process that holds its sockets ends.
+    pub fn serve(self, stop: CancellationToken) -> NodeFuture {
+        Box::pin(self.run_tasks(stop))
+    }
+
+    async fn run_tasks(self, stop: CancellationToken) -> Result<(), NodeError> {
+        let Self {
+            front,
+            listener,
+            address,
+            admin_listener,
+            admin,
+            site,
+            https,
+            nameserver,
+            sockets,
+        } = self;
+        tracing::info!(name = %front.config.name, %address, %admin, "front door ready");
+        let mut tasks = Tasks::new();
+        let listeners = ClientListeners { front: Arc::clone(&front), ready_timeout: sockets.ready_timeout() };
+        let (ready_timeout, proxy) = (listeners.ready_timeout, site.as_ref().map(|(_, site)| site.clone()));
+        listeners.serve_clients(listener, https, site, &stop, &mut tasks);
+        tasks.spawn(renewal::run_renewal(Arc::clone(&front), stop.clone()));
+        let (limits, stopped) = (listener_limits(&front.config.limits), stop.clone());
+        let limits = Limits { tls: front.identity.tls(), ..limits };
+        let guard = LoopbackGuard::new(admin).with_hosts(&front.config.admin_hosts, [front.config.name.as_str()]);
+        let is_loopback = guard.is_loopback();
+        let service = Guarded::new(guard, AdminHandler { front: Arc::clone(&front), proxy, is_loopback });
+        tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
+        if let Some(nameserver) = nameserver {
+            let (front, stopped) = (Arc::clone(&front), stop.clone());
+            tasks.spawn(async move {
+                stopped.run_until_cancelled(front.wait_until_ready(ready_timeout)).await;
+                nameserver.serve(front, stopped).await;
+            });
+        }
+        let (state, stopped) = (Arc::clone(&front), stop.clone());
+        tasks.spawn(async move {
+            stopped.run_until_cancelled(state.wait_until_ready(ready_timeout)).await;
+            handover::take_over(stopped).await;
+        });
+        tasks.spawn(edge_monitor::monitor_edges(Arc::clone(&front), stop.clone()));
+        tasks.spawn(edge_probes::run_probes(Arc::clone(&front), stop.clone()));
+        tasks.spawn(poller::poll_control_plane(front, stop.clone()));
+        let holder_exited = CancellationToken::new();
+        let (stopped, on_exit) = (stop.clone(), holder_exited.clone());
+        tasks.spawn(async move {
+            if stopped.run_until_cancelled(sockets.wait_for_holder_exit()).await.is_some() {
+                on_exit.cancel();
+            }
+        });
+        join_tasks(tasks, &stop).await?;
+        if holder_exited.is_cancelled() { Err(NodeError::HolderExited) } else { Ok(()) }
+    }
+}
+
+/// Starts the client listeners, which accept connections once an edge is known.
+#[derive(Debug, Clone)]
+struct ClientListeners {
+    front: Arc<FrontState>,
+    /// How long clients wait for a first edge.
+    ready_timeout: Duration,
+}
+
+impl ClientListeners {
+    /// Starts all listeners for clients.
+    fn serve_clients(
+        self,
+        listener: TcpListener,
+        https: Option<HttpsSockets>,
+        site: Option<(TcpListener, Proxy)>,
+        stop: &CancellationToken,
+        tasks: &mut Tasks,
+    ) {
+        let (limits, site_limits) =
+            (listener_limits(&self.front.config.limits), Proxy::limits(&self.front.config));
+        let redirector = RedirectService(Arc::clone(&self.front));
+        match (https, &site) {
+            (Some(https), Some((_, site))) => {
+                self.serve_https(https, site_limits.clone(), site, stop, tasks)
+            }
+            (Some(https), None) => self.serve_https(https, limits.clone(), &redirector, stop, tasks),
+            (None, _) => {}
+        }
+        tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
+        if let Some((listener, site)) = site {
+            tasks.spawn(site.clone().close_idle(stop.clone()));
+            tasks.spawn(self.serve(listener, site_limits, site, stop.clone()));
+        }
+    }
+
+    /// Serves the HTTPS address over TCP and, if enabled, HTTP/3.
+    fn serve_https(
+        &self,
+        https: HttpsSockets,
+        limits: Limits,
+        service: &impl HttpService,
+        stop: &CancellationToken,
+        tasks: &mut Tasks,
+    ) {
+        let front = &self.front;
+        if let (Some(socket), Some(http3)) = (https.udp, &front.http3) {
+            let (limits, name) = (front.limits_with_tls(limits.clone()), front.config.name.to_string());
+            let (http3, service, stop) = (Arc::clone(http3), service.clone(), stop.clone());
+            tasks.spawn(async move {
+                if let Err(error) =
+                    quic::serve(socket, http3, limits, service, name, stop.clone()).await
+                {
+                    tracing::error!(%error, "HTTP/3 is not served; clients use TCP");
+                    stop.cancelled().await;
+                }
+            });
+        }
+        tasks.spawn(self.clone().serve(https.listener, limits, service.clone(), stop.clone()));
+    }
+
+    /// Serves clients, also over TLS if it is enabled.
+    async fn serve(
+        self,
+        listener: TcpListener,
+        limits: Limits,
+        service: impl HttpService,
+        stop: CancellationToken,
+    ) {
+        stop.run_until_cancelled(self.front.wait_until_ready(self.ready_timeout)).await;
+        listener::serve(listener, self.front.limits_with_tls(limits), service, stop).await;
+    }
+}
+
+/// Redirects clients to edges.
+#[derive(Debug, Clone)]
+struct RedirectService(Arc<FrontState>);
+
+impl HttpService for RedirectService {
+    const IS_PUBLIC: bool = true;
+
+    type Body = Body;
+
+    fn call(
+        self,
+        request: Request<ClientBody>,
+        connection: Arc<Connection>,
+    ) -> impl Future<Output = ApiResponse> + Send + 'static {
+        self.respond(&request, &connection)
+    }
+}
+
+impl RedirectService {
+    fn respond<B>(
+        self,
+        request: &Request<B>,
+        connection: &Connection,
+    ) -> impl Future<Output = ApiResponse> + Send + use<B> {
+        let mut response = self.build_response(request, connection);
+        // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so it is not
+        // advertised here.
+        if self.0.site.is_none() {
+            self.0.add_alt_svc(connection, &mut response);
+        }
+        let challenge = self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
+        async move {
+            match (&self.0.acme, challenge) {
+                (Some(acme), Some(path)) => acme.serve_challenge(&path).await.unwrap_or(response),
+                _ => response,
+            }
+        }
+    }
+
+    fn build_response<B>(&self, request: &Request<B>, connection: &Connection) -> ApiResponse {
+        let handshake = connection.handshake();
+        let admitted = match (&self.0.tls, handshake) {
+            (Some((tls, _)), Some(handshake)) => tls.check_host(request_host(request), handshake),
+            _ => Ok(()),
+        };
+        let (from, is_https) = (connection.client_ip(), handshake.is_some());
+        match admitted.and_then(|()| redirect(&self.0, request, from, is_https)) {
+            Ok(response) => {
+                self.0.metrics.count_request(RedirectOutcome::Redirected);
+                response
+            }
+            Err(error) => {
+                let outcome = match error.code() {
+                    ErrorCode::NoEdge => RedirectOutcome::NoEdge,
+                    _ => RedirectOutcome::Rejected,
+                };
+                self.0.metrics.count_request(outcome);
+                error.into_response()
+            }
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! HTTP/3 (RFC 9114): client connections over QUIC, for edges and front doors. The request handler
+//! and the per-connection state come from the matching TCP listener: [`service`], [`connection`].
+//!
+//! Each core of an edge has an endpoint, and all of them share a port. A front door has one.
+//! - [`shared`] state shared by all cores, and the `Alt-Svc` header
+//! - [`misrouted`] datagrams that arrive at the wrong core · `keys` for tokens and stateless resets
+//! - `driver` a connection and its requests · [`request_body`] request bodies
+//! - `streams` the transport for h3 · `frames`, `field_section` validation before h3 · `error`
+//!   protocol errors
+//!
+//! # Invariants
+//! - A client with an unvalidated address gets at most three times what it sends (RFC 9000 §8.1),
+//!   plus the rest of one datagram. When many such clients are in a handshake, new ones must
+//!   validate their address first.
+//!
+//! Absent on purpose: early data (0-RTT), since its requests can be replayed; tunnels and server
+//! push.
+
+pub mod connection;
+mod request_body;
+mod driver;
+mod error;
+mod field_section;
+mod frames;
+mod keys;
+pub mod shared;
+pub mod service;
+pub mod misrouted;
+mod streams;
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+
+use h3::error::Code;
+use quinn::crypto::rustls::HandshakeData;
+use quinn::{
+    ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, Runtime as _, ServerConfig,
+    TokioRuntime, TransportConfig,
+};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error, warn};
+use meridian_edge_http2::window::{CONNECTION_WINDOW, STREAM_WINDOW};
+use meridian_control_node::sys::handover::{self, SocketOffer, Step};
+
+use crate::http3::connection::Connection;
+use crate::http3::driver::ConnectionDriver;
+use crate::http3::keys::QuicKeys;
+use crate::http3::shared::{Http3Shared, HandshakeOutcome};
+use crate::http3::service::{Accepted, Limits, Listener};
+use crate::http3::misrouted::{CoreSocket, CoreIdGenerator, MisroutedQueues};
+use crate::http3::streams::MIN_UNSENT;
+
+/// Max unidirectional streams of a client. It needs three, and some open more to check that unknown
+/// ones are ignored.
+const MAX_UNI_STREAMS: u32 = 8;
+/// Max bytes buffered for a connection before its handshake starts.
+const INCOMING_BUFFER_SIZE: u64 = 64 << 10;
+/// Max connection attempts waiting to be accepted.
+const MAX_INCOMING: usize = 4_096;
+/// Interval of [`Listener::sweep`].
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// How long shutdown waits for handshakes in progress, and for the other clients to learn that
+/// their connections are closed.
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
+
+/// Offset of TLS alerts among QUIC error codes (RFC 9001 §4.8).
+const TLS_ALERT_BASE: u64 = 0x100;
+/// The alert if there is no certificate for a name.
+const ACCESS_DENIED: u64 = 49;
+
+/// Serves HTTP/3 on one core.
+#[derive(Debug)]
+pub struct Server<L> {
+    /// The matching TCP listener.
+    pub listener: L,
+    /// Its limits.
+    pub limits: Limits,
+    /// State shared by all cores.
+    pub http3: Arc<Http3Shared>,
+    /// This core.
+    pub core: u8,
+    /// Queues for handing datagrams to other cores.
+    pub misrouted: Arc<MisroutedQueues>,
+    /// The name of this node.
+    pub node: String,
+}
+
+/// The state of a new connection, and its handshake permit if its address is unvalidated.
+type Admitted<L> =
+    (Accepted<<L as Listener>::Handler, <L as Listener>::Entry>, Option<OwnedSemaphorePermit>);
+
+impl<L: Listener> Server<L> {
+    /// Accepts until `stop`. Then each connection closes after its current requests, and those left
+    /// after `drain_timeout` are aborted. Two processes cannot share connections, so this starts
+    /// only when the old process has exited.
+    ///
+    /// # Errors
+    /// If the socket cannot be used.
+    pub async fn run(self, socket: UdpSocket, stop: CancellationToken) -> io::Result<()> {
+        if stop.run_until_cancelled(handover::wait_for(Step::OldExited)).await.is_none() {
+            return Ok(());
+        }
+        let _offer = SocketOffer::new(&socket)?;
+        let endpoint = self.build_endpoint(socket)?;
+        let max = self.http3.max_handshakes.min(Semaphore::MAX_PERMITS);
+        let unvalidated = Arc::new(Semaphore::new(max));
+        let mut tasks = JoinSet::new();
+        let mut sweep = interval(SWEEP_INTERVAL);
+        sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => break,
+                _ = sweep.tick() => self.listener.sweep(),
+                Some(_) = tasks.join_next() => {}
+                incoming = endpoint.accept() => {
+                    let Some(incoming) = incoming else {
+                        error!("HTTP/3 socket failed; other cores and TCP keep serving");
+                        break;
+                    };
+                    match self.admit(&incoming, &unvalidated) {
+                        Ok((accepted, permit)) => {
+                            tasks.spawn(self.serve(incoming, accepted, permit));
+                        }
+                        Err(outcome) => self.reject(incoming, outcome),
+                    }
+                }
+            }
+        }
+        stop.cancelled().await;
+        self.listener.start_drain();
+        let drained = timeout(self.limits.drain_timeout, async {
+            loop {
+                tokio::select! {
+                    ended = tasks.join_next() => if ended.is_none() { break },
+                    Some(incoming) = endpoint.accept() => self.reject(incoming, HandshakeOutcome::Refused),
+                }
+            }
+        });
+        if drained.await.is_err() {
+            warn!(connections = tasks.len(), "drain timeout exceeded; HTTP/3 connections cut");
+            tasks.shutdown().await;
+        }
+        endpoint.close(streams::to_varint(Code::H3_NO_ERROR), b"");
+        drop(timeout(SHUTDOWN_GRACE, endpoint.wait_idle()).await); // the remaining clients time out
+        Ok(())
+    }
+
+    fn build_endpoint(&self, socket: UdpSocket) -> io::Result<Endpoint> {
+        let socket = TokioRuntime.wrap_udp_socket(socket)?;
+        let (core, misrouted, http3) = (self.core, Arc::clone(&self.misrouted), Arc::clone(&self.http3));
+        let misrouted_first = AtomicBool::new(false);
+        let socket = Arc::new(CoreSocket { socket, core, misrouted, http3, misrouted_first });
+        let tickets = Arc::clone(&self.http3.tickets);
+        let keys = Arc::new(QuicKeys { tickets, node: self.node.clone() });
+        let mut config = EndpointConfig::new(Arc::clone(&keys) as Arc<_>);
+        let ids = CoreIdGenerator::new(core);
+        config.cid_generator(move || Box::new(ids));
+        let mut server = ServerConfig::new(Arc::clone(&self.http3.crypto) as Arc<_>, keys);
+        server
+            .transport_config(Arc::new(transport_config(&self.limits)))
+            .max_incoming(MAX_INCOMING)
+            .incoming_buffer_size(INCOMING_BUFFER_SIZE)
+            .incoming_buffer_size_total(16 * INCOMING_BUFFER_SIZE);
+        Endpoint::new_with_abstract_socket(config, Some(server), socket, Arc::new(TokioRuntime))
+    }
+
+    /// Admits a new connection. A client with an unvalidated address also holds a permit until its
+    /// handshake has ended.
+    fn admit(
+        &self,
+        incoming: &Incoming,
+        unvalidated: &Arc<Semaphore>,
+    ) -> Result<Admitted<L>, HandshakeOutcome> {
+        let permit = if incoming.remote_address_validated() {
+            None
+        } else {
+            let permit = Arc::clone(unvalidated).try_acquire_owned();
+            Some(permit.map_err(|_none_left| HandshakeOutcome::Unvalidated)?)
+        };
+        let accepted = self.listener.accept(peer_address(incoming)).ok_or(HandshakeOutcome::Refused)?;
+        Ok((accepted, permit))
+    }
+
+    /// Sends a Retry to validate the client's address, or refuses the connection, in which case the
+    /// client uses TCP.
+    fn reject(&self, incoming: Incoming, outcome: HandshakeOutcome) {
+        self.http3.record_handshake(outcome);
+        if outcome == HandshakeOutcome::Unvalidated {
+            drop(incoming.retry()); // fails if the address is already validated; the client tries again
+        } else {
+            incoming.refuse();
+        }
+    }
+
+    /// Serves one connection to its end.
+    fn serve(
+        &self,
+        incoming: Incoming,
+        accepted: Accepted<L::Handler, L::Entry>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        let (http3, limits) = (Arc::clone(&self.http3), self.limits.clone());
+        async move {
+            let Accepted { connection, handler, entry } = accepted;
+            let peer = peer_address(&incoming);
+            connection.on_handshake_start();
+            let handshake = tokio::select! {
+                biased;
+                handshake = complete_handshake(&http3, incoming) => handshake,
+                () = wait_for_shutdown(&*connection) => None,
+            };
+            drop(permit);
+            if let Some((quic, name)) = handshake {
+                connection.on_handshake_done(name.as_deref());
+                http3.connections.fetch_add(1, Ordering::Relaxed);
+                let (state, bad_heads) = (Arc::clone(&connection), AtomicU32::new(0));
+                let driver = ConnectionDriver { handler, connection, peer, limits, bad_heads };
+                tokio::select! {
+                    biased;
+                    () = Arc::new(driver).run(quic) => {}
+                    () = state.wait_for_abort() => {}
+                }
+                http3.connections.fetch_sub(1, Ordering::Relaxed);
+            }
+            drop(entry);
+        }
+    }
+}
+
+/// The client's address, with an IPv4-mapped IPv6 address converted to IPv4.
+fn peer_address(incoming: &Incoming) -> SocketAddr {
+    let address = incoming.remote_address();
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// Ready when the node is stopping and the client has had a moment to finish its handshake: the
+/// client may consider it finished, and its first request may be in flight.
+async fn wait_for_shutdown(connection: &impl Connection) {
+    connection.wait_for_drain().await;
+    sleep(SHUTDOWN_GRACE).await;
+}
+
+/// Completes the handshake, and returns the connection and its SNI name. `None`: the handshake
+/// failed.
+async fn complete_handshake(http3: &Http3Shared, incoming: Incoming) -> Option<(quinn::Connection, Option<String>)> {
+    let handshake = match incoming.accept() {
+        Ok(connecting) => timeout(http3.handshake_timeout, connecting).await,
+        Err(error) => Ok(Err(error)),
+    };
+    let (outcome, quic) = match handshake {
+        Ok(Ok(quic)) => (HandshakeOutcome::Open, Some(quic)),
+        Ok(Err(error)) => (classify_failure(&error), None),
+        Err(_elapsed) => (HandshakeOutcome::TimedOut, None),
+    };
+    http3.record_handshake(outcome);
+    let quic = quic?;
+    let data = quic.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    Some((quic, data.and_then(|data| data.server_name)))
+}
+
+fn classify_failure(error: &ConnectionError) -> HandshakeOutcome {
+    debug!(%error, "QUIC handshake failed");
+    match error {
+        ConnectionError::TransportError(error)
+            if u64::from(error.code) == TLS_ALERT_BASE + ACCESS_DENIED =>
+        {
+            HandshakeOutcome::NoCertificate
+        }
+        ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => HandshakeOutcome::Failed,
+        ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) >= TLS_ALERT_BASE => {
+            HandshakeOutcome::Failed // the client rejected the certificate
+        }
+        _ => HandshakeOutcome::ClientClosed,
+    }
+}
+
+/// The transport limits of a connection.
+///
+/// A client that is silent for `send_timeout` is considered gone. Clients that wait for a slow
+/// origin would be silent too, so the node sends keep-alive pings; idle connections are closed by
+/// their listener.
+fn transport_config(limits: &Limits) -> TransportConfig {
+    let idle_timeout = limits.send_timeout;
+    let mut transport = TransportConfig::default();
+    transport
+        .max_concurrent_bidi_streams(limits.streams.into())
+        .max_concurrent_uni_streams(MAX_UNI_STREAMS.into())
+        .stream_receive_window(STREAM_WINDOW.into())
+        .receive_window(CONNECTION_WINDOW.into())
+        .send_window(MIN_UNSENT)
+        .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
+        .keep_alive_interval(Some(idle_timeout / 3))
+        .datagram_receive_buffer_size(None);
+    transport
+}
+
+#[cfg(test)]
+#[cfg(not(feature = "simulation"))]
+mod tests;

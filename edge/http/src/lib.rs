@@ -1,0 +1,33 @@
+//! The HTTP stack of all nodes. It knows nothing about caching.
+//!
+//! Servers:
+//! - [`listener`] accepts connections, detects their protocol, limits and drains them; [`start`] opens one
+//! - [`http2`] HTTP/2, on the codec in `edge/http2`; [`http2_frames`] limits control frames; [`http3`] HTTP/3
+//! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] rejects request smuggling
+//! - [`client_body`] request bodies; [`interim`] 1xx responses; [`head`] final response heads; [`trailers`]
+//! - [`forwarded`] the client behind trusted proxies; [`connection_auth`] NTLM and Negotiate
+//! - [`loopback`] protects local listeners from requests of web pages
+//! - [`linger`] closes a connection without losing its last response
+//!
+//! Proxying:
+//! - [`http1`] the HTTP/1.1 client, with its connection pool
+//! - [`batch`] lets busy tasks take each step together; [`header_pool`] reuses header maps
+
+pub mod ambiguous_request;
+pub mod batch;
+pub mod client_body;
+pub mod connection_auth;
+pub mod forwarded;
+pub mod head;
+pub mod header_pool;
+pub mod http1;
+pub mod http1_framing;
+pub mod http2;
+pub mod http2_frames;
+pub mod http3;
+pub mod interim;
+pub mod linger;
+pub mod listener;
+pub mod loopback;
+pub mod trailers;
+pub mod start;

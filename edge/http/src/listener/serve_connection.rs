@@ -1,0 +1,238 @@
+//! One connection, from its first byte to its end.
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use http::header::{CONNECTION, HeaderValue};
+use http::{Request, StatusCode, Version};
+use hyper::body::Incoming;
+use hyper::server::conn::http1::{self, UpgradeableConnection};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
+use meridian_control_node::server_tls::Tls;
+use meridian_control_node::sys::TcpStream;
+
+use crate::client_body::ClientBody;
+use crate::http1_framing::BodyFraming;
+use crate::http2::service::Service;
+use crate::http2::{self, Http2};
+use crate::interim::Interims;
+use crate::linger::LingerLimits;
+use crate::listener::service::HttpService;
+use crate::listener::connection::{Connection, Protocol};
+use crate::listener::detect::{Detected, detect_protocol};
+use crate::listener::idle::CLOSE_TIMEOUT;
+use crate::listener::in_flight::{self, ResponseFuture, TrackedBody};
+use crate::listener::limits::{Limits, TimeoutKind};
+use crate::listener::proxy_header::read_proxy_header;
+use crate::listener::socket::Socket;
+use crate::listener::tls::HandshakeLimiter;
+
+/// Min size of hyper's HTTP/1.1 buffer.
+const MIN_BUFFER_SIZE: usize = 64 << 10;
+
+/// State shared by the connections of a listener.
+pub(super) struct ConnectionServer<S> {
+    pub(super) service: S,
+    pub(super) limits: Limits,
+    pub(super) handshakes: HandshakeLimiter,
+    /// Cancelled when the listener stops.
+    pub(super) stop: CancellationToken,
+    /// Cancelled at the end of the lame-duck time: idle connections close.
+    pub(super) close_idle: CancellationToken,
+}
+
+impl<S: HttpService> ConnectionServer<S> {
+    /// Serves a connection to its end.
+    pub(super) async fn serve(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>) {
+        let _counted = self.service.track_connection();
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "connection ended before it was served");
+            return;
+        }
+        let mut socket = Socket::new(stream, Arc::clone(&connection));
+        let protocol = tokio::select! {
+            biased; // prefers a request that has already arrived
+            detected = self.negotiate_protocol(&mut socket, &connection) => match detected {
+                Ok(protocol) => protocol,
+                Err(error) => {
+                    tracing::debug!(%error, "connection ended before its first request");
+                    return;
+                }
+            },
+            // No request is lost: none has arrived completely.
+            () = self.close_idle.cancelled() => return,
+            () = connection.drain.notified() => return,
+            limit = connection.wait_for_timeout(&self.limits) => {
+                self.service.record_timeout(limit);
+                return;
+            }
+        };
+        connection.set_protocol(protocol);
+        match protocol {
+            Protocol::Http1 => self.serve_http1(socket, &connection).await,
+            Protocol::Http2 => self.serve_http2(socket, &connection).await,
+        }
+    }
+
+    /// Reads what precedes the first request: the PROXY header of a trusted proxy, if it sends one,
+    /// the TLS handshake, and enough to detect the protocol.
+    async fn negotiate_protocol(&self, socket: &mut Socket, connection: &Connection) -> io::Result<Protocol> {
+        if self.service.trusts_proxy(connection.client_ip()) {
+            let mut prefix = BytesMut::new();
+            let mode = self.service.proxy_protocol();
+            if let Some(client) = read_proxy_header(socket, &mut prefix, mode).await? {
+                connection.set_proxied_ip(client.ip().to_canonical());
+            }
+            socket.unread(prefix);
+        }
+        let mut detected = detect_protocol(socket).await?;
+        if let (Detected::Tls, Some(tls)) = (detected, &self.limits.tls) {
+            if self.accept_tls(tls, socket, connection).await? {
+                return Ok(Protocol::Http2);
+            }
+            detected = detect_protocol(socket).await?;
+        }
+        // The HTTP/1.1 parser rejects a TLS handshake, with a response that TLS clients can
+        // recognize as plaintext.
+        Ok(if detected == Detected::Http2 { Protocol::Http2 } else { Protocol::Http1 })
+    }
+
+    /// Completes the TLS handshake, and returns whether it negotiated HTTP/2.
+    async fn accept_tls(
+        &self,
+        tls: &Tls,
+        socket: &mut Socket,
+        connection: &Connection,
+    ) -> io::Result<bool> {
+        connection.on_handshake_start();
+        let _permit = self.handshakes.acquire(&connection.drain).await;
+        let handshake = socket.accept_tls(tls.config()).await?.unwrap_or_default();
+        let is_http2 = handshake.is_http2;
+        connection.on_handshake_done(handshake);
+        Ok(is_http2)
+    }
+
+    async fn serve_http1(self: &Arc<Self>, mut socket: Socket, connection: &Arc<Connection>) {
+        let service = service_fn(|request: Request<Incoming>| {
+            connection.set_body_framing(BodyFraming::from_body(request.body()));
+            let has_interims = S::IS_PUBLIC && request.version() == Version::HTTP_11;
+            let interims = has_interims.then(|| connection.interims.open());
+            let request = request.map(ClientBody::from_http1);
+            let future = in_flight::dispatch(&self.service, request, connection, interims.as_ref());
+            let (shared, connection) = (Arc::clone(self), Arc::clone(connection));
+            async move {
+                let mut response = connection.interims.await_response(future).await;
+                let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+                if shared.stop.is_cancelled() && !is_upgrade {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+        if S::IS_PUBLIC {
+            socket.enable_framing();
+        }
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(None) // it would count idle time, unlike `overdue`
+            .max_headers(self.limits.max_headers)
+            .max_header_size(self.limits.head_size)
+            .max_buf_size(self.limits.head_size.max(MIN_BUFFER_SIZE));
+        let serving = builder.serve_connection(TokioIo::new(socket), service).with_upgrades();
+        let shut_down = UpgradeableConnection::graceful_shutdown;
+        self.drive(serving, shut_down, connection, &self.close_idle, CLOSE_TIMEOUT).await;
+        if let Some(tunnel) = connection.take_tunnel() {
+            self.close_idle.run_until_cancelled(tunnel).await;
+        }
+    }
+
+    async fn serve_http2(&self, socket: Socket, connection: &Arc<Connection>) {
+        let limits = &self.limits;
+        let limits =
+            meridian_edge_http2::Limits { streams: limits.streams, headers: limits.headers() };
+        // The end of a download may still be in the kernel.
+        let linger = if S::IS_PUBLIC { self.limits.send_timeout } else { CLOSE_TIMEOUT };
+        let (protocol, streams) =
+            (http2::Http2State::new(limits), Http2Service { service: &self.service, connection });
+        let serving = Http2::new(socket, protocol, &[], streams, LingerLimits::for_download(linger));
+        // GOAWAY loses nothing: requests sent before it are still served.
+        let shut_down = |mut serving: Pin<&mut Box<Http2<_, _>>>| serving.graceful_shutdown();
+        self.drive(serving, shut_down, connection, &self.stop, linger).await;
+    }
+
+    /// Polls a connection until it ends by itself, by a deadline, by its service or by the
+    /// listener. `shut_down` asks it to end after the requests in flight; after `stop` it has `linger` for that.
+    async fn drive<E: Display, C: Future<Output = Result<(), E>>>(
+        &self,
+        serving: C,
+        shut_down: impl Fn(Pin<&mut C>),
+        connection: &Connection,
+        stop: &CancellationToken,
+        linger: Duration,
+    ) {
+        let mut serving = pin!(serving);
+        let mut is_draining = false;
+        loop {
+            tokio::select! {
+                biased; // prefers a request that has already arrived
+                () = connection.closed.notified() => return,
+                ended = serving.as_mut() => {
+                    if let Err(error) = ended {
+                        tracing::debug!(%error, "connection broke");
+                    }
+                    return;
+                }
+                () = connection.repoll.notified() => continue,
+                limit = connection.wait_for_timeout(&self.limits) => {
+                    if is_draining && limit == TimeoutKind::Idle {
+                        return;
+                    }
+                    self.service.record_timeout(limit);
+                    if limit != TimeoutKind::Idle {
+                        return;
+                    }
+                }
+                () = stop.cancelled(), if !is_draining => {}
+                () = connection.drain.notified(), if !is_draining => {}
+            }
+            is_draining = true;
+            connection.start_drain(if stop.is_cancelled() { linger } else { CLOSE_TIMEOUT });
+            shut_down(serving.as_mut());
+        }
+    }
+}
+
+/// Serves the streams of one HTTP/2 connection.
+struct Http2Service<'c, S> {
+    service: &'c S,
+    connection: &'c Arc<Connection>,
+}
+
+impl<S: HttpService> Service for Http2Service<'_, S> {
+    type Body = TrackedBody<S::Body>;
+    type Future = ResponseFuture<S::Body>;
+
+    fn call(&self, request: Request<ClientBody>, interims: &Arc<Interims>) -> Self::Future {
+        in_flight::dispatch(self.service, request, self.connection, Some(interims))
+    }
+
+    fn on_flush(&self) {
+        self.connection.on_flush();
+    }
+}
+
+/// Logs a task that ended with a panic.
+pub(super) fn log_panic(ended: Result<(), JoinError>) {
+    if let Err(error) = ended {
+        tracing::error!(%error, "internal error: connection task panicked");
+    }
+}

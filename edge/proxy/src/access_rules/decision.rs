@@ -1,0 +1,77 @@
+//! The decision of an access layer, and the client's address and country.
+
+use std::net::IpAddr;
+use std::pin::Pin;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use meridian_edge_http::forwarded::find_client_address;
+use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_upstream::shield_protocol::VISITOR;
+
+use crate::downstream::body::Body;
+use crate::downstream::request_state::RequestState;
+use crate::site::visitor::Visitor;
+use crate::state::Core;
+
+thread_local! {
+    /// How often this thread has evaluated access rules or a function's conditions. Only debug
+    /// builds count: a test shows that sites without any do not pay for them.
+    pub static ACCESS_CHECKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+#[inline]
+pub(super) fn count_access_check() {
+    if cfg!(debug_assertions) {
+        ACCESS_CHECKS.set(ACCESS_CHECKS.get() + 1);
+    }
+}
+
+pub(crate) enum AccessDecision {
+    /// The request continues; its response gets these headers.
+    Allow(AccessEffects),
+    /// An auth service has allowed the request.
+    Granted(Grant),
+    /// The request ends with this response, which the layer has counted ([`Core::count_response`]).
+    Respond(Response<Body>),
+    /// The decision needs I/O or another thread.
+    Wait(PendingDecision),
+}
+
+/// What an auth service adds to a request that it lets pass.
+#[derive(Default)]
+pub(crate) struct Grant {
+    /// Each of its identity headers, with the lines that it has sent.
+    pub(super) identity: Vec<(HeaderName, Vec<HeaderValue>)>,
+    pub(crate) effects: AccessEffects,
+}
+
+impl Grant {
+    /// Replaces the identity in the `headers` of the request, and returns the changes of the response.
+    pub(crate) fn apply(self, headers: &mut HeaderMap) -> AccessEffects {
+        for (name, lines) in self.identity {
+            headers.remove(&name);
+            lines.into_iter().for_each(|line| drop(headers.try_append(&name, line)));
+        }
+        self.effects
+    }
+}
+
+pub(crate) type PendingDecision = Pin<Box<dyn Future<Output = AccessDecision> + Send>>;
+
+/// The address of the client, as far as this edge knows.
+pub(crate) fn client_address(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> IpAddr {
+    let is_proxy = |address| core.edge.is_trusted_proxy(address);
+    let forwarded = state.peer.trusted.then(|| find_client_address(headers, is_proxy)).flatten();
+    forwarded.unwrap_or(state.peer.address.ip()).to_canonical()
+}
+
+/// What rules know of the client of a request.
+pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> Visitor {
+    if state.child.is_some() {
+        let text = headers.get(VISITOR).and_then(|value| value.to_str().ok());
+        return text.and_then(Visitor::parse).unwrap_or(Visitor::UNKNOWN);
+    }
+    let address = client_address(core, headers, state);
+    let country = core.edge.settings().geoip.find_country(headers, state.peer.trusted, address);
+    Visitor { address: Some(address), country, request_id: rand::random() }
+}

@@ -1,0 +1,242 @@
+//! `forward_auth`: an auth service decides whether a request may pass.
+//!
+//! # Invariants
+//! - Only a 2xx lets a request pass, or a failure with `on_error = "pass"`, which is for misses only.
+//! - The service is asked about the URL that the origin will get, and about each method that the origin may use.
+//! - Verdicts are not cached, so a logout takes effect at once.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use meridian_config::site_rule::forward_auth::OnAuthError;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::header_edits::HeaderAction;
+use meridian_edge_base::message::unkeyed_input::list_method_overrides;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::request::OriginRequest;
+use meridian_edge_upstream::subrequest::send_subrequest;
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::decision::{Grant, AccessDecision, client_address};
+use crate::downstream::body::Body;
+use crate::downstream::request_state::RequestState;
+use crate::respond;
+use crate::site::Site;
+use crate::site::forward_auth::AuthService;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+/// The client's headers that the service receives, apart from its credentials.
+const FORWARDED_HEADERS: [&str; 5] =
+    ["accept", "accept-language", "user-agent", "x-requested-with", "proxy-authorization"];
+
+type AuthResult = Result<Grant, Box<Response<Body>>>;
+
+/// Checks a request before the cache, for the rule at index `rule`.
+pub(super) fn check_request(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    rule: usize,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+    credentials: &Credentials,
+) -> AccessDecision {
+    let headers = credentials.restore(request.headers());
+    let check = AuthCheck::new(core, site, Some(rule), request, &headers, state);
+    AccessDecision::Wait(Box::pin(async move {
+        check.run().await.map_or_else(|rejection| AccessDecision::Respond(*rejection), AccessDecision::Granted)
+    }))
+}
+
+/// Checks a request that is about to go upstream.
+pub(crate) fn check_miss(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+) -> impl Future<Output = AuthResult> + Send + use<> {
+    let headers = WithheldHeaders::from_extensions(request.extensions()).restore(request.headers());
+    AuthCheck::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
+}
+
+/// One request to an auth service.
+struct AuthCheck {
+    core: Arc<Core>,
+    site: Arc<Site>,
+    service: Option<Arc<AuthService>>,
+    client: IpAddr,
+    method: Method,
+    /// The methods to check, or why the origin's behavior cannot be predicted.
+    methods: Result<Vec<Method>, &'static str>,
+    url: String,
+    headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl AuthCheck {
+    fn new(
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        rule: Option<usize>,
+        request: &Request<ClientBody>,
+        client_headers: &HeaderMap,
+        state: &RequestState<'_>,
+    ) -> Self {
+        let (method, target) = (request.method(), Destination::resolve(request.uri()));
+        let (scheme, client) =
+            (state.scheme(request.headers()), client_address(core, request.headers(), state));
+        let host = target.authority(request.headers()).unwrap_or_default();
+        let path = &*target.format_target();
+        let methods = match target.is_ambiguous() {
+            true => Err("the path is ambiguous, so the auth service cannot judge it"),
+            false => list_methods(method, request.headers()),
+        };
+        let (url, address) = (format!("{scheme}://{host}{path}"), client.to_string());
+        let forwarded = [
+            ("x-forwarded-proto", scheme),
+            ("x-forwarded-host", host),
+            ("x-forwarded-uri", path),
+            ("x-forwarded-for", &address),
+            ("x-real-ip", &address),
+            ("x-original-uri", path),
+            ("x-original-url", &url),
+        ];
+        let forwarded = forwarded
+            .map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
+        let is_sent =
+            |name: &HeaderName| name == header::AUTHORIZATION || FORWARDED_HEADERS.contains(&name.as_str());
+        let sent = client_headers.iter().filter(|(name, _)| is_sent(name));
+        let mut headers: Vec<_> = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let cookies: Vec<_> =
+            client_headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        let cookies =
+            HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok().filter(|line| !line.is_empty());
+        headers.extend(cookies.map(|line| (header::COOKIE, line)));
+        headers.extend(forwarded.into_iter().flatten());
+        let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
+        let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
+        Self { core, site, service, client, method, methods, url, headers }
+    }
+
+    async fn run(self) -> AuthResult {
+        let service = self.service.as_ref().ok_or_else(|| self.report_failure("it is not configured"))?;
+        let methods = self.methods.as_ref().map_err(|reason| {
+            let rejection =
+                respond::problem(&self.method, StatusCode::BAD_REQUEST, "bad_request", reason);
+            Box::new(self.core.count_response(&self.site, Outcome::Rejected, rejection))
+        })?;
+        let mut granted = Grant::default();
+        for method in methods {
+            let Grant { identity, effects } = self.check_method(service, method).await?;
+            granted.identity = identity;
+            granted.effects.merge(effects);
+        }
+        Ok(granted)
+    }
+
+    async fn check_method(&self, service: &AuthService, method: &Method) -> AuthResult {
+        let failure = match self.send(service, method).await {
+            Ok(response) if response.status().is_success() => {
+                return Ok(build_grant(service, response.headers()));
+            }
+            Ok(response) if (300..500).contains(&response.status().as_u16()) => {
+                return Err(Box::new(self.build_rejection(service, response)));
+            }
+            Ok(response) => format!("status {}", response.status()),
+            Err(reason) => reason,
+        };
+        let rejection = self.report_failure(&failure);
+        match service.config.on_error {
+            OnAuthError::Pass => Ok(Grant::default()),
+            OnAuthError::Fail => Err(rejection),
+        }
+    }
+
+    async fn send(
+        &self,
+        service: &AuthService,
+        method: &Method,
+    ) -> Result<Response<Bytes>, String> {
+        let (core, AuthService { upstream, target, config, .. }) = (&self.core, service);
+        let asked = upstream.guard.call_key(self.client, &self.url);
+        let call = upstream.guard.admit(asked, self.site.resilience.is_enabled, true, core.mono());
+        let call = call.map_err(|error| error.to_string())?;
+        let mut headers = RequestHeaderLines::default();
+        headers.push(&header::HOST, &upstream.authority);
+        headers.extend(self.headers.iter().cloned());
+        for name in ["x-forwarded-method", "x-original-method"] {
+            headers.push_with(name, |into| into.extend(method.as_str().as_bytes()));
+        }
+        let request = OriginRequest::get(target, headers);
+        send_subrequest(upstream, call, request, config.timeout.get(), core.index, &core.tasks)
+            .await
+    }
+
+    /// The service's response for the client, or the redirect of `on_401`.
+    fn build_rejection(&self, service: &AuthService, response: Response<Bytes>) -> Response<Body> {
+        let (mut head, mut body) = response.into_parts();
+        let login =
+            service.config.on_401.as_ref().filter(|_| head.status == StatusCode::UNAUTHORIZED);
+        let url = utf8_percent_encode(&self.url, NON_ALPHANUMERIC).to_string();
+        if let Some(login) = login.and_then(|login| login.replace("$url", &url).parse().ok()) {
+            (head.status, body) = (StatusCode::FOUND, Bytes::new());
+            head.headers.remove(header::WWW_AUTHENTICATE);
+            head.headers.insert(header::LOCATION, login);
+        }
+        head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+        head.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        let mut rejection = Response::new(if self.method == Method::HEAD {
+            Body::empty()
+        } else {
+            Body::full(body)
+        });
+        (*rejection.status_mut(), *rejection.headers_mut()) = (head.status, head.headers);
+        self.core.count_response(&self.site, Outcome::Denied, rejection)
+    }
+
+    fn report_failure(&self, reason: &str) -> Box<Response<Body>> {
+        let detail = "the auth service of this site has failed";
+        self.core.edge.log_limit(
+            "site.rule.forward_auth",
+            Some(&self.site),
+            &format!("{detail}: {reason}"),
+        );
+        let response =
+            respond::problem(&self.method, StatusCode::SERVICE_UNAVAILABLE, "auth_failed", detail);
+        Box::new(self.core.count_response(&self.site, Outcome::Rejected, response))
+    }
+}
+
+/// The request's method, and the one from its method override headers, which only some origins
+/// obey.
+fn list_methods(method: &Method, headers: &HeaderMap) -> Result<Vec<Method>, &'static str> {
+    let mut methods = vec![method.clone()];
+    for value in list_method_overrides(headers).filter(|value| !value.is_empty()) {
+        let other = Method::from_bytes(&value.as_bytes().to_ascii_uppercase())
+            .map_err(|_invalid| "a method override is not a method")?;
+        if !methods.contains(&other) {
+            methods.push(other);
+        }
+        if methods.len() > 2 {
+            return Err("the method overrides disagree");
+        }
+    }
+    Ok(methods)
+}
+
+fn build_grant(service: &AuthService, headers: &HeaderMap) -> Grant {
+    let mut grant = Grant::default();
+    for name in &service.copy_headers {
+        grant.identity.push((name.clone(), headers.get_all(name).iter().cloned().collect()));
+    }
+    // Services refresh sessions this way.
+    for cookie in headers.get_all(header::SET_COOKIE) {
+        grant.effects.push(header::SET_COOKIE, HeaderAction::Add(cookie.clone()));
+    }
+    grant
+}

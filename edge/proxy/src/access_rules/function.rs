@@ -1,0 +1,244 @@
+//! The last step before the cache: the site's function handles the request.
+//!
+//! Its fetches take the same path as any request of this client ([`subrequest`]): access rules,
+//! cache key, cache, shared fetch, origin. Its response is for this client only, and is never
+//! cached.
+//!
+//! - [`headers`]: the headers that it sees and may change
+//! - [`invocation`]: the host calls that it makes while it runs
+//! - [`bodies`], [`decode`], [`tee`]: bodies that it passes on, reads or clones
+//! - [`response`]: builds the client's response, without the headers in [`body_headers`]
+//! - [`fetch_plan`]: the server and cache key of a fetch
+//! - [`cache_api`]: its own cache entries
+//!
+//! # Invariants
+//! - A site's function runs once per client request, at the client's edge.
+//! - The client's conditions and ranges are evaluated on the function's response: otherwise a
+//!   client could use them to bypass the function.
+
+mod response;
+mod bodies;
+mod cache_api;
+pub mod decode;
+mod fetch_plan;
+mod headers;
+mod body_headers;
+pub(crate) mod subrequest;
+mod tee;
+mod invocation;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_access::countries::Country;
+use meridian_edge_function::call::{FunctionRequest, FunctionBody, FunctionError, FetchOptions, CallOutcome as Ended};
+use meridian_edge_base::message::destination::Destination;
+
+use crate::access_rules::function::bodies::BodyTable;
+use crate::access_rules::function::headers::ClientHeaders;
+use crate::access_rules::function::subrequest::{SubrequestFuture, SubrequestHandler};
+use crate::access_rules::function::invocation::Invocation;
+use crate::access_rules::decision::client_address;
+use crate::access_rules::progress::{AccessCheck, AccessContext};
+use crate::downstream::body::Body;
+use crate::downstream::function_subrequest::{FetchCounter, FunctionSubrequest};
+use crate::downstream::request_state::RequestState;
+use crate::functions::cache_sources::CacheSources;
+use crate::functions::activity::FunctionOutcome;
+use crate::functions::request_cf::format_request_cf;
+use crate::functions::version::FunctionVersion;
+use crate::respond;
+use crate::site::Site;
+use crate::site::evaluate::find_function;
+use crate::site::function::SiteFunction;
+use crate::state::Core;
+
+/// The function that has to handle a request. `None`: none matches, or it has already run.
+pub(super) fn select_function<'s>(
+    site: &'s Site,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    state: &RequestState<'_>,
+) -> Option<&'s SiteFunction> {
+    site.function.as_ref()?;
+    crate::access_rules::decision::count_access_check();
+    let has_run = state.inner.as_ref().is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
+    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
+    let may_run = state.child.is_none() && !has_run && has_url;
+    if may_run { find_function(site, method, target, headers) } else { None }
+}
+
+/// Starts the site's function, if it applies to the request. `access`: the result of the access
+/// rules, if any.
+pub(crate) fn handle(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &mut Request<ClientBody>,
+    state: &RequestState<'_>,
+    access: Option<&AccessContext>,
+    handler: SubrequestHandler,
+) -> Option<SubrequestFuture> {
+    let destination = Destination::resolve(request.uri());
+    let function = select_function(site, request.method(), &destination, request.headers(), state)?;
+    let entered_sites = state.inner.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
+    let entered_sites = entered_sites.iter().chain([&site.name]).cloned().collect();
+    let fetches =
+        state.inner.as_ref().map_or_else(Arc::default, |subrequest| Arc::clone(&subrequest.fetches));
+    let access = access.cloned().unwrap_or_default();
+    let begins = CallSetup { core, site, function, entered_sites, fetches, access, handler };
+    Some(begins.start(std::mem::take(request), state))
+}
+
+/// What a call needs besides the request.
+struct CallSetup<'a> {
+    core: &'a Arc<Core>,
+    site: &'a Arc<Site>,
+    function: &'a SiteFunction,
+    entered_sites: Arc<[String]>,
+    fetches: Arc<FetchCounter>,
+    access: AccessContext,
+    handler: SubrequestHandler,
+}
+
+impl CallSetup<'_> {
+    fn start(self, mut request: Request<ClientBody>, state: &RequestState<'_>) -> SubrequestFuture {
+        let Self { core, site, function, entered_sites, fetches, access, handler } = self;
+        let scheme = state.scheme(request.headers());
+        let client = client_address(core, request.headers(), state);
+        let country =
+            access.credentials.find_country(core, request.headers(), state.peer.trusted, client);
+        let destination = Destination::resolve(request.uri());
+        let authority = destination.authority(request.headers()).unwrap_or("localhost");
+        let authority = if authority.is_empty() { "localhost" } else { authority }.to_owned();
+        let target = destination.format_target();
+        let sees_ranges = function.config.sees_ranges;
+        let headers = ClientHeaders::take(&mut request, &authority, client, sees_ranges);
+        let credentials =
+            access.credentials.for_subrequests(request.uri(), &headers.visible, country);
+        let version = function.select_version(client);
+        let (method, http) = (request.method().clone(), request.version());
+        let (bodies, body) =
+            BodyTable::with_client_body(request.into_body(), &headers.visible, core.edge.functions.max_body);
+        let has_body = !matches!(body, FunctionBody::Empty);
+        let call = FunctionRequest {
+            method: method.clone(),
+            url: [scheme, "://", &authority, &target].concat(),
+            headers: headers.visible.clone(),
+            body,
+            client: Some(client),
+            cf: Some(describe_client(function, &headers, state, http, country)),
+            options: FetchOptions::default(),
+        };
+        let sources = state.inner.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(|| {
+            let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
+            let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
+            let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold_stamp(retired.epoch()));
+            Some(Arc::new(CacheSources::new(stamp)))
+        });
+        // Headers that the function of another site has set stay in the key.
+        let subrequest = FunctionSubrequest {
+            scheme,
+            call_chain: entered_sites,
+            function_key: state.said().cloned(),
+            credentials: Vec::new(),
+            fetches,
+            options: None,
+            sources,
+            failure: OnceLock::new(),
+        };
+        let visit = Invocation {
+            core: Arc::clone(core),
+            site: Arc::clone(site),
+            state: RequestState { is_plain: false, ..state.detach() },
+            subrequest,
+            access: AccessContext { credentials, ..access },
+            handler,
+            method,
+            target,
+            authority,
+            http,
+            headers,
+            has_body,
+            bodies,
+            version: version.clone(),
+            calls: Mutex::default(),
+        };
+        Box::pin(call_function(Arc::new(visit), version, call))
+    }
+}
+
+/// `request.cf`. Behind a front door, the connection is not the client's.
+fn describe_client(
+    function: &SiteFunction,
+    headers: &ClientHeaders,
+    state: &RequestState<'_>,
+    http: http::Version,
+    country: Option<Country>,
+) -> String {
+    let (http, tls) = match state.peer.connection.is_from_node.load(Ordering::Relaxed) {
+        true => (headers.find_front_version().unwrap_or(http), None),
+        false => (http, state.peer.connection.tls_version()),
+    };
+    format_request_cf(&function.colo, http, tls, country.as_ref().map(Country::as_str))
+}
+
+/// Calls the function, and builds the response from its result.
+async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersion>>, call: FunctionRequest) -> Response<Body> {
+    let core = &visit.core;
+    let Some(version) = version else {
+        let why = FunctionError::ProcessLost("the code of the function has not arrived yet");
+        return handle_failure(&visit, &why).await;
+    };
+    let host = Arc::clone(&visit) as _;
+    let Ended { result, cost } =
+        core.edge.functions.runtime_for(core.index).call(&version.code, call, host).await;
+    let outcome = result.as_ref().map_or_else(FunctionOutcome::from_error, |_reply| FunctionOutcome::Answered);
+    core.meters.edge.record(|| version.counters.record_call(outcome, cost.cpu));
+    visit.record_fetches();
+    let reply = match result {
+        Ok(reply) => response::build_response(&visit, reply, cost.cpu).await,
+        Err(failure) => Err(failure),
+    };
+    match reply {
+        Ok(response) => visit.count_response(response),
+        Err(failure) => {
+            visit.write_log(&format!("{}: {failure}", failure.label()));
+            handle_failure(&visit, &failure).await
+        }
+    }
+}
+
+/// If the function has failed, serves the request without it where that is allowed, or returns an
+/// error.
+async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response<Body> {
+    let Invocation { core, site, .. } = visit;
+    let may_pass = site.function.as_deref().is_some_and(SiteFunction::passes_on_error);
+    if may_pass
+        && (visit.method.is_safe() || !visit.has_fetched())
+        && let Some(request) = visit.original_request()
+    {
+        let subrequest = Some(Arc::new(visit.subrequest.clone()));
+        let state = RequestState { inner: subrequest, ..visit.state.clone() };
+        let access = AccessContext { check: AccessCheck::Passed, ..visit.access.clone() };
+        return (visit.handler)(core, site, request, state, access).await;
+    }
+    let (status, detail) = match failure {
+        FunctionError::Shed(_) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the function of this site is overloaded")
+        }
+        FunctionError::TimedOut(_) | FunctionError::OutOfMemory(_) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has reached a limit")
+        }
+        FunctionError::Threw(_) | FunctionError::ProcessLost(_) => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has failed")
+        }
+    };
+    let (edge, error) = (&core.edge.name, "proxy_internal_error");
+    let response =
+        respond::proxy_error(edge, error, &visit.method, status, "function_failed", detail);
+    visit.count_response(response)
+}

@@ -1,0 +1,180 @@
+//! `caches.default` and `caches.open()`, in the memory of the edge's cache.
+//!
+//! # Invariants
+//! - A key has the site, and a part that no request has: entries and ordinary responses never replace each other.
+//! - Purges see an entry at the path and query of its URL.
+//! - Clients share an entry only if they have the same identity, have passed the same access rules for the same
+//!   URL, and the site's rules give them the same cache key for its URL.
+
+use bytes::Bytes;
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
+use http::{Method, Response, Uri};
+use meridian_config::control_loss::ControlLoss;
+use meridian_edge_function::call::{FunctionBody, FunctionResponse};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::verdict::Source;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::access_rules::function::decode::decode_bytes;
+use crate::access_rules::function::headers::hash_parts;
+use crate::downstream::body::Body;
+use crate::fetch::storing::{prepare_head, build_entry};
+use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
+use crate::functions::cache_sources::CacheSources;
+use crate::respond;
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::identity::identify;
+use crate::site::rules::RuleSet;
+use crate::site::verdict::SiteRequest;
+use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+
+/// One URL in one cache, for one client.
+pub(super) struct CacheSlot<'a> {
+    pub(super) core: &'a Core,
+    pub(super) site: &'a Site,
+    pub(super) sources: &'a CacheSources,
+    /// `None`: `caches.default`.
+    pub(super) name: Option<&'a str>,
+    pub(super) url: &'a Uri,
+    /// The host that purges match.
+    pub(super) host: &'a str,
+    pub(super) client: CacheClient<'a>,
+}
+
+/// What separates the entries of different clients.
+pub(super) struct CacheClient<'a> {
+    pub(super) headers: &'a HeaderMap,
+    pub(super) visitor: &'a Visitor,
+    /// The access rules that it has passed.
+    pub(super) guards: RuleSet,
+    /// The URL that it has passed them for, if they decide by that.
+    pub(super) admitted_to: Option<String>,
+    /// Its URL before a rewrite to this one.
+    pub(super) client_targets: Option<&'a ClientTargets>,
+}
+
+impl CacheSlot<'_> {
+    /// The key for `client`, and the rules that match.
+    fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, RuleSet) {
+        let Self { site, url, .. } = *self;
+        let (destination, scheme) = (Destination::resolve(url), url.scheme_str().unwrap_or("http"));
+        let matched =
+            evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
+        // The whole URL, as the site may leave the host or parameters out of its keys.
+        let entry = format!("{:?} {:?} {url}", self.name, client.admitted_to);
+        let guards = site.rules.names(client.guards).map(|(name, _)| name);
+        let part = format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards)));
+        let input = KeyInput {
+            host: Some(self.host),
+            client_targets: client.client_targets,
+            function_part: Some(&part),
+            ..KeyInput::new(site, scheme, &destination, client.headers, matched)
+        };
+        (build_key(site, &input), matched)
+    }
+
+    /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
+    pub(super) fn find(&self, request: HeaderMap) -> Option<Response<Body>> {
+        let Self { core, site, .. } = *self;
+        let ((key, matched), now) = (self.build_key(&self.client), core.now());
+        let may_miss_purges =
+            site.control_loss(matched, now.mono).is_some_and(|loss| loss != ControlLoss::ServeStale);
+        let mut request = remove_encodings(request);
+        let Lookup::Found(stored) = core.edge.store.lookup(key.as_str(), &request, now) else {
+            return None;
+        };
+        let ttl = stored.head().ttl(now);
+        if ttl <= 0 || may_miss_purges || site.rules.bypasses(matched) {
+            return None;
+        }
+        self.sources.add_key(key.as_str());
+        self.sources.add_tags(stored.mark().tags());
+        request.extend(
+            self.client.headers.get(ACCEPT_ENCODING).map(|value| (ACCEPT_ENCODING, value.clone())),
+        );
+        let status = site.cache_status(&core.edge.name, Some(key.as_str()));
+        let status = CacheStatus { hit: true, ttl: Some(ttl), detail: Some("cache-api"), ..status };
+        let view = RequestView { method: &Method::GET, headers: &request };
+        Some(respond::from_stored(
+            core,
+            site,
+            &view,
+            &stored,
+            stored.head().current_age(now),
+            &status,
+        ))
+    }
+
+    /// `cache.put()`.
+    ///
+    /// # Errors
+    /// Why nothing was cached.
+    pub(super) async fn put(
+        &self,
+        request: HeaderMap,
+        mut reply: FunctionResponse,
+    ) -> Result<(), &'static str> {
+        let Self { core, site, .. } = *self;
+        let (edge, now, request) = (&core.edge, core.now(), remove_encodings(request));
+        let (key, matched) = self.build_key(&self.client);
+        if core.is_rehearsal() {
+            return Err("the request is an outage rehearsal");
+        }
+        let ticket = core.issue_ticket(&key);
+        let bytes = if let FunctionBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
+        // The next client may not accept the encoding that the function chose.
+        let bytes = decode_bytes(bytes, &reply.headers, edge.functions.max_body)
+            .map_err(|_why| "its body cannot be decoded within functions.body")?;
+        reply.headers.remove(CONTENT_ENCODING);
+        site.rules.remove_variable_headers(&mut reply.headers);
+        let headers = filter_entry_headers(reply.headers)?;
+        let response = ResponseView { status: reply.status, headers: &headers };
+        let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
+        // `Vary` compares the headers of the key, but the body was made for the client.
+        let identity = &identify(site, matched, self.client.headers, &[]);
+        let site_request = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let verdict = site_request.judge(Source::CacheApi, &response, &times);
+        let mut head =
+            verdict.new.map_err(|reason| explain_rejection(reason, &site.policy))?.finish(|| headers);
+        if bytes.len() as u64 > edge.settings().cache.max_body.get() {
+            return Err("its body exceeds cache.max_body");
+        }
+        let surrogate = prepare_head(site, &mut head, &times);
+        let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let mark =
+            self.sources.build_mark(&edge.epochs, &edge.store, &key, &own_tags, self.client.headers)?;
+        let body = StoredBody::from_chunks(&[bytes], &edge.memory_files, &edge.memory).await;
+        edge.store.commit(&ticket, build_entry(site, &key, head, &surrogate, body, mark), &request);
+        Ok(())
+    }
+
+    /// `cache.delete()`: removes the client's entry and the public one, which a protected page may have changed.
+    pub(super) fn delete(&self) -> bool {
+        let (store, now) = (&self.core.edge.store, self.core.now());
+        let public = CacheClient {
+            headers: &HeaderMap::new(),
+            visitor: &Visitor::UNKNOWN,
+            guards: RuleSet::NONE,
+            admitted_to: None,
+            client_targets: None,
+        };
+        let mut existed = false;
+        for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {
+            let key = key.as_str();
+            existed |=
+                store.variants(key).iter().any(|stored| store.usable_view(key, stored, now).is_some());
+            if !self.core.is_rehearsal() {
+                store.invalidate(key);
+            }
+        }
+        existed
+    }
+}

@@ -1,0 +1,382 @@
+//! One invocation of a function, and the host calls that it makes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::header::{HOST, HeaderMap, HeaderValue};
+use http::{Method, Request, Response, StatusCode, Uri};
+use parking_lot::{Mutex, MutexGuard};
+use meridian_config::site_function::KeyUrl;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_access::target::split_query;
+use meridian_edge_function::call::{CacheAction, CacheCall, FunctionRequest, FunctionBody, Host, HostFuture, LogLevel, FunctionResponse};
+use meridian_edge_function::stream::BodyStream;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::host::normalize_authority;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_upstream::shield_protocol::remove_internal;
+
+use crate::access_rules::function::bodies::{BodyTable, CLIENT_BODY_ID};
+use crate::access_rules::function::cache_api::{CacheClient, CacheSlot};
+use crate::access_rules::function::fetch_plan::{Caller, FetchPlan};
+use crate::access_rules::function::headers::ClientHeaders;
+use crate::access_rules::function::body_headers::BodyHeaders;
+use crate::access_rules::function::subrequest::SubrequestHandler;
+use crate::access_rules::progress::{AccessCheck, AccessContext};
+use crate::downstream::body::Body;
+use crate::downstream::function_subrequest::FunctionSubrequest;
+use crate::downstream::record::UpstreamSummary;
+use crate::downstream::request_state::RequestState;
+use crate::functions::cache_entry::format_put_warning;
+use crate::functions::last_fetches::FetchRecord;
+use crate::functions::runtime::MAX_FETCHES;
+use crate::functions::version::FunctionVersion;
+use crate::site::Site;
+use crate::site::cache_key::format_purge_target;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+/// Calls of the Cache API for one request.
+const MAX_CACHE_CALLS: u32 = 64;
+
+pub(super) struct Invocation {
+    pub(super) core: Arc<Core>,
+    pub(super) site: Arc<Site>,
+    pub(super) state: RequestState<'static>,
+    /// The template for the function's subrequests, still without the headers that this function
+    /// sets.
+    pub(super) subrequest: FunctionSubrequest,
+    /// The client's credentials, and the access rules that it has passed.
+    pub(super) access: AccessContext,
+    pub(super) handler: SubrequestHandler,
+    pub(super) method: Method,
+    /// Path and query of the client's request.
+    pub(super) target: String,
+    /// Its host and port.
+    pub(super) authority: String,
+    /// The HTTP version of the client's request, which interim responses and `Via` depend on.
+    pub(super) http: http::Version,
+    pub(super) headers: ClientHeaders,
+    pub(super) has_body: bool,
+    pub(super) bodies: BodyTable,
+    pub(super) version: Option<Arc<FunctionVersion>>,
+    pub(super) calls: Mutex<CallLog>,
+}
+
+/// The function's host calls so far.
+#[derive(Debug, Default)]
+pub(super) struct CallLog {
+    has_fetched: bool,
+    /// The outcome of its last subrequest, and how long that waited for an upstream.
+    upstream: UpstreamSummary,
+    body_headers: BodyHeaders,
+    cache_calls: u32,
+    fetched: Vec<FetchRecord>,
+}
+
+impl Invocation {
+    /// Adds a line to the log of the site.
+    pub(super) fn write_log(&self, text: &str) {
+        let Some(function) = &self.site.function else { return };
+        let version = self.version.as_ref().map_or("", |version| version.short_name());
+        function.log(version, text, self.core.now());
+    }
+
+    /// Warns that the edge has ignored or changed something that the function requested.
+    pub(super) fn warn(&self, text: &str) {
+        let Some(function) = &self.site.function else { return };
+        let version = self.version.as_ref().map_or("", |version| version.short_name());
+        function.warn(version, text, self.core.now());
+    }
+
+    fn calls(&self) -> MutexGuard<'_, CallLog> {
+        self.calls.lock()
+    }
+
+    /// Whether the function has made a request.
+    pub(super) fn has_fetched(&self) -> bool {
+        self.calls().has_fetched
+    }
+
+    /// Remembers what was fetched, for `explain`.
+    pub(super) fn record_fetches(&self) {
+        let fetched = std::mem::take(&mut self.calls().fetched);
+        if let Some(function) = self.site.function.as_ref().filter(|_| self.method == Method::GET) {
+            function.activity.fetches.insert(&self.target, fetched);
+        }
+    }
+
+    /// Removes the headers of a body that the function has replaced.
+    pub(super) fn remove_body_headers(&self, headers: &mut HeaderMap) {
+        self.calls().body_headers.remove_from(headers);
+    }
+
+    /// Counts a response, unless a subrequest was already counted for it.
+    pub(super) fn count_response(&self, mut response: Response<Body>) -> Response<Body> {
+        if !self.has_fetched() {
+            return self.core.count_response(&self.site, Outcome::Function, response);
+        }
+        let UpstreamSummary { outcome, cause, upstream_time } = self.calls().upstream;
+        let mut record = self.core.new_record(&self.site, outcome.unwrap_or(Outcome::Function));
+        record.set_upstream(cause, upstream_time);
+        response.body_mut().record = Some(Box::new(record));
+        response
+    }
+
+    /// The client's request as it was before the function, unless its body is gone.
+    pub(super) fn original_request(&self) -> Option<Request<ClientBody>> {
+        let body = match self.has_body {
+            false => ClientBody::None,
+            true => self.bodies.take(CLIENT_BODY_ID, &mut HeaderMap::new()).ok()?.into_request_body(),
+        };
+        let mut request = self.build_request(self.method.clone(), &self.target, &self.authority, body)?;
+        request.headers_mut().extend(self.headers.restore());
+        Some(request)
+    }
+
+    /// A request whose only header is `Host`.
+    fn build_request(
+        &self,
+        method: Method,
+        target: &str,
+        authority: &str,
+        body: ClientBody,
+    ) -> Option<Request<ClientBody>> {
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.version_mut() = self.http;
+        *request.uri_mut() = target.parse().ok()?;
+        request.headers_mut().insert(HOST, HeaderValue::from_str(authority).ok()?);
+        Some(request)
+    }
+
+    /// The scheme and the parts of a URL that the function names.
+    fn parse_url(&self, text: &str) -> Result<(&'static str, Uri), String> {
+        let (scheme, url) =
+            parse_http_url(text).ok_or_else(|| format!("{text:?} is not an absolute http or https URL"))?;
+        let max_len = self.core.edge.settings().accept.target_size.get();
+        if url.path_and_query().is_some_and(|target| target.as_str().len() as u64 > max_len) {
+            return Err(format!("the path and query have more than {max_len} bytes"));
+        }
+        Ok((scheme, url))
+    }
+
+    /// The client's URLs for a fetch of `target`, which purges have to match if it is another URL
+    /// of the same site.
+    fn find_client_targets(&self, site: &Site, target: &Destination<'_>) -> Option<Arc<ClientTargets>> {
+        if site.name != self.site.name {
+            return None; // purges of this site do not apply to that one
+        }
+        let existing = self.state.seen_as.as_ref();
+        let function = self.site.function.as_ref()?;
+        if target.format_target() == self.target || function.config.key_url == KeyUrl::Fetched {
+            return existing.cloned();
+        }
+        let client_url: Uri = self.target.parse().ok()?;
+        let client_target = format_purge_target(site, &Destination::resolve(&client_url));
+        let fetch_target = format_purge_target(site, target);
+        if client_target == fetch_target {
+            existing.cloned()
+        } else {
+            Some(ClientTargets::prepend(&client_target, existing.map(|existing| &**existing)))
+        }
+    }
+
+    /// The initial access state of a subrequest to `authority`.
+    fn access_for_subrequest(
+        &self,
+        request: &Request<ClientBody>,
+        authority: &str,
+        skips_access_rules: bool,
+    ) -> AccessContext {
+        let (mut access, target) = (self.access.clone(), Destination::resolve(request.uri()));
+        if self.target.split('?').next() != Some(target.path()) {
+            access.credentials.rewritten_from = None; // its signature is not for other paths
+        }
+        let is_same = *request.method() == self.method
+            && target.format_target() == self.target
+            && (authority == self.authority || normalize_authority(authority) == normalize_authority(&self.authority));
+        access.check = match (skips_access_rules, is_same) {
+            (true, _) => AccessCheck::Skipped,
+            (false, true) => AccessCheck::Passed,
+            (false, false) => AccessCheck::Required,
+        };
+        access
+    }
+
+    async fn run_fetch(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
+        self.calls().has_fetched = true;
+        if !self.subrequest.fetches.try_increment() {
+            return Err(format!("a request may fetch at most {MAX_FETCHES} times"));
+        }
+        let (scheme, url) = self.parse_url(&call.url)?;
+        let target = url.path_and_query().map_or("/", |target| target.as_str());
+        let FetchPlan { site, is_external, mut headers, function_key, credentials, options } = {
+            let Self { core, site, authority, headers, .. } = self;
+            let warn = &|text: &str| self.warn(text);
+            let caller = Caller { edge: &core.edge, site, authority, headers, warn };
+            caller
+                .plan_fetch(&mut call, &url)
+                .inspect_err(|reason| warn(&format!("fetch(): {reason}")))?
+        };
+        let function_key = join_hashes(self.subrequest.function_key.as_ref(), function_key);
+        let authority = url.authority().map_or("", |authority| authority.as_str());
+        let body = self.bodies.take_for_request(call.body, &mut headers)?;
+        let request = self.build_request(call.method, target, authority, body);
+        let mut request = request.ok_or("the request is malformed")?;
+        request.headers_mut().extend(headers);
+        let (mut access, mut client_targets) = (
+            self.access_for_subrequest(&request, authority, call.options.skips_access_rules),
+            self.find_client_targets(&site, &Destination::resolve(request.uri())),
+        );
+        if is_external {
+            access = AccessContext::default();
+            client_targets.take_if(|_| !request.method().is_safe()); // a POST there does not change the client's page
+        } else {
+            self.calls().fetched.push(FetchRecord {
+                site: site.name.clone(),
+                url: call.url,
+                function_key: function_key.clone(),
+                client_targets: client_targets.clone(),
+            });
+        }
+        let subrequest = Arc::new(FunctionSubrequest { scheme, function_key, credentials, options, ..self.subrequest.clone() });
+        let mut state =
+            RequestState { inner: Some(Arc::clone(&subrequest)), seen_as: client_targets, ..self.state.clone() };
+        if is_external {
+            state.peer.trusted = false;
+            if let Some(client) = state.visitor.address {
+                state.peer.address = SocketAddr::new(client, 0);
+            }
+        }
+        let response = (self.handler)(&self.core, &site, request, state, access).await;
+        self.report_fetch(&subrequest);
+        Ok(self.receive(response))
+    }
+
+    /// Logs why a fetch failed, or was not cached.
+    fn report_fetch(&self, subrequest: &FunctionSubrequest) {
+        let options = subrequest.options.as_ref().filter(|options| options.wants_caching());
+        if let Some(reason) = options.and_then(|options| options.not_stored_reason.get()) {
+            self.warn(&format!("fetch(): despite cf, the response was not cached: {reason}"));
+        }
+        if let Some(failure) = subrequest.failure.get() {
+            self.warn(&format!("fetch(): {failure}"));
+        }
+    }
+
+    /// The URL to which an auth service or a signature has admitted the client. Another client may have been admitted
+    /// by the same rule, but to another URL.
+    fn find_admitted_url(&self) -> Option<String> {
+        let AccessContext { guards, passed, .. } = &self.access;
+        let target = if guards.indices().any(|rule| self.site.auth.find_service(rule).is_some()) {
+            &self.target
+        } else if !passed.signed.is_empty() {
+            split_query(&self.target).0
+        } else {
+            return None;
+        };
+        Some(format!("{}{target}", normalize_authority(&self.authority)))
+    }
+
+    async fn run_cache_call(&self, call: CacheCall) -> Result<Option<FunctionResponse>, String> {
+        let Self { core, site, .. } = self;
+        let sources = self
+            .subrequest
+            .sources
+            .as_deref()
+            .ok_or("code that uses the Cache API must contain the word caches")?;
+        self.calls().cache_calls += 1;
+        if self.calls().cache_calls > MAX_CACHE_CALLS {
+            return Err(format!("a request may use the Cache API at most {MAX_CACHE_CALLS} times"));
+        }
+        let (_, url) = self.parse_url(&call.url)?;
+        let url_host = url.authority().map(|authority| authority.as_str());
+        let host = url_host.filter(|url_host| core.edge.is_configured_host(site, url_host)).unwrap_or(&self.authority);
+        let is_own_path = self.target.split('?').next() == Some(Destination::resolve(&url).path());
+        let client = CacheClient {
+            headers: &self.headers.visible,
+            visitor: &self.state.visitor,
+            guards: self.access.guards,
+            admitted_to: self.find_admitted_url(),
+            client_targets: self.state.seen_as.as_deref().filter(|_| is_own_path),
+        };
+        let slot =
+            CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };
+        Ok(match call.action {
+            CacheAction::Match => slot.find(call.headers).map(|response| self.receive(response)),
+            CacheAction::Put(reply) => {
+                if let Err(reason) = slot.put(call.headers, reply).await {
+                    self.warn(&format_put_warning(reason));
+                }
+                None
+            }
+            CacheAction::Delete => slot.delete().then(|| FunctionResponse {
+                status: StatusCode::NO_CONTENT,
+                headers: HeaderMap::new(),
+                body: FunctionBody::Empty,
+            }),
+        })
+    }
+
+    /// Hands a response to the function.
+    fn receive(&self, response: Response<Body>) -> FunctionResponse {
+        let (head, body) = response.into_parts();
+        let mut headers = head.headers;
+        remove_internal(&mut headers);
+        {
+            let mut calls = self.calls();
+            calls.upstream = body.record.as_ref().map_or(calls.upstream, |record| record.upstream_summary());
+            calls.body_headers.record(&headers);
+        }
+        let body = self.bodies.add_response(body, &headers);
+        FunctionResponse { status: head.status, headers, body }
+    }
+}
+
+impl Host for Invocation {
+    fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
+        Box::pin(self.run_fetch(call))
+    }
+
+    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
+        Box::pin(self.run_cache_call(call))
+    }
+
+    fn open_body(&self, id: u32) -> Result<BodyStream, String> {
+        self.bodies.open(id)
+    }
+
+    fn share_body(&self, id: u32) {
+        self.bodies.share(id);
+    }
+
+    fn log(&self, level: LogLevel, line: String) {
+        match level {
+            LogLevel::Info => self.write_log(&line),
+            LogLevel::Debug | LogLevel::Warn | LogLevel::Error => {
+                self.write_log(&format!("{}: {line}", level.label()));
+            }
+        }
+    }
+}
+
+/// Joins the header hashes of earlier functions of other sites with that of this function.
+fn join_hashes(earlier: Option<&Arc<str>>, own: Option<Arc<str>>) -> Option<Arc<str>> {
+    match (earlier, own) {
+        (Some(earlier), Some(own)) => Some(format!("{earlier}{own}").into()),
+        (earlier, own) => own.or_else(|| earlier.cloned()),
+    }
+}
+
+/// Parses an absolute `http` or `https` URL.
+fn parse_http_url(url: &str) -> Option<(&'static str, Uri)> {
+    let url: Uri = url.parse().ok()?;
+    let scheme = match url.scheme_str()? {
+        "http" => "http",
+        "https" => "https",
+        _ => return None,
+    };
+    url.host().filter(|host| !host.is_empty())?;
+    Some((scheme, url))
+}

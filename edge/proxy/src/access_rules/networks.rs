@@ -1,0 +1,37 @@
+//! `check_network`: refuses clients by their address and country.
+
+use std::sync::Arc;
+
+use http::{Request, StatusCode};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_access::networks::{Denial, Networks};
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::decision::{AccessDecision, client_address};
+use crate::downstream::request_state::RequestState;
+use crate::respond;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+pub(super) fn check_network(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    rule: &Networks,
+    request: &mut Request<ClientBody>,
+    state: &RequestState<'_>,
+    credentials: &Credentials,
+) -> Option<AccessDecision> {
+    let headers = request.headers();
+    let address = client_address(core, headers, state);
+    let country = || credentials.find_country(core, headers, state.peer.trusted, address);
+    let detail = match rule.find_denial(address, country)? {
+        Denial::Listed => "access from your network or country is denied",
+        Denial::NotListed => "access is allowed only from other networks or countries",
+        Denial::Unknown => "access is allowed only from some countries, and yours is unknown",
+    };
+    let (edge, error, status) = (&core.edge.name, "http_request_denied", StatusCode::FORBIDDEN);
+    let response =
+        respond::proxy_error(edge, error, request.method(), status, "wrong_network", detail);
+    Some(AccessDecision::Respond(core.count_response(site, Outcome::Denied, response)))
+}

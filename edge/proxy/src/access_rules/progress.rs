@@ -1,0 +1,129 @@
+//! The progress of a request through the access rules, from the client's URL to the effective one.
+
+use std::sync::Arc;
+
+use http::Uri;
+use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+
+use crate::access_rules::credentials::Credentials;
+use crate::access_rules::signed_link::SignedLink;
+use crate::site::access_rules::AccessRules;
+use crate::site::rules::RuleSet;
+
+/// Which URL of a request is being checked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The URL with which it reached the site. All layers apply.
+    #[default]
+    Client,
+    /// The same, after a signature was taken out of its path. That is the first of the credentials' signatures.
+    SignedLink,
+    /// A URL that the site's function fetches before the rewrite. Access rules and the rewrite
+    /// apply.
+    BeforeRewrite,
+    /// The effective URL. Only access rules apply.
+    Effective,
+}
+
+/// Whether access rules apply to a subrequest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AccessCheck {
+    #[default]
+    Required,
+    /// It is for the URL that the function received, which the client has passed.
+    Passed,
+    /// The function has set `skipAccessRules`.
+    Skipped,
+}
+
+/// The access state of a request when it reaches a function. Subrequests inherit it.
+#[derive(Clone, Default)]
+pub(crate) struct AccessContext {
+    pub(super) credentials: Credentials,
+    pub(crate) passed: AccessRules,
+    /// The rules that have restricted which clients get here. Only for sites with a function.
+    pub(super) guards: RuleSet,
+    /// The rule whose auth service decides on a miss.
+    pub(crate) miss_auth: Option<u16>,
+    /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
+    pub(super) is_rewrite_deferred: bool,
+    pub(super) check: AccessCheck,
+}
+
+#[derive(Default)]
+pub(crate) struct AccessProgress {
+    pub(super) stage: Stage,
+    /// The rules that match the client's URL, which choose security headers and error pages. None for a subrequest of
+    /// the site's own function.
+    pub(crate) client_matched: RuleSet,
+    /// The rules that match the current URL.
+    pub(crate) matched: RuleSet,
+    /// Its access rules. They stay the same while layers change the request.
+    pub(super) required: Option<AccessRules>,
+    /// The number of its steps that are done.
+    pub(super) done: usize,
+    /// The access rules that it has passed if the current step lets it go on.
+    pub(super) pending: AccessRules,
+    pub(crate) access: AccessContext,
+    /// What the layers add to the response.
+    pub(crate) effects: AccessEffects,
+    /// The client's URLs, if they differ from the current one.
+    pub(crate) client_targets: Option<Arc<ClientTargets>>,
+    /// The rules that matched the URL before the rewrite. None without a rewrite.
+    pub(super) rewritten_by: RuleSet,
+}
+
+impl AccessProgress {
+    /// For a client's request that matches these rules.
+    pub(crate) fn for_client(matched: RuleSet) -> Self {
+        Self { client_matched: matched, matched, ..Self::default() }
+    }
+
+    /// For a client's request that had a signature in its path.
+    pub(crate) fn require_path_signature(&mut self, link: &SignedLink) {
+        self.stage = Stage::SignedLink;
+        self.access.credentials.signatures.push(link.signature.clone());
+    }
+
+    /// For a subrequest of the site's own function.
+    pub(crate) fn for_subrequest(
+        matched: RuleSet,
+        access: AccessContext,
+        client_targets: Option<Arc<ClientTargets>>,
+    ) -> Self {
+        let stage =
+            if access.is_rewrite_deferred { Stage::BeforeRewrite } else { Stage::Effective };
+        let required = (access.check != AccessCheck::Required).then(AccessRules::default);
+        Self { stage, matched, required, access, client_targets, ..Self::default() }
+    }
+
+    /// For a subrequest of another site's function.
+    pub(crate) fn for_other_site(matched: RuleSet, access: &AccessContext) -> Self {
+        let credentials = access.credentials.for_other_site();
+        Self {
+            access: AccessContext { credentials, ..AccessContext::default() },
+            ..Self::for_client(matched)
+        }
+    }
+
+    /// Records that the current step has let the request go on.
+    pub(crate) fn complete_step(&mut self, effects: AccessEffects) {
+        self.done += 1;
+        self.access.passed = self.pending;
+        self.effects.merge(effects);
+    }
+
+    /// Starts again for the URL that `from` was rewritten to, which matches these rules.
+    pub(super) fn follow_rewrite(&mut self, from: Uri, matched: RuleSet, client_targets: Arc<ClientTargets>) {
+        let credentials = &mut self.access.credentials;
+        credentials.client_target.get_or_insert_with(|| from.clone());
+        credentials.rewritten_from = Some(from);
+        self.required = (self.access.check == AccessCheck::Skipped).then(AccessRules::default);
+        self.stage = Stage::Effective;
+        self.done = 0;
+        self.rewritten_by = self.matched;
+        self.matched = matched;
+        self.client_targets = Some(client_targets);
+    }
+}

@@ -1,0 +1,40 @@
+//! `apply_rewrite`: changes the path that the cache key and the origin see.
+
+use std::mem;
+
+use http::Request;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_base::message::destination::Destination;
+
+use crate::access_rules::function::select_function;
+use crate::access_rules::progress::{AccessProgress, Stage};
+use crate::downstream::request_state::RequestState;
+use crate::site::rewrite::rewrite_target;
+use crate::site::{Site, evaluate};
+
+/// Rewrites the target if a rule says so, and returns whether it did.
+pub(super) fn apply_rewrite(
+    site: &Site,
+    request: &mut Request<ClientBody>,
+    state: &RequestState<'_>,
+    progress: &mut AccessProgress,
+) -> bool {
+    if progress.stage == Stage::Effective || site.rewrite(progress.matched).is_none() {
+        return false;
+    }
+    let (method, target, headers) =
+        (request.method(), &Destination::resolve(request.uri()), request.headers());
+    let (scheme, client_targets) = (state.scheme(headers), progress.client_targets.as_deref());
+    let rewritten = rewrite_target(site, progress.matched, scheme, target, headers, client_targets);
+    let Some((to, client_targets)) = rewritten else { return false };
+    // The function may guard the client's URL, so a rewrite must not lead past it.
+    let destination = Destination::resolve(&to);
+    let has_function = |target| select_function(site, method, target, headers, state).is_some();
+    if has_function(target) && !has_function(&destination) {
+        progress.access.is_rewrite_deferred = true;
+        return false;
+    }
+    let matched = evaluate::match_rules(site, method, &destination, headers, &state.visitor);
+    progress.follow_rewrite(mem::replace(request.uri_mut(), to), matched, client_targets);
+    true
+}

@@ -1,0 +1,91 @@
+//! Links with a signature in their path: takes it out before any rule sees the request, and puts it back into
+//! redirects. [`crate::access_rules::signed`] checks it.
+//!
+//! # Invariants
+//! - One token is taken out, where the client comes in. If a shield or a subrequest took out a second one, the
+//!   request would reach a path that no rule or function has checked.
+//! - Cached redirects never contain a signature, and other hosts never get one.
+
+use http::header::{Entry, LOCATION, REFERER};
+use http::{HeaderValue, Request, Response, Uri};
+use meridian_config::signed_path::{split_token, strip_token_from_url};
+use meridian_edge_access::signature::in_path::{add_signature, claims_path, decode_token};
+use meridian_edge_access::target::split_query;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::links::Link;
+use meridian_edge_base::message::proxy_headers::PublicUrl;
+
+use crate::downstream::request_state::RequestState;
+use crate::site::Site;
+use crate::site::origin_links::is_site_host;
+use crate::site::signatures::replace_target;
+
+/// A request that had a signature in its path.
+pub(crate) struct SignedLink {
+    pub(super) signature: String,
+    /// Without the signature.
+    target: Uri,
+    host: Option<String>,
+    is_https: bool,
+    public_url: PublicUrl,
+}
+
+impl SignedLink {
+    /// Takes the signature out of a client's path and `Referer`. `None`: the path has none.
+    #[inline(never)] // keeps it out of the code that hits of other sites run
+    pub(crate) fn take<B>(request: &mut Request<B>, state: &RequestState<'_>) -> Option<Box<Self>> {
+        if state.child.is_some() {
+            return None;
+        }
+        if let Ok(Entry::Occupied(mut lines)) = request.headers_mut().try_entry(REFERER) {
+            for line in lines.iter_mut() {
+                if let Some(Ok(url)) =
+                    strip_token_from_url(line.as_bytes()).map(HeaderValue::try_from)
+                {
+                    *line = url;
+                }
+            }
+        }
+        let (url, headers) = (request.uri(), request.headers());
+        let (token, path) = split_token(url.path())?;
+        let link = Self {
+            signature: decode_token(token),
+            target: replace_target(url, path, url.query())?,
+            host: host::authority(url, headers).map(str::to_owned),
+            is_https: state.scheme(headers) == "https",
+            public_url: state.read_public_url(headers),
+        };
+        *request.uri_mut() = link.target.clone();
+        Some(Box::new(link))
+    }
+
+    /// Makes a redirect keep the signature inside the signed prefix, and lose it outside.
+    pub(crate) fn map_redirect<B>(&self, site: &Site, response: &mut Response<B>) {
+        if response.status().is_redirection()
+            && let Some(location) = response.headers_mut().get_mut(LOCATION)
+            && let Some(mapped) = self.map_location(site, location)
+        {
+            *location = mapped;
+        }
+    }
+
+    fn map_location(&self, site: &Site, location: &HeaderValue) -> Option<HeaderValue> {
+        let text = str::from_utf8(location.as_bytes()).ok()?;
+        let link = Link::parse(text)?;
+        let is_plaintext = text.get(..5).is_some_and(|start| start.eq_ignore_ascii_case("http:"));
+        let is_foreign = |authority| !is_site_host(site, authority, self.host.as_deref());
+        if self.is_https && is_plaintext || link.authority.is_some_and(is_foreign) {
+            return None;
+        }
+        let mount = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');
+        let resolved = link.resolve(&format!("{mount}{}", self.target.path_and_query()?));
+        let is_covered = |target: &&str| {
+            let (path, _) = split_query(target);
+            split_token(path).is_none() && claims_path(&self.signature, path)
+        };
+        let covered = resolved.strip_prefix(mount).filter(is_covered);
+        let signed =
+            covered.map(|target| format!("{mount}{}", add_signature(&self.signature, target)));
+        link.replace_target(&signed.unwrap_or(resolved)).try_into().ok()
+    }
+}

@@ -1,0 +1,169 @@
+//! The running fetches of slices. A run is one upstream response with consecutive slices; clients join it at any of them.
+//!
+//! # Invariants
+//! - A run reads a slice only when a client waits for it or a later one, or after the last client has left. So it
+//!   needs memory for one slice, and cannot evict slices before its fastest client has read them.
+//! - A slice is in the store before its run moves on.
+//! - Lock order: the table, then a run or the store.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
+use parking_lot::Mutex;
+use tokio::select;
+use tokio::sync::{Notify, oneshot};
+use meridian_edge_semantics::vary::Vary;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::collapse::shared_body::{SharedBody, SharedBodyReader};
+use crate::collapse::flight::Flight;
+
+/// Why a slice cannot be fetched.
+#[derive(Debug, Clone)]
+pub(crate) enum SliceError {
+    /// The file has changed at the origin.
+    Changed,
+    Failed(Arc<FetchError>),
+}
+
+/// A slice that has begun to arrive, and the `Vary` of its response.
+pub(crate) type SliceResult = Result<(SharedBodyReader, Arc<Vary>), SliceError>;
+
+pub(crate) struct SliceRun {
+    /// The head of the file.
+    pub(crate) object: CacheObject,
+    pub(crate) slice_size: u64,
+    /// Holds the stamp of all slices. Its waiters are the clients of the run.
+    pub(crate) flight: Arc<Flight>,
+    state: Mutex<State>,
+    requested: Notify,
+}
+
+struct State {
+    /// The slices that are not complete yet.
+    remaining: Range<u64>,
+    /// The first remaining slice, once it has begun to arrive.
+    arriving: Option<(Arc<SharedBody>, Arc<Vary>)>,
+    waiters: Vec<(u64, oneshot::Sender<SliceResult>)>,
+}
+
+impl SliceRun {
+    pub(crate) fn new(
+        object: CacheObject,
+        slice_size: u64,
+        slices: Range<u64>,
+        flight: &Arc<Flight>,
+    ) -> Arc<Self> {
+        let state = Mutex::new(State { remaining: slices, arriving: None, waiters: Vec::new() });
+        let flight = Arc::clone(flight);
+        Arc::new(Self { object, slice_size, flight, state, requested: Notify::new() })
+    }
+
+    pub(crate) fn remaining(&self) -> Range<u64> {
+        self.state.lock().remaining.clone()
+    }
+
+    /// Waits for a slice. The channel closes if this run cannot deliver it.
+    pub(crate) fn request_slice(&self, index: u64) -> oneshot::Receiver<SliceResult> {
+        let (sender, receiver) = oneshot::channel();
+        let mut state = self.state.lock();
+        match &state.arriving {
+            Some((body, vary)) if index == state.remaining.start => {
+                deliver_slice(sender, body, vary)
+            }
+            _ if state.remaining.contains(&index) => {
+                if state.waiters.len() == state.waiters.capacity() {
+                    state.waiters.retain(|(_, sender)| !sender.is_closed());
+                }
+                state.waiters.push((index, sender));
+                self.requested.notify_one();
+            }
+            _ => {}
+        }
+        receiver
+    }
+
+    /// Waits until a client needs a slice. `false`: the last client has left.
+    pub(crate) async fn wait_for_demand(&self) -> bool {
+        loop {
+            if self.state.lock().waiters.iter().any(|(_, sender)| !sender.is_closed()) {
+                return true;
+            }
+            if !self.flight.has_waiters() {
+                return false;
+            }
+            select! {
+                () = self.requested.notified() => {}
+                () = self.flight.wait_for_departure() => {}
+            }
+        }
+    }
+
+    /// Gives the next slice to the clients that wait for it.
+    pub(crate) fn begin_slice(&self, body: &Arc<SharedBody>, vary: &Arc<Vary>) {
+        let mut state = self.state.lock();
+        let index = state.remaining.start;
+        for (_, sender) in state.waiters.extract_if(.., |(awaited, _)| *awaited == index) {
+            deliver_slice(sender, body, vary);
+        }
+        state.arriving = Some((Arc::clone(body), Arc::clone(vary)));
+    }
+
+    pub(crate) fn finish_slice(&self) {
+        let mut state = self.state.lock();
+        state.arriving = None;
+        state.remaining.start += 1;
+    }
+
+    /// Shortens the run. Clients that wait for a slice from `end` on need another run.
+    pub(crate) fn set_end(&self, end: u64) {
+        let mut state = self.state.lock();
+        state.remaining.end = end;
+        state.waiters.retain(|(index, _)| *index < end);
+    }
+
+    /// Ends the run, with an error for all waiting clients if there is one.
+    pub(crate) fn close(&self, error: Option<&SliceError>) {
+        let mut state = self.state.lock();
+        (state.remaining.end, state.arriving) = (state.remaining.start, None);
+        for (_, sender) in state.waiters.drain(..) {
+            if let Some(error) = error {
+                drop(sender.send(Err(error.clone())));
+            }
+        }
+    }
+}
+
+/// A spilled slice moves at the speed of its slowest reader, so it gets only one reader.
+fn deliver_slice(sender: oneshot::Sender<SliceResult>, body: &Arc<SharedBody>, vary: &Arc<Vary>) {
+    if (!body.is_spilled() || body.reader_count() == 0)
+        && let Some(reader) = body.new_reader()
+    {
+        drop(sender.send(Ok((reader, Arc::clone(vary)))));
+    }
+}
+
+/// The runs of all files, by the key of their head.
+#[derive(Default)]
+pub(crate) struct SliceRuns(Mutex<HashMap<CacheKey, Vec<Arc<SliceRun>>, RandomState>>);
+
+impl SliceRuns {
+    /// Reads or changes the runs of one file atomically.
+    pub(crate) fn update<T>(
+        &self,
+        key: &CacheKey,
+        update: impl FnOnce(&mut Vec<Arc<SliceRun>>) -> T,
+    ) -> T {
+        let mut all = self.0.lock();
+        let runs = all.entry(key.clone()).or_default();
+        let result = update(runs);
+        if runs.is_empty() {
+            all.remove(key);
+        }
+        result
+    }
+}

@@ -1,0 +1,178 @@
+//! The access logs: `[access_log]`, and the older `log.access`, whose lines go to the log of the
+//! edge.
+//!
+//! A serving thread only copies the data of a line ([`mod@line`]) into the queue of its core
+//! ([`queue`]). One thread formats and writes the lines ([`writer`], [`format`](mod@format),
+//! [`output`]).
+//!
+//! # Invariants
+//! - No request waits for a log: lines that cannot be written are dropped and counted.
+//! - No line has credentials or cookies. Queries are only logged with `queries`, which masks
+//!   signatures.
+
+mod entry;
+mod escape;
+mod format;
+pub(crate) mod line;
+mod mask;
+mod output;
+mod queue;
+mod traffic_report;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::timeout;
+use tracing::warn;
+use meridian_config::edge::access_log::AccessLog as Config;
+use meridian_config::edge::{Edge, Site};
+use meridian_config::shared::Log;
+use meridian_edge_base::error::RunError;
+use meridian_edge_base::sys::clock::SharedClock;
+
+use crate::downstream::access_log::line::LogTargets;
+use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
+use crate::downstream::access_log::writer::{WriterContext, LogSink, Writer};
+
+const THREAD: &str = "access-log";
+
+#[derive(Debug)]
+pub struct AccessLog {
+    /// `log.access`.
+    is_traced: AtomicBool,
+    /// The share of requests logged to `[access_log]`, as the bits of an `f64`.
+    sample_rate: AtomicU64,
+    context: Arc<WriterContext>,
+    /// The last applied configuration; `None`: the writer thread was never started.
+    config: Mutex<Option<Config>>,
+}
+
+impl AccessLog {
+    /// Blocks.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub fn open(edge: &Edge, cores: usize, clock: &SharedClock) -> Result<Self, RunError> {
+        let log = Self::new(cores, clock);
+        log.set_masked_parameters(&edge.site);
+        log.apply(&edge.log, edge.access_log.as_ref())?;
+        Ok(log)
+    }
+
+    /// Off until [`Self::apply`].
+    fn new(cores: usize, clock: &SharedClock) -> Self {
+        let shared = Arc::new(QueueShared::default());
+        let queues = (0..cores).map(|_| CoreQueue::new(&shared)).collect();
+        let (next_sink, signatures) = (Mutex::default(), ArcSwap::default());
+        let context = WriterContext { shared, queues, next_sink, signatures, clock: SharedClock::clone(clock) };
+        Self {
+            is_traced: AtomicBool::new(false),
+            sample_rate: AtomicU64::new(0),
+            context: Arc::new(context),
+            config: Mutex::default(),
+        }
+    }
+
+    fn config(&self) -> MutexGuard<'_, Option<Config>> {
+        self.config.lock()
+    }
+
+    /// Applies this configuration. Blocks.
+    ///
+    /// # Errors
+    /// If the log cannot be opened. The previous configuration then stays in effect.
+    pub fn apply(&self, log: &Log, config: Option<&Config>) -> Result<(), RunError> {
+        let mut last = self.config();
+        if let Some(config) = config {
+            let is_on = self.sample_rate.load(Ordering::Relaxed) > 0;
+            if !is_on || last.as_ref() != Some(config) {
+                let failed = |source| RunError::AccessLog { to: config.to.to_string(), source };
+                let sink = LogSink::open(config).map_err(failed)?;
+                let queues = self.context.queues.len().max(1);
+                // While the writer is busy with one half, the other one fills.
+                self.context
+                    .shared
+                    .capacity
+                    .store(config.buffer.to_usize() / queues / 2, Ordering::Relaxed);
+                match &*last {
+                    Some(_) => self.switch_sink(sink),
+                    None => self.start_writer(sink)?,
+                }
+                self.sample_rate.store(config.sample.get().to_bits(), Ordering::Relaxed);
+                *last = Some(config.clone());
+            }
+        } else if let Some(last) = &*last {
+            self.sample_rate.store(0, Ordering::Relaxed);
+            self.switch_sink(LogSink::off(last));
+        }
+        self.is_traced.store(log.access, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn switch_sink(&self, sink: LogSink) {
+        *self.context.next_sink.lock() = Some(sink);
+        self.context.shared.wake();
+    }
+
+    fn start_writer(&self, sink: LogSink) -> Result<(), RunError> {
+        let writer = Writer::new(Arc::clone(&self.context), sink);
+        let spawned = thread::Builder::new().name(THREAD.to_owned()).spawn(|| writer.run());
+        let failed = |source| RunError::Thread { name: THREAD.to_owned(), source };
+        spawned.map(drop).map_err(failed) // `flush` waits for it
+    }
+
+    /// Masks the query parameters that carry the signatures of these sites.
+    pub(crate) fn set_masked_parameters<'s>(&self, sites: impl IntoIterator<Item = &'s Site>) {
+        let rules = sites.into_iter().flat_map(|site| &site.rule);
+        let names = rules.filter_map(|rule| Some(rule.signed.as_ref()?.parameter.clone()));
+        // Sorted and unique, because each logged parameter is looked up in them.
+        let names: BTreeSet<String> = names.collect();
+        self.context.signatures.store(Arc::new(names.into_iter().collect()));
+    }
+
+    /// The logs that record the next request of this core, if any.
+    pub(crate) fn select_targets(&self, core: usize) -> Option<LogTargets> {
+        let is_traced = self.is_traced.load(Ordering::Relaxed);
+        let sample_rate = f64::from_bits(self.sample_rate.load(Ordering::Relaxed));
+        if !is_traced && sample_rate <= 0.0 {
+            return None; // runs for each hit, and most edges have no log
+        }
+        let is_sampled = sample_rate > 0.0 && (sample_rate >= 1.0 || rand::random::<f64>() < sample_rate);
+        let queue = self.context.queues.get(core).filter(|_| is_sampled).cloned();
+        (is_traced || queue.is_some()).then_some(LogTargets { is_traced, queue, sample: None })
+    }
+
+    /// Lines that were not written.
+    pub fn dropped_lines(&self) -> u64 {
+        self.context.shared.dropped.load(Ordering::Relaxed)
+    }
+
+    /// Writes everything that is queued, within `limit`.
+    pub async fn flush(&self, limit: Duration) {
+        let is_started = self.config().is_some();
+        self.stop();
+        if is_started && timeout(limit, self.context.shared.finished.cancelled()).await.is_err() {
+            warn!(?limit, "access log not flushed: its reader is too slow");
+        }
+    }
+
+    fn stop(&self) {
+        self.context.shared.is_stopping.store(true, Ordering::SeqCst);
+        self.context.shared.wake();
+    }
+}
+
+impl Drop for AccessLog {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,182 @@
+//! Collects the access log line of a request, from its arrival to the queue.
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use http::{HeaderName, Request, header};
+use tracing::info;
+use meridian_config::signed_path::strip_token;
+use meridian_control_node::trace_context::trace_id;
+use meridian_control_wire::traffic::Cause;
+use meridian_edge_base::message::host;
+
+use crate::downstream::access_log::entry::{LogEntry, TextField, EntryView};
+use crate::downstream::access_log::queue::CoreQueue;
+use crate::downstream::access_log::traffic_report::report_request;
+use crate::site::outcome::Outcome;
+use crate::site::traffic::TrafficSample;
+
+/// The status of a request whose client left before there was a response. It comes from nginx, and
+/// log tools know it.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
+
+/// Longer header values are truncated: no browser sends them.
+const MAX_HEADER_LEN: usize = 4 << 10;
+
+/// A larger buffer is not reused for the next request.
+const MAX_SPARE_CAPACITY: usize = 64 << 10;
+
+thread_local! {
+    /// The allocation of the last line, reused for the next one.
+    static SPARE: Cell<Option<Box<PendingLine>>> = const { Cell::new(None) };
+}
+
+/// The logs that record a request.
+#[derive(Debug, Default)]
+pub(crate) struct LogTargets {
+    /// `log.access`.
+    pub(super) is_traced: bool,
+    /// `[access_log]`.
+    pub(super) queue: Option<Arc<CoreQueue>>,
+    /// The top lists and tails.
+    pub(crate) sample: Option<TrafficSample>,
+}
+
+/// Who sent a request, and how.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientInfo {
+    /// The other end of the connection.
+    pub(crate) peer: IpAddr,
+    /// The client that a trusted proxy reports, or else `peer`.
+    pub(crate) client: IpAddr,
+    pub(crate) scheme: &'static str,
+    pub(crate) tls: Option<&'static str>,
+}
+
+/// How a request ended.
+#[derive(Debug)]
+pub(crate) struct RequestSummary<'e> {
+    /// Empty if no site answered.
+    pub(crate) site: &'e str,
+    pub(crate) outcome: Option<Outcome>,
+    pub(crate) cause: Option<Cause>,
+    /// 0: the client left before there was a response.
+    pub(crate) status: u16,
+    pub(crate) bytes_sent: u64,
+    pub(crate) duration: Duration,
+    pub(crate) upstream_time: Option<Duration>,
+}
+
+/// The log line of a request in progress.
+#[derive(Debug)]
+pub(crate) struct PendingLine {
+    targets: LogTargets,
+    peer: IpAddr,
+    entry: LogEntry,
+    texts: Vec<u8>,
+}
+
+impl PendingLine {
+    pub(crate) fn begin<B>(
+        targets: LogTargets,
+        request: &Request<B>,
+        client: &ClientInfo,
+        received_at: SystemTime,
+    ) -> Box<Self> {
+        let (target, headers) = (request.uri(), request.headers());
+        let entry = LogEntry {
+            received_at,
+            client: client.client,
+            protocol: request.version(),
+            tls: client.tls,
+            scheme: client.scheme,
+            trace: trace_id(headers),
+            ..LogEntry::default()
+        };
+        let peer = client.peer;
+        let mut line = match SPARE.try_with(Cell::take).ok().flatten() {
+            Some(mut line) => {
+                (line.targets, line.peer, line.entry) = (targets, peer, entry);
+                line.texts.clear();
+                line
+            }
+            None => Box::new(Self { targets, peer, entry, texts: Vec::new() }),
+        };
+        let header_bytes = |name: HeaderName| {
+            let value = headers.get(name).map_or(&[][..], |value| value.as_bytes());
+            value.get(..MAX_HEADER_LEN).unwrap_or(value)
+        };
+        line.push_text(TextField::Method, request.method().as_str().as_bytes());
+        line.push_text(TextField::Path, strip_token(target.path()).as_bytes());
+        line.push_text(TextField::Query, target.query().unwrap_or_default().as_bytes());
+        line.push_text(TextField::Host, host::host(target, headers).unwrap_or_default().as_bytes());
+        line.push_text(TextField::Referer, header_bytes(header::REFERER));
+        line.push_text(TextField::UserAgent, header_bytes(header::USER_AGENT));
+        line
+    }
+
+    /// Appends a text field. Fields must be added in order.
+    fn push_text(&mut self, text: TextField, value: &[u8]) {
+        self.texts.extend_from_slice(value);
+        if let Some(end) = self.entry.ends.get_mut(text as usize) {
+            *end = self.texts.len();
+        }
+    }
+
+    /// Records the time to first byte. `elapsed` is only called the first time.
+    pub(crate) fn record_first_byte(&mut self, elapsed: impl FnOnce() -> Duration) {
+        self.entry.first_byte.get_or_insert_with(elapsed);
+    }
+
+    /// Hands the line over to the logs.
+    pub(crate) fn finish(mut self: Box<Self>, summary: &RequestSummary<'_>) {
+        if self.targets.is_traced {
+            self.write_trace_event(summary);
+        }
+        self.push_text(TextField::Site, summary.site.as_bytes());
+        let is_aborted = summary.status == 0;
+        let entry = LogEntry {
+            status: if is_aborted { CLIENT_CLOSED_REQUEST } else { summary.status },
+            outcome: summary.outcome.map_or("", Outcome::as_str),
+            cause: summary.cause,
+            bytes_sent: summary.bytes_sent,
+            duration: summary.duration,
+            first_byte: self.entry.first_byte.or((!is_aborted).then_some(summary.duration)),
+            upstream_time: summary.upstream_time,
+            ..self.entry
+        };
+        if let Some(sample) = self.targets.sample.take() {
+            report_request(&sample, &EntryView { entry: &entry, texts: &self.texts });
+        }
+        if let Some(queue) = self.targets.queue.take() {
+            queue.push(entry, &self.texts);
+        }
+        if self.texts.capacity() <= MAX_SPARE_CAPACITY {
+            // Fails only while the thread exits.
+            let _stored = SPARE.try_with(|spare| spare.set(Some(self)));
+        }
+    }
+
+    /// Writes the line of `log.access`.
+    fn write_trace_event(&self, summary: &RequestSummary<'_>) {
+        let view = EntryView { entry: &self.entry, texts: &self.texts };
+        let text = |text| str::from_utf8(view.text(text)).unwrap_or_default();
+        let cache = match (summary.status, summary.outcome) {
+            (0, _) => "-",
+            (_, outcome) => outcome.map_or("refused", Outcome::as_str),
+        };
+        info!(
+            target: "access",
+            peer = %self.peer,
+            method = %text(TextField::Method),
+            path = text(TextField::Path),
+            status = summary.status,
+            cache,
+            bytes = summary.bytes_sent,
+            milliseconds = u64::try_from(summary.duration.as_millis()).unwrap_or(u64::MAX),
+            "request",
+        );
+    }
+}

@@ -1,0 +1,317 @@
+//! A client's request, split into the parts that forwarding it upstream needs.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use http::header::{HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
+use parking_lot::Mutex;
+use meridian_edge_http::forwarded::find_client_address;
+use meridian_edge_http::header_pool::recycle_map;
+use meridian_edge_http::interim::Interims;
+use meridian_edge_http::trailers::accepts_trailers;
+use meridian_edge_semantics::authority::is_authority;
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::identity::Identity;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::proxy_headers::{PublicUrl, find_real_ip};
+use meridian_edge_base::message::signed::{has_credentials, is_signed};
+use meridian_edge_base::message::unkeyed_input::is_override;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
+use meridian_edge_upstream::shield_protocol::ChildEdge;
+
+use crate::downstream::function_subrequest::FunctionSubrequest;
+use crate::downstream::login::Login;
+use crate::downstream::request_state::RequestState;
+use crate::functions::cache_options::CacheOptions;
+use crate::functions::cache_sources::CacheSources;
+use crate::site::Site;
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::traffic::findings::MissDetail;
+use crate::site::traffic::shadow::Shadow;
+use crate::site::visitor::Visitor;
+
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+
+/// The head of a request.
+#[derive(Debug)]
+pub(crate) struct ClientRequest {
+    pub(crate) method: Method,
+    /// Path and query, normalized as in the cache key.
+    pub(crate) target: String,
+    /// Without hop-by-hop headers. The origin does not see a header that `Connection` names, so
+    /// that header must not select a variant either.
+    pub(crate) headers: HeaderMap,
+    /// The kinds of its headers as they arrived.
+    pub(crate) kinds: HeaderKinds,
+    /// Host and port as the client wrote them.
+    pub(crate) authority: Option<String>,
+    pub(crate) version: Version,
+    /// Whether the client accepts trailers (RFC 9110 §10.1.4).
+    pub(crate) accepts_trailers: bool,
+    pub(crate) scheme: &'static str,
+    pub(crate) public_url: PublicUrl,
+    pub(crate) address: IpAddr,
+    /// Whether the edge trusts its forwarding headers.
+    pub(crate) trusted: bool,
+    /// Destination of interim responses, if any.
+    pub(crate) interims: Option<Arc<Interims>>,
+    /// The rules of its site that match it.
+    pub(crate) matched: RuleSet,
+    pub(crate) visitor: Visitor,
+    /// Time of its arrival.
+    pub(crate) received_at: Instant,
+    /// Set if another edge of this CDN sent it.
+    pub(crate) child: Option<Arc<ChildEdge>>,
+    /// Whether it is plain ([`crate::request::fast_path`]): the client may get heads as they are
+    /// stored.
+    pub(crate) is_plain: bool,
+    /// The client-facing URL, if it differs from `target`.
+    pub(crate) client_targets: Option<Arc<ClientTargets>>,
+    /// See [`RequestState::said`].
+    pub(crate) function_key: Option<Arc<str>>,
+    /// Set if a function sent it.
+    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
+    /// See [`RequestState::is_logged_in`].
+    pub(crate) login: Option<Login>,
+    /// The cause of its miss, if the fetch has found a more specific one than the outcome.
+    pub(crate) miss: Mutex<Option<MissDetail>>,
+    /// Set during a trial of its site.
+    pub(crate) shadow: Option<Arc<Shadow>>,
+    /// Computed when a decision needs it.
+    pub(crate) identity: OnceLock<Identity>,
+    /// Set if it relies on a cached response, or may change one without a shared fetch.
+    pub(crate) ticket: OnceLock<Ticket>,
+}
+
+impl ClientRequest {
+    pub(crate) fn new(head: Parts, state: &RequestState<'_>) -> Self {
+        let Parts { method, uri, version, mut headers, mut extensions, .. } = head;
+        let authority = host::authority(&uri, &headers).map(str::to_owned);
+        let scheme = state.scheme(&headers);
+        // Read as for the cache key, before `Connection` can remove a header.
+        let public_url = state.read_public_url(&headers);
+        let kinds = HeaderKinds::classify(&headers);
+        let takes_trailers = kinds.contains(HeaderKinds::HOP_BY_HOP) && accepts_trailers(&headers);
+        let login = state.peer.connection.logins.find_login(state.sender(), version, &headers);
+        if kinds.contains(HeaderKinds::HOP_BY_HOP) {
+            remove_hop_by_hop(&mut headers);
+        }
+        Self {
+            method,
+            target: Destination::resolve(&uri).format_target(),
+            headers,
+            kinds,
+            authority,
+            version,
+            accepts_trailers: takes_trailers,
+            scheme,
+            public_url,
+            address: state.peer.address.ip(),
+            trusted: state.peer.trusted,
+            interims: None,
+            matched: state.matched,
+            visitor: state.visitor,
+            received_at: state.peer.connection.now(),
+            child: state.child.clone(),
+            is_plain: state.is_plain,
+            client_targets: state.seen_as.clone(),
+            function_key: state.said().cloned(),
+            subrequest: state.inner.clone(),
+            login,
+            miss: Mutex::default(),
+            shadow: extensions.remove(),
+            identity: OnceLock::new(),
+            ticket: OnceLock::new(),
+        }
+    }
+
+    /// A GET of the edge itself for the same URL and rules. It has these `headers`, and an address that no origin trusts.
+    pub(crate) fn to_anonymous(&self, headers: HeaderMap, now: Instant) -> Self {
+        let address = Ipv4Addr::UNSPECIFIED.into();
+        Self {
+            method: Method::GET,
+            target: self.target.clone(),
+            kinds: HeaderKinds::classify(&headers),
+            headers,
+            authority: self.authority.clone(),
+            version: Version::HTTP_11,
+            accepts_trailers: false,
+            scheme: self.scheme,
+            public_url: self.public_url.clone(),
+            address,
+            trusted: false,
+            interims: None,
+            matched: self.matched,
+            visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
+            received_at: now,
+            child: None,
+            is_plain: false,
+            client_targets: self.client_targets.clone(),
+            function_key: None,
+            subrequest: None,
+            login: None,
+            miss: Mutex::default(),
+            shadow: None,
+            identity: OnceLock::new(),
+            ticket: OnceLock::new(),
+        }
+    }
+
+    /// Its URL. `None`: the target does not parse.
+    pub(crate) fn to_uri(&self) -> Option<Uri> {
+        let authority =
+            self.authority.as_deref().filter(|host| !host.is_empty()).unwrap_or("localhost");
+        Uri::builder()
+            .scheme("http")
+            .authority(authority)
+            .path_and_query(self.target.as_str())
+            .build()
+            .ok()
+    }
+
+    /// The inputs of its cache key, if it is for `destination` and matches these rules.
+    pub(crate) fn describe_key<'a>(
+        &'a self,
+        destination: &'a Destination<'a>,
+        matched: RuleSet,
+    ) -> KeyInput<'a> {
+        KeyInput {
+            scheme: self.scheme,
+            host: self.authority.as_deref(),
+            destination,
+            headers: &self.headers,
+            matched,
+            client_targets: self.client_targets.as_deref(),
+            public_url: Some(&self.public_url),
+            function_part: self.function_key.as_deref(),
+        }
+    }
+
+    pub(crate) fn build_key(&self, site: &Site) -> Option<CacheKey> {
+        let uri = self.to_uri()?;
+        Some(build_key(site, &self.describe_key(&Destination::resolve(&uri), self.matched)))
+    }
+
+    pub(crate) fn ticket(&self) -> &Ticket {
+        self.ticket.get().unwrap_or(&NO_TICKET)
+    }
+
+    /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
+    pub(crate) fn with_interims(mut self, site: &Site, state: &RequestState<'_>) -> Self {
+        let is_same_site = state.inner.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
+        if site.forwards_interims && is_same_site && self.version >= Version::HTTP_11 {
+            self.interims = Some(state.peer.open_interims());
+        }
+        self
+    }
+
+    /// Forwards an interim response of upstream, without the headers that are for this edge.
+    pub(crate) fn forward_interim(&self, status: StatusCode, headers: &HeaderMap) {
+        let Some(interims) = &self.interims else { return };
+        let is_internal = |name: &HeaderName| {
+            ["meridian-", "surrogate-", "cache-tag", "xkey", "x-cache-tags"]
+                .iter()
+                .any(|prefix| name.as_str().starts_with(prefix))
+        };
+        let forwarded = headers.iter().filter(|(name, _)| !is_internal(name));
+        let mut forwarded = forwarded.map(|(name, value)| (name.clone(), value.clone())).collect();
+        remove_hop_by_hop(&mut forwarded);
+        interims.forward(status, forwarded);
+    }
+
+    /// Whether the request is conditional, for a range, or overrides something in the key. An
+    /// origin whose response is shared must not see such headers.
+    pub(crate) fn is_client_specific(&self) -> bool {
+        self.headers.keys().any(is_range_or_condition) || self.has_override()
+    }
+
+    pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
+        self.subrequest.as_ref()?.options.as_deref()
+    }
+
+    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
+        self.subrequest.as_ref()?.sources.as_deref()
+    }
+
+    pub(crate) fn has_credentials(&self) -> bool {
+        self.kinds.contains(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
+    }
+
+    /// Whether its credentials may sign its headers.
+    pub(crate) fn is_signed(&self) -> bool {
+        self.kinds.contains(HeaderKinds::CREDENTIALS) && is_signed(&self.headers)
+    }
+
+    /// Whether a header overrides a part of the cache key.
+    pub(crate) fn has_override(&self) -> bool {
+        self.headers.keys().any(|name| is_override(name.as_str()))
+    }
+
+    /// The client's timeout, if it is an edge that announces one.
+    pub(crate) fn child_timeout(&self) -> Duration {
+        self.child.as_ref().map_or(Duration::MAX, |child| child.timeout)
+    }
+
+    /// The client's address, or for IPv6 its /64, since one customer has all of those addresses.
+    /// `is_proxy`: whether an address is that of a trusted proxy.
+    pub(crate) fn client_network(&self, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
+        let forwarded = self.trusted.then(|| find_client_address(&self.headers, is_proxy)).flatten();
+        match forwarded.unwrap_or(self.address) {
+            IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
+                IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))
+            }
+            address => address,
+        }
+    }
+
+    /// The values of rule variables.
+    pub(crate) fn variable_values(&self) -> VariableValues<'_> {
+        VariableValues { visitor: &self.visitor, scheme: self.scheme, host: self.authority.as_deref() }
+    }
+
+    /// The `X-Real-IP` of a trusted proxy.
+    pub(crate) fn real_ip(&self) -> Option<&HeaderValue> {
+        self.trusted.then(|| find_real_ip(&self.headers)).flatten()
+    }
+
+    /// The query, with the parameters that are not in the cache key.
+    pub(crate) fn query(&self) -> Option<&str> {
+        self.target.split_once('?').map(|(_, query)| query)
+    }
+
+    /// The host that the client used, as far as this edge knows.
+    pub(crate) fn effective_host(&self) -> Option<&str> {
+        let host = self.trusted.then(|| self.headers.get(X_FORWARDED_HOST)).flatten();
+        host.filter(|host| is_authority(host.as_bytes()))
+            .and_then(|host| host.to_str().ok())
+            .or(self.authority.as_deref())
+    }
+}
+
+impl Drop for ClientRequest {
+    fn drop(&mut self) {
+        recycle_map(&mut self.headers);
+    }
+}
+
+/// Whether a header carries the client's own range or condition (RFC 9111 §4.3.1).
+pub(crate) fn is_range_or_condition(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::TRAILER
+            | header::RANGE
+            | header::IF_RANGE
+            | header::IF_MATCH
+            | header::IF_NONE_MATCH
+            | header::IF_MODIFIED_SINCE
+            | header::IF_UNMODIFIED_SINCE
+    )
+}

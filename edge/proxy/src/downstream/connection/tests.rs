@@ -1,0 +1,183 @@
+//! The time limits of a connection, on a clock that the tests set.
+
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::min_rate::UploadRate;
+use meridian_edge_base::sys::clock::Clock;
+
+use super::*;
+
+/// A clock set by the test, in seconds.
+#[derive(Debug)]
+struct TestClock(AtomicU64);
+
+impl Clock for TestClock {
+    fn now(&self) -> Now {
+        panic!("a connection counts in milliseconds")
+    }
+
+    fn millis(&self) -> u64 {
+        self.0.load(Ordering::Relaxed) * 1_000
+    }
+}
+
+/// A connection and its clock.
+fn connection() -> (Arc<TestClock>, Arc<Connection>) {
+    let clock = Arc::new(TestClock(AtomicU64::new(1_000)));
+    let connection = Connection::new(Arc::clone(&clock) as SharedClock, Arc::default(), 2);
+    (clock, connection)
+}
+
+impl TestClock {
+    /// Advances the clock and returns the exceeded limit.
+    fn after(&self, seconds: u64, connection: &Connection) -> Option<TimeoutKind> {
+        self.0.fetch_add(seconds, Ordering::Relaxed);
+        let patience = ClientTimeouts {
+            head: Duration::from_secs(10),
+            idle: Duration::from_secs(60),
+            send: Duration::from_secs(30),
+            stall: StallTimeouts {
+                default: Duration::from_secs(90),
+                streams: Duration::from_secs(900),
+            },
+            min_rate: MinRate { bytes: 1_000, grace: Duration::from_secs(40) },
+        };
+        connection.find_timeout(&patience)
+    }
+}
+
+#[test]
+fn times_a_head_from_its_first_byte() {
+    let (clock, connection) = connection();
+    assert_eq!(clock.after(59, &connection), None, "idle until the first byte");
+    connection.record_read(true);
+    for _ in 0..10 {
+        assert_eq!(clock.after(1, &connection), None);
+        connection.record_read(true);
+    }
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Head));
+}
+
+#[test]
+fn http2_frames_between_requests_are_not_activity() {
+    let (clock, connection) = connection();
+    connection.record_read(true);
+    assert_eq!(clock.after(5, &connection), None);
+    connection.set_http2();
+    let busy = connection.begin_request();
+    drop(busy);
+    for _ in 0..4 {
+        assert_eq!(clock.after(15, &connection), None, "a window, a ping, an acknowledgement");
+        connection.record_read(true);
+    }
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Idle));
+}
+
+#[test]
+fn restarts_the_idle_time_after_each_request() {
+    let (clock, connection) = connection();
+    connection.record_read(true);
+    let busy = connection.begin_request();
+    assert_eq!(clock.after(80, &connection), None, "a request in flight is not idle");
+    drop(busy);
+    assert_eq!(clock.after(60, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Idle));
+}
+
+#[test]
+fn cuts_clients_that_take_nothing() {
+    let (clock, connection) = connection();
+    let _busy = connection.begin_request();
+    connection.record_write(Poll::Pending);
+    assert_eq!(clock.after(30, &connection), None);
+    connection.record_write(Poll::Ready(IoProgress::from_len(100_000)));
+    connection.record_write(Poll::Pending);
+    assert_eq!(clock.after(30, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Send));
+}
+
+#[test]
+fn limits_requests_without_a_byte() {
+    let (clock, connection) = connection();
+    connection.record_read(true);
+    let _busy = connection.begin_request();
+    assert_eq!(clock.after(90, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Stall));
+}
+
+#[test]
+fn only_streams_may_be_silent_for_longer() {
+    let (clock, connection) = connection();
+    connection.record_read(true);
+    let mut busy = connection.begin_request();
+    busy.mark_stream();
+    assert_eq!(clock.after(900, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Stall));
+    drop(busy);
+    connection.record_read(true);
+    let _busy = connection.begin_request();
+    assert_eq!(clock.after(91, &connection), Some(TimeoutKind::Stall));
+}
+
+#[test]
+fn connection_frames_are_not_message_bytes() {
+    let (clock, connection) = connection();
+    connection.set_http2();
+    connection.record_read(true);
+    let _busy = connection.begin_request();
+    for _ in 0..9 {
+        assert_eq!(clock.after(10, &connection), None);
+        connection.record_read(false); // pings and their acknowledgements
+        connection.record_write(Poll::Ready(IoProgress { has_message: false, body_bytes: 0 }));
+    }
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Stall));
+    connection.record_write(Poll::Ready(IoProgress { has_message: true, body_bytes: 1 }));
+    assert_eq!(clock.after(90, &connection), None);
+}
+
+#[test]
+fn unsent_responses_are_not_idle() {
+    let (clock, connection) = connection();
+    connection.record_read(true);
+    drop(connection.begin_request());
+    for _ in 0..10 {
+        connection.record_write(Poll::Pending);
+        assert_eq!(clock.after(20, &connection), None, "the rest of it drains");
+        connection.record_write(Poll::Ready(IoProgress::from_len(100_000)));
+    }
+    assert_eq!(clock.after(60, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Idle));
+}
+
+#[test]
+fn cuts_slow_clients_but_not_for_slow_origins() {
+    let (clock, connection) = connection();
+    let busy = connection.begin_request();
+    connection.set_http2();
+    let _busy_again = connection.begin_request();
+    connection.record_read(true);
+    assert_eq!(clock.after(60, &connection), None, "nobody waits for it");
+    connection.record_read(true);
+    let waits = busy.begin_client_wait();
+    assert_eq!(clock.after(30, &connection), None, "within the grace");
+    connection.record_read(true);
+    connection.rate.meter.record_bytes(10_000);
+    assert_eq!(clock.after(11, &connection), Some(TimeoutKind::Rate));
+    drop(waits);
+    assert_eq!(clock.after(1, &connection), None);
+}
+
+#[test]
+fn only_an_upload_that_is_part_of_a_stream_may_pause() {
+    for (is_stream, want) in [(false, Some(TimeoutKind::Rate)), (true, None)] {
+        let (clock, connection) = connection();
+        let (_busy, upload) = (connection.begin_request(), UploadRate::new(&connection.rate));
+        upload.set_waiting(true);
+        if is_stream {
+            upload.mark_as_stream();
+        }
+        upload.set_waiting(true);
+        assert_eq!(clock.after(900, &connection), want);
+        drop(upload);
+        assert_eq!(clock.after(0, &connection), Some(TimeoutKind::Stall));
+    }
+}

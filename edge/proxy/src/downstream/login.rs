@@ -1,0 +1,74 @@
+//! Clients that log in with NTLM or Negotiate: which requests bypass the cache, and which may use a pinned origin
+//! connection (`meridian_edge_upstream::pinned`).
+//!
+//! # Invariants
+//! - Only a connection that carries one client gets pinned connections. On any other, the credentials apply to their
+//!   own request, and the origin connection is closed afterwards.
+//! - A function never gets the client's pinned connection, nor the client that of a function: a function may log in
+//!   with other credentials, or share what it fetches.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use http::{HeaderMap, Version};
+use meridian_edge_http::connection_auth::{has_connection_auth, is_single_client};
+use meridian_edge_upstream::pin_key::PinOwner;
+
+/// The logins of one client connection.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionLogins {
+    client: OnceLock<Arc<PinOwner>>,
+    function: OnceLock<Arc<PinOwner>>,
+    /// A front door uses this connection for one client only.
+    is_dedicated: AtomicBool,
+}
+
+/// Who sends a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SenderKind {
+    /// A trusted proxy, a front door or another edge.
+    pub(crate) is_proxy: bool,
+    pub(crate) is_function: bool,
+}
+
+/// A request whose response is for its client alone.
+#[derive(Debug)]
+pub(crate) enum Login {
+    Pinned(Arc<PinOwner>),
+    /// Its connection may carry other clients.
+    Unpinned,
+}
+
+impl ConnectionLogins {
+    pub(crate) fn mark_dedicated(&self) {
+        self.is_dedicated.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether origin connections may be pinned to this one.
+    pub(crate) fn is_pinned(&self) -> bool {
+        self.client.get().is_some() || self.function.get().is_some()
+    }
+
+    /// Whether a request must bypass the cache. After a login, requests have no `Authorization` that would show it.
+    pub(crate) fn is_private(&self, sender: SenderKind, headers: &HeaderMap) -> bool {
+        (self.client.get().is_some() && !sender.is_function) || has_connection_auth(headers)
+    }
+
+    /// The login of a request, if it is private.
+    pub(crate) fn find_login(
+        &self,
+        sender: SenderKind,
+        version: Version,
+        headers: &HeaderMap,
+    ) -> Option<Login> {
+        if !self.is_private(sender, headers) {
+            return None;
+        }
+        let is_direct = !sender.is_proxy && is_single_client(version, headers);
+        if !is_direct && !self.is_dedicated.load(Ordering::Relaxed) {
+            return Some(Login::Unpinned);
+        }
+        let owner = if sender.is_function { &self.function } else { &self.client };
+        Some(Login::Pinned(Arc::clone(owner.get_or_init(Arc::default))))
+    }
+}

@@ -1,0 +1,166 @@
+//! What the edge knows about a request besides its message. The phases of [`crate::request`] fill it in.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, Uri};
+use meridian_edge_http::interim::Interims;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_upstream::shield_protocol::ChildEdge;
+
+use crate::downstream::connection::Connection;
+use crate::downstream::function_subrequest::FunctionSubrequest;
+use crate::downstream::login::SenderKind;
+use crate::functions::cache_sources::CacheSources;
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::settings::EdgeSettings;
+use crate::site::visitor::Visitor;
+
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// The client connection of a request. It is borrowed until the request waits, so a hit clones no `Arc`.
+#[derive(Debug, Clone)]
+pub(crate) struct Peer<'c> {
+    pub(crate) connection: Cow<'c, Arc<Connection>>,
+    pub(crate) address: SocketAddr,
+    /// Whether the edge trusts its forwarding headers (`accept.trusted_proxies`).
+    pub(crate) trusted: bool,
+    /// The HTTPS port of the front door, if the client came through one.
+    pub(crate) https_port: Option<u16>,
+    /// Where interim responses go. `None`: to the current request of the HTTP/1 connection.
+    pub(crate) interims: Option<Cow<'c, Arc<Interims>>>,
+}
+
+impl Peer<'_> {
+    /// Trusts the peer if it is one of `accept.trusted_proxies`.
+    #[inline]
+    pub(crate) fn check_trust(&mut self, settings: &EdgeSettings) {
+        self.trusted = self.trusted || settings.is_trusted_proxy(self.address.ip());
+    }
+
+    pub(super) fn open_interims(&self) -> Arc<Interims> {
+        self.interims.as_deref().map_or_else(|| self.connection.interims.open(), Arc::clone)
+    }
+}
+
+/// Each request has one, and so has each subrequest of a function.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestState<'c> {
+    pub(crate) peer: Peer<'c>,
+    /// The site's rules that match the current URL.
+    pub(crate) matched: RuleSet,
+    /// The rules whose rate limits count the request. Some do so only on a miss.
+    pub(crate) limited_by: RuleSet,
+    /// The rule whose auth service has yet to decide whether the request may go upstream.
+    pub(crate) miss_auth: Option<u16>,
+    /// Known only if the site's rules use it.
+    pub(crate) visitor: Visitor,
+    /// Set if the client is another edge of this CDN.
+    pub(crate) child: Option<Arc<ChildEdge>>,
+    /// Whether the request is plain ([`crate::request::fast_path`]).
+    pub(crate) is_plain: bool,
+    /// Where the client sees the response, if a rule has rewritten the path.
+    pub(crate) seen_as: Option<Arc<ClientTargets>>,
+    /// Set for a subrequest of a function.
+    pub(crate) inner: Option<Arc<FunctionSubrequest>>,
+}
+
+impl<'c> RequestState<'c> {
+    #[inline]
+    pub(crate) const fn new(connection: &'c Arc<Connection>, address: SocketAddr) -> Self {
+        let connection = Cow::Borrowed(connection);
+        Self {
+            peer: Peer { connection, address, trusted: false, https_port: None, interims: None },
+            matched: RuleSet::NONE,
+            limited_by: RuleSet::NONE,
+            miss_auth: None,
+            visitor: Visitor::UNKNOWN,
+            child: None,
+            is_plain: false,
+            seen_as: None,
+            inner: None,
+        }
+    }
+
+    /// A copy that borrows nothing, for a request that waits.
+    pub(crate) fn detach(&self) -> RequestState<'static> {
+        let peer = Peer {
+            connection: Cow::Owned(Arc::clone(&self.peer.connection)),
+            address: self.peer.address,
+            trusted: self.peer.trusted,
+            https_port: self.peer.https_port,
+            // Opened now: a function may fetch after its response, when the connection serves another request.
+            interims: Some(Cow::Owned(self.peer.open_interims())),
+        };
+        RequestState {
+            peer,
+            matched: self.matched,
+            limited_by: self.limited_by,
+            miss_auth: self.miss_auth,
+            visitor: self.visitor,
+            child: self.child.clone(),
+            is_plain: self.is_plain,
+            seen_as: self.seen_as.clone(),
+            inner: self.inner.clone(),
+        }
+    }
+
+    /// What the key has to say of fields that a function has set or changed, here or at the edge that asks.
+    pub(crate) fn said(&self) -> Option<&Arc<str>> {
+        match (&self.inner, &self.child) {
+            (Some(inner), _) => inner.function_key.as_ref(),
+            (None, child) => child.as_ref().and_then(|child| child.function_key.as_ref()),
+        }
+    }
+
+    pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
+        self.inner.as_ref()?.sources.as_deref()
+    }
+
+    /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
+    pub(crate) fn is_logged_in(&self, headers: &HeaderMap) -> bool {
+        self.peer.connection.logins.is_private(self.sender(), headers)
+    }
+
+    pub(super) fn sender(&self) -> SenderKind {
+        SenderKind {
+            is_proxy: self.peer.trusted || self.child.is_some(),
+            is_function: self.inner.is_some(),
+        }
+    }
+
+    /// The scheme that the client used. It is part of the cache key, as responses differ by it.
+    pub(crate) fn scheme(&self, headers: &HeaderMap) -> &'static str {
+        if let Some(inner) = &self.inner {
+            return inner.scheme;
+        }
+        // A proxy in front of the edge knows what its client used; its own connection may differ.
+        let said = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
+        let is_https = match said {
+            Some(said) => said.as_bytes().eq_ignore_ascii_case(b"https"),
+            None => self.peer.connection.sni().is_some(),
+        };
+        if is_https { "https" } else { "http" }
+    }
+
+    /// What the variables of rules stand for in this request.
+    pub(crate) fn values<'r>(&'r self, target: &'r Uri, headers: &'r HeaderMap) -> VariableValues<'r> {
+        VariableValues {
+            visitor: &self.visitor,
+            scheme: self.scheme(headers),
+            host: host::authority(target, headers),
+        }
+    }
+
+    /// The port and path prefix that a trusted proxy reports. They are part of the cache key, too.
+    pub(crate) fn read_public_url(&self, headers: &HeaderMap) -> PublicUrl {
+        if self.peer.trusted {
+            PublicUrl::from_headers(headers, self.scheme(headers))
+        } else {
+            PublicUrl::default()
+        }
+    }
+}

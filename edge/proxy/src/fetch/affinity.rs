@@ -1,0 +1,64 @@
+//! Session affinity (`site.affinity_cookie`): a cookie names the origin that a client has used.
+//!
+//! # Invariants
+//! - The cookie is set only on a response for a single client, so it is never cached.
+
+use http::header::SET_COOKIE;
+use http::{Extensions, HeaderValue, Response};
+use xxhash_rust::xxh3::xxh3_64;
+use meridian_edge_base::message::cookies::find_cookies;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_upstream::server::Upstream;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::site::Site;
+
+/// The `Set-Cookie` that a response gets if it is not cached.
+#[derive(Clone)]
+struct NewCookie(HeaderValue);
+
+/// The same at every edge, and not the origin's address.
+fn format_token(origin: &Upstream) -> String {
+    format!("{:016x}", xxh3_64(origin.name.as_bytes()))
+}
+
+/// Whether the client's cookie names `origin`.
+pub(super) fn is_chosen(
+    site: &Site,
+    client: &ClientRequest,
+    withheld: &WithheldHeaders,
+    origin: &Upstream,
+) -> bool {
+    let Some(name) = &site.config.affinity_cookie else { return false };
+    let (headers, token) = (withheld.restore(&client.headers), format_token(origin));
+    find_cookies(&headers, name).any(|value| value == token.as_bytes())
+}
+
+/// Records in a response of `origin` that the client should stay there.
+pub(super) fn offer_cookie(
+    site: &Site,
+    client: &ClientRequest,
+    withheld: &WithheldHeaders,
+    origin: &Upstream,
+    extensions: &mut Extensions,
+) {
+    let Some(name) = &site.config.affinity_cookie else { return };
+    if origin.is_shield
+        || site.origins_for(client.matched).len() < 2
+        || is_chosen(site, client, withheld, origin)
+    {
+        return;
+    }
+    let secure = if client.scheme == "https" { "; Secure" } else { "" };
+    let line = format!("{name}={}; Path=/; HttpOnly; SameSite=Lax{secure}", format_token(origin));
+    if let Ok(line) = line.try_into() {
+        extensions.insert(NewCookie(line));
+    }
+}
+
+/// Sets the cookie in a response that only this client gets.
+pub(super) fn set_cookie<B>(response: &mut Response<B>) {
+    if let Some(NewCookie(line)) = response.extensions_mut().remove() {
+        response.headers_mut().append(SET_COOKIE, line);
+    }
+}

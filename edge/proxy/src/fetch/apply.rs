@@ -1,0 +1,102 @@
+//! Judges an upstream response, and applies the verdict to what is cached already.
+
+use http::HeaderMap;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::verdict::{Draft, UrlFinding, Source, Storable, Verdict};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::ticket::Ticket;
+use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::fetch::recheck::start_recheck;
+use crate::fetch::task::Fetch;
+use crate::state::request_context::RequestContext;
+
+/// Why a response is for its own client only, and its last-resort copy, if any.
+pub(crate) struct Uncacheable {
+    pub(crate) reason: NotStorable,
+    pub(crate) last_resort: Option<Box<Storable>>,
+}
+
+impl Fetch {
+    /// Decides whether a response may be cached, and what it means for older ones. It changes nothing.
+    #[inline]
+    pub(crate) fn judge(
+        &self,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        times: &ExchangeTimes,
+    ) -> Verdict {
+        self.context.site_request().judge(source, response, times)
+    }
+
+    /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
+    /// through a shield.
+    pub(crate) fn apply(&self, verdict: Verdict, fill: Option<ShieldFill>) -> Result<Draft, Uncacheable> {
+        let Self { context, key, leader, .. } = self;
+        if let Some(fill) = fill {
+            leader.flight.set_fill_stamp(fill.stamp());
+        }
+        let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
+        apply_finding(context, key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
+        if let Some(headers) = verdict.personal_headers {
+            leader.flight.set_personal_headers(headers);
+        }
+        match verdict.new {
+            Ok(mut head) => {
+                fill.inspect(|fill| fill.limit_lifetime(&mut head));
+                Ok(head)
+            }
+            Err(reason) => {
+                if let Some(options) = context.client.cache_options() {
+                    options.not_stored_reason.get_or_init(|| reason);
+                }
+                Err(Uncacheable { reason, last_resort: verdict.last_resort })
+            }
+        }
+    }
+}
+
+/// Applies a response that will not be cached. With [`Source::Get`], a cacheable one outdates nothing.
+pub(crate) fn apply_uncached(
+    context: &RequestContext,
+    key: &CacheKey,
+    ticket: &Ticket,
+    source: Source<'_>,
+    response: &ResponseView<'_>,
+    fill: Option<ShieldFill>,
+    times: &ExchangeTimes,
+) {
+    let verdict = context.site_request().judge(source, response, times);
+    apply_finding(context, key, ticket, &verdict.old, fill, None);
+}
+
+/// Outdates or withdraws the cached responses of `key`. `replaced_for`: the request, if the new response is about to
+/// replace the variant that it selects.
+pub(super) fn apply_finding(
+    context: &RequestContext,
+    key: &CacheKey,
+    ticket: &Ticket,
+    finding: &UrlFinding,
+    fill: Option<ShieldFill>,
+    replaced_for: Option<&HeaderMap>,
+) {
+    let RequestContext { core, client, .. } = context;
+    // The `no-store` of a shield's last-resort copy does not come from the origin.
+    if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(|fill| fill.is_last_resort) {
+        return;
+    }
+    let (store, identity) = (&core.edge.store, context.identity());
+    let withdrawn =
+        store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
+    let is_worth_a_recheck = |old: &CacheObject| {
+        is_withdrawn_public(old)
+            && old.head().status.as_u16() < 400
+            && !replaced_for.is_some_and(|request| old.head().vary.matches(request))
+    };
+    if withdrawn.iter().any(is_worth_a_recheck) {
+        start_recheck(context, key);
+    }
+}

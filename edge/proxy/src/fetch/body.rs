@@ -1,0 +1,232 @@
+//! Receives the body of a cacheable response.
+//!
+//! A body that arrived with its head is cached in one step. Any other is shared through a
+//! [`SharedBody`] while it arrives.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header;
+use http_body::{Body as _, Frame};
+use http_body_util::BodyExt;
+use tokio::time::timeout;
+use tracing::debug;
+use meridian_edge_http::http1::writer::has_content_length;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::verdict::Storable;
+use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::NewEntry;
+use meridian_edge_cache::store::header_lines::HeaderLines;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
+use crate::collapse::flight::{FetchResult, ArrivingResponse};
+use crate::collapse::{LeaderGuard, FetchPurpose};
+use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::storing::{prepare_head, build_entry};
+use crate::fetch::task::Fetch;
+use crate::respond::negotiate::{self, announce_dictionary, vary_if_compressible};
+use crate::state::Core;
+use crate::state::request_context::RequestContext;
+
+/// Readers of a body up to this size get a copy: sharing its buffer would cost the cached response 32 bytes.
+const MAX_COPIED_LEN: u64 = 4096;
+
+impl Fetch {
+    /// Publishes the result to the waiting requests, and caches the response when it is complete.
+    pub(crate) async fn store_body(
+        &self,
+        upstream: &Upstream,
+        mut head: Storable,
+        body: UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
+        core.edge.collapse.clear_uncacheable(key);
+        let UpstreamBody::Complete(bytes) = body else {
+            // Boxed, so that the future of a small response stays small.
+            return Box::pin(self.stream_body(upstream, head, body, times)).await;
+        };
+        let surrogate = prepare_head(site, &mut head, times);
+        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
+        let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
+
+        leader.flight.complete(FetchResult::Complete(self.insert_complete(entry)));
+    }
+
+    fn insert_complete(&self, entry: NewEntry) -> CacheObject {
+        let RequestContext { core, site, client, .. } = &self.context;
+        // First, so that the disk waits for the compressed copy.
+        negotiate::precompress(core, site, &client.headers, Some(&entry));
+        core.record_for_estimate(self.key.as_str(), || entry.weight());
+        core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
+    }
+
+    /// Receives the body while clients read it.
+    pub(crate) async fn stream_body(
+        &self,
+        upstream: &Upstream,
+        mut head: Storable,
+        mut body: UpstreamBody,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
+        let edge = &core.edge;
+        // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
+        if let UpstreamBody::Arriving(transfer) = &mut body
+            && (head.ttl(times.received) > 0 || head.validators.conditional_headers().next().is_some())
+        {
+            transfer.expect_end(upstream, &head.headers);
+        }
+        let surrogate = prepare_head(site, &mut head, times);
+        let length = body.size_hint().exact();
+        let max_body = edge.settings().cache.max_body.get();
+        let shared = SharedBody::new(&edge.memory, max_body, length);
+        let _end_guard = EndGuard(&shared);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let has_encodings = vary_if_compressible(site, head.status, &mut head.headers, length);
+        if has_encodings {
+            announce_dictionary(site, key, &mut head.headers);
+        }
+        let is_head_final = length.is_some_and(|length| has_content_length(&head.headers, length))
+            && !head.headers.contains_key(header::TRAILER);
+        let header_lines =
+            is_head_final.then(|| HeaderLines::from_maps(key.as_str(), &head.headers, &surrogate));
+        let partial = Arc::new(ArrivingResponse {
+            head,
+            tags,
+            surrogate,
+            body: Arc::clone(&shared),
+            length,
+            part: None,
+            has_encodings,
+            header_lines,
+        });
+        leader.flight.complete(FetchResult::Shared(Arc::clone(&partial)));
+
+        let result = pump_body(core, leader, body, &shared, length, upstream).await;
+        match (result, shared.all_chunks()) {
+            (Ok(()), Some(chunks)) => {
+                let body = StoredBody::from_chunks(&chunks, &edge.memory_files, &edge.memory).await;
+                if body.len() > MAX_COPIED_LEN {
+                    shared.switch_to_stored(body.chunks());
+                }
+                let mark = PurgeMark::new(leader.flight.fill_stamp(), partial.tags.clone());
+                let entry = build_entry(site, key, partial.head.clone(), &partial.surrogate, body, mark);
+                self.insert_complete(entry);
+            }
+            // The next response will be too large as well; lack of memory is temporary.
+            (Ok(()), None) if shared.received() > max_body => {
+                edge.not_stored.record_reason(key, NotStoredReason::MAX_BODY, core.mono());
+                edge.collapse.mark_uncacheable(key, core.mono());
+            }
+            (Ok(()), None) => edge.not_stored.record_reason(key, NotStoredReason::NO_MEMORY, core.mono()),
+            (Err(error), _) => self.record_incomplete(upstream, error),
+        }
+        // Readers see the end only now: a client that requests it again then finds it cached.
+        shared.end(result);
+    }
+
+    /// If a stale response may replace an incomplete one, requests get that for a while, since the next fetch would
+    /// probably fail, too.
+    fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
+        let Self { context, key, forward, leader } = self;
+        let RequestContext { core, site, .. } = context;
+        core.edge.not_stored.record_reason(key, NotStoredReason::INCOMPLETE, core.mono());
+        debug!(error = %source, %key, "incomplete response body");
+        let is_remembered = !site.resilience.failure_ttl.is_zero();
+        if source.is_upstream_error() && is_remembered && has_stale_fallback(context, key, forward) {
+            let upstream = upstream.name.clone();
+            let error = FetchError::HttpResponseIncomplete { upstream, source };
+            self.remember_failure();
+            leader.flight.complete(FetchResult::Failed(Arc::new(error)));
+        }
+    }
+}
+
+/// Moves a body into `shared`. After its last client has left, only `cache.finish_abandoned` more is received.
+pub(crate) async fn pump_body(
+    core: &Core,
+    leader: &LeaderGuard,
+    mut body: UpstreamBody,
+    shared: &SharedBody,
+    length: Option<u64>,
+    upstream: &Upstream,
+) -> Result<(), BodyError> {
+    // When the last client left, and the number of bytes at that time.
+    let mut abandoned = None;
+    let max_abandoned = core.edge.settings().cache.finish_abandoned.get();
+    let mut has_spilled = false;
+    while let Some(frame) = next_frame(leader, &mut body, shared, upstream).await? {
+        let data = match frame.into_data() {
+            Ok(data) => data,
+            Err(frame) => {
+                frame.into_trailers().into_iter().for_each(|trailers| shared.set_trailers(trailers));
+                continue;
+            }
+        };
+        if shared.push(data) == PushResult::Spilled {
+            if !std::mem::replace(&mut has_spilled, true) {
+                // Requests that cannot join it must not queue behind each other.
+                core.edge.collapse.mark_uncacheable(leader.key(), core.mono());
+            }
+            if !wait_for_capacity(leader, shared).await {
+                return Err(BodyError::Abandoned);
+            }
+        }
+        if leader.purpose == FetchPurpose::Background || leader.flight.has_waiters() || shared.reader_count() > 0 {
+            abandoned = None;
+            continue;
+        }
+        let (now, received) = (core.mono(), shared.received());
+        let (since, received_before) = *abandoned.get_or_insert((now, received));
+        let may_finish = match length {
+            Some(length) => length.saturating_sub(received) <= max_abandoned,
+            None => received - received_before <= max_abandoned,
+        };
+        let in_time = now.saturating_duration_since(since) <= upstream.limits.total;
+        if !(may_finish && in_time) && shared.abandon() {
+            return Err(BodyError::Abandoned);
+        }
+    }
+    Ok(())
+}
+
+/// The next frame of a body. A stream may be idle indefinitely, unless its last client has left.
+async fn next_frame(
+    leader: &LeaderGuard,
+    body: &mut UpstreamBody,
+    shared: &SharedBody,
+    upstream: &Upstream,
+) -> Result<Option<Frame<Bytes>>, BodyError> {
+    if !body.is_stream() {
+        return body.frame().await.transpose();
+    }
+    loop {
+        if let Ok(frame) = timeout(upstream.limits.between_bytes, body.frame()).await {
+            return frame.transpose();
+        }
+        if !leader.flight.has_waiters() && shared.reader_count() == 0 && shared.abandon() {
+            return Err(BodyError::Abandoned);
+        }
+    }
+}
+
+/// Waits for capacity in a body with bounded memory. `false`: no client reads it any more.
+async fn wait_for_capacity(leader: &LeaderGuard, shared: &SharedBody) -> bool {
+    while !shared.wait_for_capacity().await {
+        if leader.flight.has_waiters() {
+            leader.flight.wait_for_departure().await;
+        } else if shared.abandon() {
+            return false;
+        }
+    }
+    true
+}

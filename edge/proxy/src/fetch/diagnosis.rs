@@ -1,0 +1,201 @@
+//! Finds out why a fetch was needed, and compares its response with the last one for the same path.
+//!
+//! The result is recorded on the request, where [`crate::state::miss_count`] reads it.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, Response, header};
+use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_base::message::digest::{Digest, HeadDigest};
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key_history::RemovalCause;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::site::traffic::findings::MissDetail;
+use crate::site::traffic::inputs::{RequestInputs, filter_name};
+use crate::site::traffic::recent_paths::RecentFetch;
+use crate::site::verdict::predict_head;
+use crate::state::miss_count::strip_query;
+use crate::state::request_context::RequestContext;
+
+/// Cookies of one response that are named in a detail.
+const MAX_COOKIES: usize = 4;
+
+/// Records whether the last response for `key` was evicted, purged or has expired. Call it before
+/// the new one is cached.
+pub(super) fn record_removal(context: &RequestContext, key: &CacheKey, forward: &Forward<CacheObject>) {
+    let store = &context.core.edge.store;
+    let miss = match (forward.reason, forward.validate.as_ref().or(forward.stale.as_ref())) {
+        (Fwd::UriMiss | Fwd::Miss, None) => match store.removal_cause(key.as_str()) {
+            Some(RemovalCause::Evicted) => MissDetail::new(Cause::Evicted, ""),
+            Some(RemovalCause::Purged) => MissDetail::new(Cause::Purged, ""),
+            None => return,
+        },
+        (Fwd::Stale, Some(old)) if store.purge_state(key.as_str(), old) != PurgeState::Current => {
+            MissDetail::new(Cause::Purged, "soft")
+        }
+        (Fwd::Stale, Some(old)) if old.head().no_cache || old.head().lifetime.get().is_zero() => {
+            MissDetail::new(Cause::Expired, "no-ttl")
+        }
+        _ => return,
+    };
+    *context.client.miss.lock() = Some(miss);
+}
+
+/// Records that the expired response was unchanged.
+pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
+    if reason == Fwd::Stale {
+        context.client.miss.lock().get_or_insert_with(|| MissDetail::new(Cause::Expired, UNCHANGED));
+    }
+}
+
+pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
+    *context.client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
+}
+
+/// Compares a response that will be stored with the last one for its path.
+pub(super) fn compare_stored(
+    context: &RequestContext,
+    key: &CacheKey,
+    reason: Fwd,
+    head: &StoredHead,
+    body: &mut UpstreamBody,
+) {
+    let digest = HeadDigest::new(head.status, &head.headers);
+    let Some((entry, previous)) = record_fetch(context, key, head, digest) else { return };
+    let names = previous.map(|it| it.inputs.describe_difference(&entry.inputs)).unwrap_or_default();
+    let cause = match reason {
+        _ if names.is_empty() => None,
+        Fwd::UriMiss | Fwd::Miss if names.contains(PARAMETER) || names == OTHER_NAME => {
+            Some(Cause::Query)
+        }
+        Fwd::UriMiss | Fwd::Miss | Fwd::VaryMiss => Some(Cause::Variant),
+        _ => None,
+    };
+    if let Some(cause) = cause {
+        context.client.miss.lock().get_or_insert_with(|| MissDetail::new(cause, names.clone()));
+    }
+    let earlier = previous.and_then(|previous| previous.digest);
+    compare_bodies(context, body, digest, entry, earlier, move |context, is_equal| {
+        if !names.is_empty() {
+            add_pair(context, &names, is_equal);
+        } else if is_equal {
+            record_unchanged(context, reason);
+        }
+    });
+}
+
+/// Notes why a response is not stored. If only `Set-Cookie` prevents that, it is compared with the
+/// last one, too.
+pub(super) fn examine_unstored(
+    context: &RequestContext,
+    key: &CacheKey,
+    reason: NotStoredReason,
+    response: &mut Response<UpstreamBody>,
+    times: &ExchangeTimes,
+) {
+    let RequestContext { site, client, .. } = context;
+    let is_anonymous = || context.identity().is_empty();
+    if reason.0 != NotStorable::SetCookie.token() {
+        if client.query().is_some() && response.status().is_success() && is_anonymous() {
+            blame_parameters(context, key, response);
+        }
+        return record_not_stored(context, reason);
+    }
+    let names = list_set_cookies(response.headers());
+    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, names.clone()));
+    if !is_anonymous() {
+        return;
+    }
+    let mut headers = response.headers().clone();
+    headers.remove(header::SET_COOKIE);
+    let view = ResponseView { status: response.status(), headers: &headers };
+    let head = predict_head(site, client.matched, &client.headers, &view, times);
+    let Some(head) = head.ok().filter(|head| head.ttl(times.received) > 0) else { return };
+    let digest = HeadDigest::new(head.status, &head.headers);
+    let Some((entry, previous)) = record_fetch(context, key, &head, digest) else { return };
+    let earlier = previous.filter(|it| it.inputs == entry.inputs).and_then(|it| it.digest);
+    compare_bodies(context, response.body_mut(), digest, entry, earlier, move |context, equal| {
+        names.split(' ').for_each(|name| add_pair(context, name, equal));
+    });
+}
+
+/// A parameter such as `?preview=TOKEN` can turn a stored page into a private one. That is a
+/// difference, although the two bodies are not compared.
+fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
+    let (path, inputs) = RequestInputs::split_key(key.as_str());
+    let coding = HeadDigest::new(response.status(), response.headers()).coding;
+    let stored = context.core.edge.traffic.recent_paths.find_inputs(path ^ coding);
+    let names = stored.map(|stored| stored.describe_difference(&inputs)).unwrap_or_default();
+    let parameters: Vec<_> = names.split(' ').filter(|name| name.starts_with(PARAMETER)).collect();
+    if !parameters.is_empty() {
+        add_pair(context, &parameters.join(" "), false);
+    }
+}
+
+fn list_set_cookies(headers: &HeaderMap) -> String {
+    let names = headers.get_all(header::SET_COOKIE).iter().map(|line| {
+        let index = line.as_bytes().iter().position(|byte| *byte == b'=');
+        let name = index.and_then(|index| filter_name(line.as_bytes().get(..index)?.trim_ascii()));
+        format!("{SET_COOKIE}{}", name.unwrap_or(OTHER_NAME))
+    });
+    let mut names: Vec<String> = names.collect();
+    names.sort_unstable();
+    names.dedup();
+    if names.len() > MAX_COOKIES {
+        names.truncate(MAX_COOKIES);
+        names.push(format!("{SET_COOKIE}{OTHER_NAME}"));
+    }
+    names.join(" ")
+}
+
+/// Makes this the last fetch of its path, and returns it with the one before.
+fn record_fetch(
+    context: &RequestContext,
+    key: &CacheKey,
+    head: &StoredHead,
+    digest: HeadDigest,
+) -> Option<(RecentFetch, Option<RecentFetch>)> {
+    let RequestContext { core, client, .. } = context;
+    let paths = &core.edge.traffic.recent_paths;
+    // Responses for a signed-in user are no evidence for what everyone may share.
+    if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
+        return None;
+    }
+    let (path, mut inputs) = RequestInputs::split_key(key.as_str());
+    inputs.add_headers(head.vary.names(), &client.headers);
+    let entry = RecentFetch { path: path ^ digest.coding, inputs, digest: None };
+    Some((entry, paths.replace(&entry)))
+}
+
+/// Once the body is complete, records its digest and reports whether it equals the `earlier` one.
+fn compare_bodies(
+    context: &RequestContext,
+    body: &mut UpstreamBody,
+    head: HeadDigest,
+    entry: RecentFetch,
+    earlier: Option<Digest>,
+    report: impl FnOnce(&RequestContext, bool) + Send + Sync + 'static,
+) {
+    let RequestContext { core, site, client, .. } = context;
+    let (core, site, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
+    let context = RequestContext { core, site, client, withheld: Default::default() };
+    body.on_digest(head, move |digest| {
+        context.core.edge.traffic.recent_paths.set_digest(&entry, digest);
+        if let Some(is_equal) = earlier.and_then(|earlier| earlier.is_equal(digest)) {
+            report(&context, is_equal);
+        }
+    });
+}
+
+fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
+    let path = strip_query(&context.client.target);
+    context.site.traffic.findings.lock().add_pair(inputs, is_equal, path);
+}

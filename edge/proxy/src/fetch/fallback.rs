@@ -1,0 +1,75 @@
+//! Finds the cached response that a waiting request gets if upstream fails.
+
+use http::HeaderMap;
+use http::header::COOKIE;
+use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::site::evaluate;
+use crate::site::fallback::Fallback;
+use crate::state::request_context::RequestContext;
+
+/// The response that may replace `failure` now: the client's own variant, or else the copy that anonymous clients get.
+pub(crate) fn find_fallback(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+    failure: FallbackCause,
+) -> Option<Fallback> {
+    let RequestContext { site, client, .. } = context;
+    find_own_variant(context, key, forward, failure).or_else(|| {
+        if failure == FallbackCause::Slow
+            || !site.rules.has_last_resort(client.matched)
+            || !client.headers.contains_key(COOKIE)
+        {
+            return None;
+        }
+        let mut anonymous = client.headers.clone();
+        anonymous.remove(COOKIE);
+        check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
+    })
+}
+
+/// Whether a stale response would replace a failure, so that the fetch needs no retries.
+pub(crate) fn has_stale_fallback(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) -> bool {
+    let fallback = find_own_variant(context, key, forward, FallbackCause::Disconnected);
+    fallback.is_some_and(|fallback| !fallback.is_last_resort())
+}
+
+fn find_own_variant(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+    failure: FallbackCause,
+) -> Option<Fallback> {
+    let found_before = forward.stale.as_ref()?;
+    if context.client.ticket().is_void() {
+        // It was withdrawn while the request waited, even if it has left the cache since.
+        return check_fallback(context, &look_up(context, key, &context.client.headers)?, failure);
+    }
+    check_fallback(context, found_before, failure)
+}
+
+fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Option<CacheObject> {
+    let RequestContext { core, site, client, .. } = context;
+    let now = core.now();
+    let found = core.edge.store.lookup(key.as_str(), headers, now);
+    let request = RequestView { method: &client.method, headers };
+    match evaluate::decide_cache(site, client.matched, &request, found, now) {
+        Decision::Serve { stored, .. } => Some(stored),
+        Decision::Forward(forward) => forward.stale,
+        Decision::Unsatisfiable => None,
+    }
+}
+
+fn check_fallback(context: &RequestContext, stored: &CacheObject, failure: FallbackCause) -> Option<Fallback> {
+    let RequestContext { core, site, client, .. } = context;
+    Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
+}

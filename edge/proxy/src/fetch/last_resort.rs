@@ -1,0 +1,116 @@
+//! Takes and serves last-resort copies ([`meridian_edge_semantics::last_resort`]).
+//!
+//! A cacheable response is its own copy. Any other is copied while its only client reads it, so requests never
+//! collapse on it.
+//!
+//! # Invariants
+//! - A copy has the stamp and ticket of its fetch, so a purge or withdrawal during the transfer keeps it out.
+//! - A copy is served only after upstream has failed, and no other cache may keep it.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Response, header};
+use http_body::Body as _;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView};
+use meridian_edge_semantics::verdict::Storable;
+use meridian_edge_base::message::event_stream::is_event_stream;
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::body_copy::BodyCopy;
+use meridian_edge_cache::store::commit::MergeAction;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::{MAX_LAST_RESORT_SIZE, CacheObject};
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::shield_protocol::{LAST_RESORT, LIFETIME};
+
+use crate::collapse::{LeaderGuard, FetchPurpose};
+use crate::downstream::body::Body;
+use crate::fetch::storing::{prepare_head, build_entry};
+use crate::fetch::task::Fetch;
+use crate::respond;
+use crate::state::request_context::RequestContext;
+
+/// A copy is replaced at most this often, so that a busy page costs little CPU time and few disk writes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Copies a response that has neither TTL nor validator.
+pub(super) fn take_copy(
+    task: &Fetch,
+    head: Storable,
+    response: &mut Response<UpstreamBody>,
+    times: &ExchangeTimes,
+) {
+    let Fetch { context, key, leader, .. } = task;
+    let RequestContext { core, client, .. } = context;
+    let store = &core.edge.store;
+    let is_recent = |old: &CacheObject| {
+        let (head, interval) =
+            (old.head(), REFRESH_INTERVAL.min(old.head().last_resort.get() / 10));
+        head.is_last_resort_only()
+            && !old.is_withdrawn()
+            && head.vary.matches(&client.headers)
+            && times.received.mono.saturating_duration_since(head.arrived) < interval
+            && store.purge_state(key.as_str(), old) == PurgeState::Current
+    };
+    let has_recent_copy =
+        leader.purpose == FetchPurpose::Clients && store.variants(key.as_str()).iter().any(is_recent);
+    if !has_recent_copy && !is_event_stream(response.headers()) {
+        store_when_read(context, key, leader, head, response.body_mut(), times);
+    }
+}
+
+/// Stores the response under `key` once all of `body` has been read.
+pub(crate) fn store_when_read(
+    context: &RequestContext,
+    key: &CacheKey,
+    leader: &LeaderGuard,
+    mut head: Storable,
+    body: &mut UpstreamBody,
+    times: &ExchangeTimes,
+) {
+    let edge = &context.core.edge;
+    let max = MAX_LAST_RESORT_SIZE.min(edge.settings().cache.max_body.get());
+    if body.size_hint().lower() > max {
+        return;
+    }
+    let surrogate = prepare_head(&context.site, &mut head, times);
+    let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+    let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
+    // The body outlives its flight, and purges since its start must not be forgotten.
+    let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
+    let ticket = leader.flight.ticket().clone();
+    let (context, key) = (context.clone(), key.clone());
+    body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
+        let copy = build_entry(&context.site, &key, head, &surrogate, body, mark);
+        let arrived = copy.head().arrived;
+        let keep_newer = |old: &CacheObject| {
+            let is_better = old.head().arrived > arrived && !old.head().status.is_server_error();
+            if is_better { MergeAction::KeepOld } else { MergeAction::Replace }
+        };
+        context.core.edge.store.commit_with(&ticket, copy, &context.client.headers, keep_newer);
+        drop(stamp);
+    }));
+}
+
+pub(super) fn serve_copy(
+    context: &RequestContext,
+    copy: &CacheObject,
+    status: &CacheStatus<'_>,
+) -> Response<Body> {
+    let RequestContext { core, site, client, .. } = context;
+    // A 304 would claim that the origin has confirmed the client's own copy.
+    let mut headers = client.headers.clone();
+    headers.remove(header::IF_NONE_MATCH);
+    headers.remove(header::IF_MODIFIED_SINCE);
+    let request = RequestView { method: &client.method, headers: &headers };
+    let age = copy.head().current_age(core.now());
+    let mut response = respond::from_stored(core, site, &request, copy, age, status);
+    let headers = response.headers_mut();
+    respond::forbid_caching(headers);
+    if client.child.is_some() {
+        headers.insert(LAST_RESORT, HeaderValue::from_static("yes"));
+        headers.insert(LIFETIME, HeaderValue::from(0)); // for earlier releases with `override_no_store`
+    }
+    response
+}

@@ -1,0 +1,63 @@
+//! Delivers uncacheable responses to the leader of a fetch, and records why they were not cached.
+
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use meridian_edge_semantics::time::Now;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::not_stored::{NotStoredReason, NotStoredEntry};
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::collapse::flight::FetchResult;
+use crate::fetch::diagnosis::record_not_stored;
+use crate::fetch::task::Fetch;
+
+/// Gives a response of unknown age at the shield to the leader only. The next one may have a known
+/// age, so later requests still share fetches.
+pub(crate) fn deliver_unknown_age(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
+    let Fetch { context, key, leader, .. } = task;
+    context.core.edge.not_stored.record_reason(key, NotStoredReason::UNKNOWN_AGE, received.mono);
+    record_not_stored(context, NotStoredReason::UNKNOWN_AGE);
+    let _first = leader.flight.not_stored.set(NotStoredReason::UNKNOWN_AGE);
+    leader.flight.set_private_response(response);
+    leader.flight.complete(FetchResult::Private);
+}
+
+/// Gives an uncacheable response to the leader only.
+pub(crate) fn deliver_to_leader(
+    task: &Fetch,
+    upstream: &Upstream,
+    response: Response<UpstreamBody>,
+    reason: NotStoredReason,
+    received: Now,
+) {
+    let Fetch { context, key, leader, .. } = task;
+    let status = response.status();
+    record_reason(task, reason, status, received);
+    task.remember_server_error(&response);
+    leader.flight.set_private_response(response);
+    if status.is_server_error() {
+        let upstream = Arc::from(upstream.name.as_str());
+        leader.flight.complete(FetchResult::ServerError { upstream, status });
+        leader.flight.release_failed_response();
+    } else {
+        context.core.edge.collapse.mark_uncacheable(key, received.mono);
+        leader.flight.complete(FetchResult::Private);
+    }
+}
+
+/// Gives a cached body with the uncacheable headers of a 304 to the leader only.
+pub(super) fn deliver_validated(task: &Fetch, personal: CacheObject, reason: NotStoredReason, received: Now) {
+    let Fetch { context, key, leader, .. } = task;
+    record_reason(task, reason, personal.head().status, received);
+    record_not_stored(context, reason);
+    context.core.edge.collapse.mark_uncacheable(key, received.mono);
+    leader.flight.complete(FetchResult::ValidatedForLeader(personal));
+}
+
+fn record_reason(task: &Fetch, reason: NotStoredReason, status: StatusCode, received: Now) {
+    let _first = task.leader.flight.not_stored.set(reason);
+    let entry = NotStoredEntry { reason, at: received.mono, status: Some(status) };
+    task.context.core.edge.not_stored.record(&task.key, entry);
+}

@@ -1,0 +1,122 @@
+//! Maps a client's path to the origin's (route rewrite and base path), and the origin's links back.
+//!
+//! Both happen at the edge that connects to the origin, so cached responses, shields and purges see
+//! only client paths.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response};
+use meridian_edge_access::rewrite::Rewrite;
+use meridian_edge_access::target::{RequestUrl, split_query};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
+use meridian_edge_base::message::unkeyed_input::is_ambiguous;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::site::Site;
+use crate::site::origin_links::{is_origin_host, is_site_host};
+
+/// The edge's own response, if `origin` is a bucket and the request reads none of its objects.
+pub(super) fn reject_for_bucket(
+    site: &Site,
+    client: &ClientRequest,
+    origin: &Upstream,
+) -> Option<Response<UpstreamBody>> {
+    let bucket = origin.bucket.as_ref()?;
+    let routed = OriginPath::for_origin(site, client, origin).map(|path| path.map_target(&client.target));
+    let rejection = bucket.reject_request(
+        &client.method,
+        routed.transpose().ok()?.as_ref().unwrap_or(&client.target),
+    )?;
+    Some(rejection.map(|()| UpstreamBody::Complete(Bytes::new())))
+}
+
+/// How the paths of one origin differ from those of a client.
+pub(super) struct OriginPath<'a> {
+    site: &'a Site,
+    client: &'a ClientRequest,
+    origin: &'a Upstream,
+    route: Option<&'a Rewrite>,
+}
+
+impl<'a> OriginPath<'a> {
+    /// `None`: they are the same.
+    pub(super) fn for_origin(
+        site: &'a Site,
+        client: &'a ClientRequest,
+        origin: &'a Upstream,
+    ) -> Option<Self> {
+        let route = site.find_route(client.matched).map(|route| &route.rewrite);
+        let differs = !origin.is_shield
+            && client.target.starts_with('/')
+            && (route.is_some() || !origin.base_path.is_empty());
+        differs.then_some(Self { site, client, origin, route })
+    }
+
+    fn url_parts<'t>(&'t self, target: &'t str) -> RequestUrl<'t> {
+        let (path, query) = split_query(target);
+        RequestUrl {
+            scheme: self.client.scheme,
+            host: self.client.authority.as_deref().unwrap_or_default(),
+            path,
+            query: query.filter(|_| self.origin.bucket.is_none()), // it is not in the cache key
+        }
+    }
+
+    /// The origin's target for the client's `target`.
+    ///
+    /// # Errors
+    /// If the origin might read it as a path outside of the prefix.
+    pub(super) fn map_target(&self, target: &str) -> Result<String, FetchError> {
+        let routed = self.route.map(|route| route.target(&self.url_parts(target)));
+        let routed = routed.as_deref().unwrap_or(target);
+        let path = split_query(routed).0;
+        let is_parent_segment = |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
+        if is_ambiguous(path) || path.split('/').any(is_parent_segment) {
+            return Err(FetchError::HttpRequestError {
+                reason: "its path may lead out of the origin's prefix",
+            });
+        }
+        Ok(format!("{}{routed}", self.origin.base_path))
+    }
+
+    /// Maps the links in the response for the client's `target`.
+    pub(super) fn map_links(&self, target: &str, headers: &mut HeaderMap) {
+        for name in LINK_HEADERS {
+            let mapped = headers.get(&name).and_then(|value| {
+                let [before, link, after] = split_link(&name, value)?;
+                HeaderValue::try_from(format!("{before}{}{after}", self.map_link(target, link)?))
+                    .ok()
+            });
+            if let Some(mapped) = mapped {
+                headers.insert(name, mapped);
+            }
+        }
+    }
+
+    /// `None`: the link is unchanged.
+    fn map_link(&self, target: &str, text: &str) -> Option<String> {
+        let (link, client_host) = (Link::parse(text)?, self.client.authority.as_deref());
+        let is_ours = |authority| {
+            is_origin_host(self.origin, authority) || is_site_host(self.site, authority, client_host)
+        };
+        if !link.authority.is_none_or(is_ours) {
+            return None;
+        }
+        let origin_link = link.resolve(&self.map_target(target).ok()?);
+        let relative = match origin_link.strip_prefix(&self.origin.base_path)? {
+            rest if rest.starts_with('/') => rest.to_owned(),
+            rest if rest.is_empty() || rest.starts_with('?') => format!("/{rest}"),
+            _ => return None,
+        };
+        let mapped = match self.route {
+            Some(route) => route
+                .guess_sources(&self.url_parts(target), &relative)
+                .into_iter()
+                .find(|source| normalise_target(&route.target(&self.url_parts(source))) == relative)?,
+            None => relative,
+        };
+        (mapped != link.resolve(target)).then(|| link.replace_target(&mapped))
+    }
+}

@@ -1,0 +1,121 @@
+//! Finds out whether a withdrawn page is closed to everyone.
+//!
+//! One refusal cannot tell a closed page from a bot filter. So the edge withdraws the page at once, and then requests it
+//! without the client's headers and address.
+//!
+//! # Invariants
+//! - The body of that response is never used: the origin may trust the edge's address.
+//! - One recheck runs for a key at a time, within `cache.max_background`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::header::{HeaderMap, HeaderValue, USER_AGENT};
+use http::{Response, StatusCode};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::identity::is_credential_header;
+use meridian_edge_semantics::verdict::Source;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+
+use crate::collapse::{LeaderGuard, CollapseRole, FetchPurpose};
+use crate::downstream::counters::RecheckResult;
+use crate::fetch::priority::Priority;
+use crate::fetch::request_head::Purpose;
+use crate::fetch::resume::send_upstream;
+use crate::state::request_context::RequestContext;
+
+/// A recheck is repeated if another refusal overtakes it.
+const MAX_ATTEMPTS: usize = 3;
+
+/// Starts a recheck of `key`, which the response to `rejected` has withdrawn, unless one is
+/// running.
+pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
+    let core = &rejected.core;
+    let Some(leader) = lead_recheck(rejected, key) else { return };
+    let context = build_anonymous_context(rejected, key);
+    let permit = Arc::clone(&core.edge.background).try_acquire_owned();
+    let (Some(context), Ok(permit)) = (context, permit) else {
+        return core.edge.counters.count_recheck(RecheckResult::Skipped);
+    };
+    core.edge.counters.rechecks_running.fetch_add(1, Relaxed);
+    let key = key.clone();
+    drop(core.tasks.spawn(async move {
+        let result = recheck(&context, &key, leader).await;
+        drop(permit);
+        let counters = &context.core.edge.counters;
+        counters.count_recheck(result);
+        counters.rechecks_running.fetch_sub(1, Relaxed);
+    }));
+}
+
+fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard> {
+    let required = context.core.edge.epochs.required_epoch();
+    let CollapseRole::Leader(mut leader) = context.join_fetch(&key.subkey("recheck"), &[], required) else {
+        return None;
+    };
+    leader.purpose = FetchPurpose::Background;
+    Some(leader)
+}
+
+/// `None`: no request without credentials has this key, so it cannot be rechecked.
+fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
+    let RequestContext { core, site, client, .. } = rejected;
+    let keyed = client.headers.iter().filter(|(name, _)| {
+        site.rules.is_key_header(client.matched, name) && !is_credential_header(name)
+    });
+    let mut headers: HeaderMap = keyed.map(|(name, value)| (name.clone(), value.clone())).collect();
+    headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("meridian-recheck"));
+    let mut anonymous = client.to_anonymous(headers, core.mono());
+    if anonymous.build_key(site)? != *key {
+        return None;
+    }
+    // A shield must neither serve this from its cache nor cache the body.
+    anonymous.function_key = Some(BYPASSES_SHIELD.to_string().into());
+    Some(RequestContext::new(core, site, anonymous, WithheldHeaders::default()))
+}
+
+async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -> RecheckResult {
+    let RequestContext { core, .. } = context;
+    let store = &core.edge.store;
+    let mut first = Some(first);
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(leader) = first.take().or_else(|| lead_recheck(context, key)) else { break };
+        let (ticket, sent) = (core.issue_ticket(key), core.now());
+        let priority = Priority::for_flight(&leader, false);
+        let received = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
+        // From here on, a refusal either voids the ticket or starts its own recheck.
+        drop(leader);
+        let Ok(received) = received else { return RecheckResult::Failed };
+        let status = received.response.status();
+        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            return RecheckResult::Failed;
+        }
+        if !is_public(context, &received.response, &received.times(sent, core.now())) {
+            store.drop_withdrawn(key);
+            return RecheckResult::Confirmed;
+        }
+        match store.reinstate(key, &ticket, status) {
+            Some(0) => {
+                store.drop_withdrawn(key); // the page has become a redirect, or the reverse
+                return RecheckResult::Confirmed;
+            }
+            Some(_) => return RecheckResult::Restored,
+            None => {}
+        }
+    }
+    RecheckResult::Skipped
+}
+
+fn is_public(
+    context: &RequestContext,
+    response: &Response<UpstreamBody>,
+    times: &ExchangeTimes,
+) -> bool {
+    let view = ResponseView { status: response.status(), headers: response.headers() };
+    let verdict = context.site_request().judge(Source::Get, &view, times);
+    view.status.as_u16() < 400 && (verdict.new.is_ok() || verdict.last_resort.is_some())
+}

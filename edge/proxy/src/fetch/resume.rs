@@ -1,0 +1,65 @@
+//! Lets a response continue from the next shield or an origin, if its shield hangs in the middle of the body.
+//!
+//! The rest has the same strong validator, so the response keeps its headers and its position among the purges.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Method};
+use meridian_control_client::liveness::body::Refetch;
+use meridian_control_client::liveness::resume::Remainder;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::idempotency::is_repeatable;
+
+use crate::fetch::attempts::{UpstreamResponse, try_upstreams};
+use crate::fetch::for_function::{record_failure, tag_response};
+use crate::fetch::priority::Priority;
+use crate::fetch::request_head::{Condition, Purpose};
+use crate::state::request_context::RequestContext;
+
+/// Sends a request to the site's shields and origins.
+pub(crate) async fn send_upstream(
+    context: &RequestContext,
+    body: RequestBody,
+    purpose: Purpose<'_>,
+    priority: Priority<'_>,
+) -> Result<UpstreamResponse, FetchError> {
+    let has_body = !matches!(body, RequestBody::Empty);
+    let mut received = try_upstreams(context, body, purpose, priority)
+        .await
+        .inspect_err(|error| record_failure(context, error))?;
+    let (client, response) = (&context.client, &mut received.response);
+    tag_response(context, purpose, response);
+    if let Some(shadow) = &client.shadow {
+        shadow.set_fetched(response);
+    }
+    if matches!(response.body(), UpstreamBody::Arriving(transfer) if transfer.is_watched())
+        && client.method == Method::GET
+        && !has_body
+        && (purpose.is_shared() || is_repeatable(&client.method, client.headers.keys()))
+        && let Some(remainder) = Remainder::from_response(response.status(), response.headers())
+        && let UpstreamBody::Arriving(transfer) = response.body_mut()
+    {
+        let refetch = build_refetch(context.clone(), purpose.is_shared());
+        transfer.allow_resume(remainder, refetch);
+    }
+    Ok(received)
+}
+
+fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
+    Box::new(move |range: HeaderValue| {
+        Box::pin(async move {
+            let purpose = match (is_shared, context.client.is_signed()) {
+                (true, false) => Purpose::Part(&range, Condition::Always),
+                (true, true) => Purpose::Store, // an added `Range` would break the signature
+                (false, _) => Purpose::Pass,
+            };
+            // The client's deadline was for the headers.
+            let mut priority = Priority::for_client(&context.client, false);
+            (priority.since, priority.timeout) = (context.core.mono(), Duration::MAX);
+            let received = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;
+            received.ok().map(|received| received.response)
+        })
+    })
+}

@@ -1,0 +1,196 @@
+//! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the cached head, and
+//! then judged like a full response.
+
+use http::{HeaderMap, Response};
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::update::Update;
+use meridian_edge_semantics::validate::Validators;
+use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::{NewEntry, MergeAction};
+use meridian_edge_cache::store::encodings::Encodings;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::collapse::flight::FetchResult;
+use crate::fetch::apply::apply_finding;
+use crate::fetch::storing::{prepare_head, set_length};
+use crate::fetch::task::{Fetch, may_confirm};
+use crate::fetch::{diagnosis, not_storable};
+use crate::respond::negotiate::init_encodings;
+use crate::site::rules::RuleSet;
+use crate::site::verdict::SiteRequest;
+use crate::state::request_context::RequestContext;
+
+/// The origin's own headers of `stored`, merged with `newer` ones.
+pub(crate) fn merge_headers(
+    context: &RequestContext,
+    stored: &CacheObject,
+    newer: &HeaderMap,
+) -> Update {
+    let mut old = unpack_head(stored.head());
+    old.undo_edits();
+    old.headers.extend(stored.surrogate());
+    Update::merge(&old, &context.client.headers, newer, context.site.policy.language)
+}
+
+impl Fetch {
+    /// Applies a 304 that has confirmed `stored`, and publishes the result to the waiting requests.
+    pub(super) fn apply_not_modified(
+        &self,
+        stored: &CacheObject,
+        headers: &HeaderMap,
+        fill: Option<ShieldFill>,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, forward, leader } = self;
+        let RequestContext { core, client, .. } = context;
+        let update = merge_headers(context, stored, headers);
+        let verdict = self.judge(Source::Update(&update), &update.view(), times);
+        let head = match self.apply(verdict, fill) {
+            Ok(draft) => draft.finish(|| update.view().headers.clone()),
+            Err(uncacheable) => {
+                let mut head = context.site_request().build_personal_head(&update.view(), times);
+                let parts = Renewal::prepare(
+                    context,
+                    key,
+                    &mut head,
+                    stored,
+                    self.leader.flight.fill_stamp(),
+                    times,
+                );
+                let personal =
+                    CacheObject::new(key, &head, &parts.surrogate, stored.body().clone(), parts.mark);
+                let reason = NotStoredReason(uncacheable.reason.token());
+                return not_storable::deliver_validated(
+                    self,
+                    personal.with_encodings(parts.encodings),
+                    reason,
+                    times.received,
+                );
+            }
+        };
+        self.refresh_equal_variants(stored, headers, fill, times);
+        let entry = renew_entry(context, key, head, stored, leader.flight.fill_stamp(), times);
+        let renewed = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        core.edge.collapse.clear_uncacheable(key);
+        diagnosis::record_unchanged(context, forward.reason);
+        leader.flight.complete(FetchResult::Validated(renewed));
+    }
+
+    /// A 304 also confirms the other variants that fit the request and have its strong validator (RFC 9111 §4.3.4).
+    fn refresh_equal_variants(
+        &self,
+        confirmed: &CacheObject,
+        headers: &HeaderMap,
+        fill: Option<ShieldFill>,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, leader, .. } = self;
+        let (store, request) = (&context.core.edge.store, &context.client.headers);
+        let Some(tag) = Validators::from_headers(headers).etag else { return };
+        for other in store.list_usable(key, times.received) {
+            let head = other.head();
+            if head.vary == confirmed.head().vary
+                || !head.vary.matches(request)
+                || !head.validators.etag.as_ref().is_some_and(|own| own.strong_eq(&tag))
+                || !may_confirm(context, &other)
+            {
+                continue;
+            }
+            let update = merge_headers(context, &other, headers);
+            let verdict = self.judge(Source::Update(&update), &update.view(), times);
+            if let Ok(draft) = self.apply(verdict, fill) {
+                let head = draft.finish(|| update.view().headers.clone());
+                let entry = renew_entry(context, key, head, &other, leader.flight.fill_stamp(), times);
+                store.commit(leader.flight.ticket(), entry, request);
+            }
+        }
+    }
+}
+
+/// Treats a 200 to HEAD as a 304 for the variants that it describes (RFC 9111 §4.3.5), and returns whether there are
+/// any. `matched`: the rules for a GET.
+pub(crate) fn refresh_by_head<B>(
+    context: &RequestContext,
+    key: &CacheKey,
+    matched: RuleSet,
+    response: &Response<B>,
+    times: &ExchangeTimes,
+) -> bool {
+    let RequestContext { core, client, .. } = context;
+    let (store, fill) = (&core.edge.store, ShieldFill::from_response(response));
+    let is_newer = |stored: &CacheObject| stored.head().arrived > times.sent.mono;
+    let mut described = store.list_usable(key, times.received);
+    described.retain(|stored| {
+        let head = stored.head();
+        !is_newer(stored)
+            && head.vary.matches(&client.headers)
+            && head.validators.matches_head(response.headers(), stored.body().len())
+            && !head.is_last_resort_only() // nothing shows that its body is still right
+            && may_confirm(context, stored)
+    });
+    for stored in &described {
+        let update = merge_headers(context, stored, response.headers());
+        let request = SiteRequest { matched, ..context.site_request() };
+        let verdict = request.judge(Source::Update(&update), &update.view(), times);
+        apply_finding(context, key, client.ticket(), &verdict.old, fill, None);
+        let Ok(draft) = verdict.new else { continue };
+        let mut head = draft.finish(|| update.view().headers.clone());
+        fill.inspect(|fill| fill.limit_lifetime(&mut head));
+        // The HEAD has not validated the body, so the purge stamp stays.
+        let entry = renew_entry(context, key, head, stored, stored.mark().stamp(), times);
+        let keep_newer = |old: &CacheObject| if is_newer(old) { MergeAction::KeepOld } else { MergeAction::Replace };
+        store.commit_with(client.ticket(), entry, &client.headers, keep_newer);
+    }
+    !described.is_empty()
+}
+
+/// The body of `old` under a new `head`. `stamp`: the purges that the origin's confirmation includes.
+fn renew_entry(
+    context: &RequestContext,
+    key: &CacheKey,
+    mut head: Storable,
+    old: &CacheObject,
+    stamp: u64,
+    times: &ExchangeTimes,
+) -> NewEntry {
+    let Renewal { surrogate, encodings, mark } =
+        Renewal::prepare(context, key, &mut head, old, stamp, times);
+    let entry = NewEntry::new(key, head, &surrogate, old.body().clone(), mark);
+    entry.with_encodings(encodings).mark_refresh_of(old, times.received)
+}
+
+/// The data that a cached body needs with a refreshed head.
+struct Renewal {
+    surrogate: HeaderMap,
+    encodings: Option<Encodings<StoredBody>>,
+    mark: PurgeMark,
+}
+
+impl Renewal {
+    fn prepare(
+        context: &RequestContext,
+        key: &CacheKey,
+        head: &mut StoredHead,
+        old: &CacheObject,
+        stamp: u64,
+        times: &ExchangeTimes,
+    ) -> Self {
+        let RequestContext { core, site, .. } = context;
+        let surrogate = prepare_head(site, head, times);
+        set_length(head, old.body().len());
+        let empty_encodings = init_encodings(site, key, head, old.body());
+        let encodings = empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
+        let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
+        let mark = PurgeMark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
+        Self { surrogate, encodings, mark }
+    }
+}

@@ -1,0 +1,237 @@
+//! Cuts one upstream body into slices, and stores each of them.
+//!
+//! # Invariants
+//! - Every slice has the stamp of the request, so a purge also covers slices that arrive after it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use http::header::{ACCEPT_RANGES, TRAILER};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use tracing::debug;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::groups::CACHE_GROUPS;
+use meridian_edge_semantics::partial::if_range;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::verdict::{Draft, Storable};
+use meridian_edge_base::error::BodyError;
+use meridian_edge_cache::purge::epochs::{PurgeMark, Tags};
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::NewEntry;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
+use crate::collapse::flight::FetchResult;
+use crate::collapse::slice_runs::SliceRun;
+use crate::fetch::storing::{prepare_head, set_length};
+use crate::fetch::task::Fetch;
+use crate::state::request_context::RequestContext;
+
+/// The metadata that all slices of one response are cached with.
+pub(crate) struct SliceHead {
+    head: Storable,
+    surrogate: HeaderMap,
+    tags: Tags,
+}
+
+impl SliceHead {
+    /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
+    pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
+        let epochs = &fetch.context.core.edge.epochs;
+        let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
+        let groups = head.headers.get_all(CACHE_GROUPS).iter();
+        head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
+        Self { head, surrogate, tags }
+    }
+}
+
+/// The slices in a response.
+pub(crate) struct SlicedBody {
+    pub(crate) status: StatusCode,
+    pub(crate) slices: Range<u64>,
+    pub(crate) body: UpstreamBody,
+}
+
+impl Fetch {
+    /// Whether a cacheable file of this length is cached in slices, if its origin supports ranges.
+    pub(crate) fn needs_slices<F>(&self, head: &StoredHead<F>, length: u64) -> bool {
+        let RequestContext { site, client, .. } = &self.context;
+        length > site.ranges.slice_above
+            && head.status == StatusCode::OK
+            && if_range(&head.validators).is_some()
+            && !client.is_signed() // an added `Range` would break the signature
+    }
+
+    /// The length of a complete response, if it is to be cut into slices.
+    pub(super) fn find_sliced_length(
+        &self,
+        head: &Draft,
+        received: &HeaderMap,
+        body: &UpstreamBody,
+    ) -> Option<u64> {
+        let RequestContext { core, site, .. } = &self.context;
+        let length = body.size_hint().exact().filter(|length| self.needs_slices(head, *length))?;
+        let headers = head.headers.as_ref().unwrap_or(received);
+        let has_ranges = headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
+        let settings = site.compression.as_ref();
+        let is_compressed = length <= core.edge.settings().cache.max_body.get()
+            && settings.is_some_and(|settings| settings.applies_to(head.status, headers, Some(length)));
+        (has_ranges && !is_compressed && core.edge.memory.can_reserve(site.ranges.slice_size))
+            .then_some(length)
+    }
+
+    /// Caches the head of a file of `length` bytes, publishes the result, and starts a run for the
+    /// slices in `first`.
+    pub(crate) fn store_sliced(
+        &self,
+        mut head: Storable,
+        length: u64,
+        first: SlicedBody,
+        times: &ExchangeTimes,
+    ) {
+        let Self { context, key, leader, .. } = self;
+        let RequestContext { core, site, client, .. } = context;
+        let surrogate = prepare_head(site, &mut head, times);
+        set_length(&mut head, length);
+        head.headers.remove(TRAILER);
+        head.headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
+        let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
+        let (size, mark) =
+            (site.ranges.slice_size, PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone()));
+        let entry =
+            NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
+        let run = SliceRun::new(CacheObject::clone(&entry), size, first.slices, &leader.flight);
+        // Before the head is visible, so that no client starts a second run.
+        core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
+        let task = RunTask { context: context.clone(), key: key.clone(), run };
+        let object = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
+        core.edge.collapse.clear_uncacheable(key);
+        leader.flight.complete(FetchResult::Sliced { object, status: first.status });
+        drop(core.tasks.spawn(task.receive_slices(slice_head, RunBody::new(first.body, 0), true)));
+    }
+}
+
+/// An upstream body that is read in chunks of a given size.
+pub(crate) struct RunBody {
+    body: UpstreamBody,
+    unread: Bytes,
+    /// Bytes before the first slice, if upstream has ignored `Range`.
+    skip: u64,
+}
+
+impl RunBody {
+    pub(crate) const fn new(body: UpstreamBody, skip: u64) -> Self {
+        Self { body, unread: Bytes::new(), skip }
+    }
+
+    /// Up to `max` bytes; none while it skips.
+    async fn read_chunk(&mut self, max: u64) -> Result<Bytes, BodyError> {
+        if self.unread.is_empty() {
+            let frame = self.body.frame().await.ok_or(BodyError::Incomplete)??;
+            self.unread = frame.into_data().unwrap_or_default();
+        }
+        let limit =
+            |bytes: &Bytes, max: u64| bytes.len().min(usize::try_from(max).unwrap_or(usize::MAX));
+        let skipped = limit(&self.unread, self.skip);
+        self.unread.advance(skipped);
+        self.skip -= skipped as u64;
+        Ok(self.unread.split_to(limit(&self.unread, max)))
+    }
+}
+
+/// The owner of a listed run. Dropping it ends the run.
+pub(crate) struct RunTask {
+    pub(crate) context: RequestContext,
+    /// The key of the file.
+    pub(crate) key: CacheKey,
+    pub(crate) run: Arc<SliceRun>,
+}
+
+impl Drop for RunTask {
+    fn drop(&mut self) {
+        let runs = &self.context.core.edge.collapse.runs;
+        runs.update(&self.key, |runs| runs.retain(|run| !Arc::ptr_eq(run, &self.run)));
+        self.run.close(None);
+    }
+}
+
+impl RunTask {
+    /// After its last client has left, a run continues only if its rest is within `cache.finish_abandoned`.
+    pub(crate) async fn receive_slices(self, head: SliceHead, mut body: RunBody, may_store: bool) {
+        let (run, edge) = (&self.run, &self.context.core.edge);
+        let vary = Arc::new(head.head.vary.clone());
+        while let Some(index) = run.remaining().next() {
+            let rest = (run.remaining().end - index).saturating_mul(run.slice_size);
+            if !run.wait_for_demand().await && rest > edge.settings().cache.finish_abandoned.get() {
+                return;
+            }
+            let length = run.slice_size.min(run.object.body().len() - index * run.slice_size);
+            if let Some(disk) = &edge.disk {
+                // Evicted slices use `cache.in_flight` until they are written.
+                disk.wait_for_writer(|| edge.memory.can_reserve(length) || disk.queued_bytes() == 0)
+                    .await;
+            }
+            let shared = SharedBody::new(&edge.memory, length, Some(length));
+            let _end_guard = EndGuard(&shared);
+            if shared.is_spilled() {
+                run.set_end(index + 1); // its reader could hold up all other clients
+            }
+            run.begin_slice(&shared, &vary);
+            if let Err(error) = self.fill_slice(&shared, &mut body, length).await {
+                debug!(%error, key = %self.key, index, "slice incomplete");
+                run.close(None);
+                return shared.end(Err(error));
+            }
+            if may_store {
+                self.store_slice(&head, index, &shared).await;
+            }
+            run.finish_slice();
+            shared.end(Ok(()));
+        }
+        if body.body.size_hint().exact().is_none() {
+            drop(body.body.frame().await); // the last chunk, after which the connection can be reused
+        }
+    }
+
+    async fn fill_slice(
+        &self,
+        shared: &SharedBody,
+        body: &mut RunBody,
+        length: u64,
+    ) -> Result<(), BodyError> {
+        while shared.received() < length {
+            let chunk = body.read_chunk(length - shared.received()).await?;
+            let has_client = if chunk.is_empty() {
+                body.skip == 0 || shared.reader_count() > 0 || self.run.flight.has_waiters()
+            } else {
+                shared.push(chunk) == PushResult::Buffered || shared.wait_for_capacity().await
+            };
+            if !has_client {
+                return Err(BodyError::Abandoned);
+            }
+        }
+        Ok(())
+    }
+
+    async fn store_slice(&self, head: &SliceHead, index: u64, shared: &SharedBody) {
+        let RequestContext { core, client, .. } = &self.context;
+        let Some(chunks) = shared.all_chunks() else { return };
+        let body = StoredBody::compact(&chunks, &core.edge.memory).await;
+        drop(chunks);
+        shared.switch_to_stored(body.chunks());
+        let key = self.key.for_slice(self.run.slice_size, index);
+        let mark = PurgeMark::new(self.run.flight.fill_stamp(), head.tags.clone());
+        let slice = NewEntry::new(&key, head.head.clone(), &head.surrogate, body, mark);
+        if let Some(disk) = core.edge.disk.as_ref().filter(|_| !head.head.memory_only) {
+            // A file that arrives faster than the disk writes would be evicted before a retry.
+            disk.wait_for_writer(|| disk.has_short_queue()).await;
+        }
+        core.edge.store.commit(self.run.flight.ticket(), slice, &client.headers);
+    }
+}

@@ -1,0 +1,83 @@
+//! Turns a received head and body into a cached response.
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use meridian_edge_http::http1::writer::set_content_length;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::lookup::has_header;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
+use meridian_edge_semantics::verdict::Storable;
+use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::NewEntry;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::respond::negotiate::init_encodings;
+use crate::site::Site;
+
+/// Purge tags and surrogate directives: these are for the edge, not for clients.
+const SURROGATE_HEADERS: [HeaderName; 5] = [
+    HeaderName::from_static("surrogate-key"),
+    HeaderName::from_static("cache-tag"),
+    HeaderName::from_static("xkey"),
+    HeaderName::from_static("x-cache-tags"),
+    SURROGATE_CONTROL,
+];
+
+/// The headers for the edge that a response of `site` may have.
+pub(super) fn list_surrogate_headers(
+    site: &Site,
+    kinds: HeaderKinds,
+) -> impl Iterator<Item = HeaderName> {
+    let standard = kinds.contains(HeaderKinds::SURROGATE).then(|| SURROGATE_HEADERS.into_iter());
+    standard.into_iter().flatten().chain(site.tag_headers.iter().cloned())
+}
+
+/// Prepares a head for caching, and returns its surrogate headers, which are not for clients.
+pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeTimes) -> HeaderMap {
+    let mut surrogate = HeaderMap::new();
+    let kinds = HeaderKinds::classify(&head.headers);
+    for name in list_surrogate_headers(site, kinds) {
+        for value in head.headers.get_all(&name) {
+            surrogate.append(name.clone(), value.clone());
+        }
+        if !site.expose_surrogate_headers {
+            head.headers.remove(&name);
+        }
+    }
+    if !kinds.contains(HeaderKinds::DATE) {
+        // RFC 9110 §6.6.1: a cache adds a missing Date.
+        let date = httpdate::fmt_http_date(times.received.wall);
+        if let Ok(date) = HeaderValue::from_str(&date) {
+            head.headers.insert(header::DATE, date);
+        }
+    }
+    surrogate
+}
+
+/// A status without a body must not have a length (RFC 9110 §8.6).
+pub(crate) fn set_length(head: &mut StoredHead, length: u64) {
+    if head.status == StatusCode::NO_CONTENT {
+        head.headers.remove(header::CONTENT_LENGTH);
+    } else {
+        set_content_length(&mut head.headers, length);
+    }
+}
+
+/// Builds the cache entry for a complete response.
+pub(crate) fn build_entry(
+    site: &Site,
+    key: &CacheKey,
+    mut head: Storable,
+    surrogate: &HeaderMap,
+    body: StoredBody,
+    mark: PurgeMark,
+) -> NewEntry {
+    set_length(&mut head, body.len());
+    if has_header(&head.headers, &header::TRAILER) {
+        head.headers.remove(header::TRAILER); // stored responses have no trailers
+    }
+    let encodings = init_encodings(site, key, &mut head, &body);
+    NewEntry::new(key, head, surrogate, body, mark).with_encodings(encodings)
+}

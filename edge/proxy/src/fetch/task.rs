@@ -1,0 +1,163 @@
+//! The task of a fetch, up to the response head.
+//!
+//! It continues when the client that started it leaves, and reports its result to all waiting
+//! requests.
+
+use http::header::{LAST_MODIFIED, RANGE};
+use http::{Method, Response, StatusCode};
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::collapse::LeaderGuard;
+use crate::collapse::flight::FetchResult;
+use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::diagnosis::record_removal;
+use crate::fetch::fallback::has_stale_fallback;
+use crate::fetch::priority::Priority;
+use crate::fetch::request_head::Purpose;
+use crate::fetch::resume::send_upstream;
+use crate::state::request_context::RequestContext;
+
+/// A fetch that clients may share.
+pub(crate) struct Fetch {
+    /// From the request that started it.
+    pub(crate) context: RequestContext,
+    /// The key of the complete response, even if only a range is fetched.
+    pub(crate) key: CacheKey,
+    pub(crate) forward: Forward<CacheObject>,
+    pub(crate) leader: LeaderGuard,
+}
+
+/// A response head.
+pub(crate) struct ReceivedHead<'t> {
+    pub(crate) reply: UpstreamResponse,
+    /// The stored response whose validators were sent.
+    pub(crate) validated: Option<&'t CacheObject>,
+    pub(crate) times: ExchangeTimes,
+}
+
+impl Fetch {
+    /// Sends the request, with the validators of the cached response if there is one. If a 304
+    /// confirms a different response, repeats it without validators. `None`: the fetch has failed.
+    pub(crate) fn send_request<'t>(
+        &'t self,
+        purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
+    ) -> impl Future<Output = Option<ReceivedHead<'t>>> {
+        self.leader.flight.backdate(self.context.site.retired.get());
+        self.send_without_backdating(purpose)
+    }
+
+    /// For further slices, which clients reach only through the head of their file. If they arrived purged, a long
+    /// download would fetch each run many times.
+    pub(crate) async fn send_without_backdating<'t>(
+        &'t self,
+        purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
+    ) -> Option<ReceivedHead<'t>> {
+        let RequestContext { core, client, .. } = &self.context;
+        self.leader.flight.set_ticket(|| core.issue_ticket(&self.key));
+        self.leader.flight.set_leader_vary(&self.forward);
+        record_removal(&self.context, &self.key, &self.forward);
+        // Read after the flight has taken its stamp.
+        let sent = core.now();
+        let mut validated = self.forward.validate.as_ref().filter(|stored| {
+            let takes_conditions = client.method == Method::GET && !client.is_signed();
+            // A 304 would restore a response that was purged since the lookup.
+            let purge_state = core.edge.store.purge_state(self.key.as_str(), stored);
+            takes_conditions && purge_state != PurgeState::Purged && may_confirm(&self.context, stored)
+        });
+        let priority =
+            Priority::for_flight(&self.leader, has_stale_fallback(&self.context, &self.key, &self.forward));
+        let send = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
+        let mut reply = send(purpose(validated)).await;
+        if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
+            && response.status() == StatusCode::NOT_MODIFIED
+            && !stored.head().validators.is_confirmed_by(response.headers())
+        {
+            validated = None;
+            reply = send(purpose(None)).await;
+        }
+        match reply {
+            Ok(reply) => {
+                let times = reply.times(sent, core.now());
+                Some(ReceivedHead { reply, validated, times })
+            }
+            Err(error) => {
+                self.fail(error);
+                None
+            }
+        }
+    }
+
+    fn fail(&self, error: FetchError) {
+        let flight = &self.leader.flight;
+        if let FetchError::Cancelled = error {
+            return flight.complete(FetchResult::Cancelled);
+        }
+        if error.is_persistent() {
+            self.remember_failure();
+        }
+        flight.complete(FetchResult::Failed(error.into()));
+    }
+
+    /// Lets requests within `failure_ttl` share the failure that the fetch is about to report.
+    pub(super) fn remember_failure(&self) {
+        remember_failure(&self.context, &self.leader);
+    }
+
+    /// The same for a 5xx, unless it may concern only one user.
+    pub(crate) fn remember_server_error<B>(&self, response: &Response<B>) {
+        if is_failure(response) && self.context.identity().is_anonymous() {
+            self.remember_failure();
+        }
+    }
+}
+
+/// Whether this request may confirm `stored`. After a withdrawal, a 304 to a logged-in client says nothing about others.
+pub(super) fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
+    !stored.is_withdrawn()
+        || context.identity().is_anonymous()
+        || stored.head().vary.has_credential()
+}
+
+/// Whether a response shows that its URL fails. A 5xx with `Last-Modified` is a document, which must not be reused
+/// without a TTL (RFC 9111 §4.2.2), and the meaning of an undefined status is unknown.
+fn is_failure<B>(response: &Response<B>) -> bool {
+    let status = response.status();
+    status.is_server_error()
+        && status.canonical_reason().is_some()
+        && !response.headers().contains_key(LAST_MODIFIED)
+}
+
+fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
+    let RequestContext { core, site, .. } = context;
+    if site.resilience.failure_ttl.is_zero() {
+        return;
+    }
+    let (collapse, now) = (&core.edge.collapse, core.mono());
+    leader.flight.set_failure_expiry(now + site.resilience.failure_ttl);
+    if collapse.is_uncacheable(leader.key(), now)
+        && context.identity().is_anonymous()
+        && !core.is_rehearsal()
+    {
+        collapse.share_failure(leader);
+    }
+}
+
+/// Remembers the 5xx of a GET that was forwarded with its own validators, because its URL is uncacheable.
+pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, reply: &UpstreamResponse) {
+    let RequestContext { core, client, .. } = context;
+    let status = reply.response.status();
+    // With these, the origin may have failed for this request only.
+    let is_special = || client.has_override() || client.headers.contains_key(RANGE);
+    if is_failure(&reply.response) && client.method == Method::GET && !is_special() {
+        let leader = core.edge.collapse.lead_uncollapsed(key, core.mono());
+        remember_failure(context, &leader);
+        let upstream = reply.upstream.name.as_str().into();
+        leader.flight.complete(FetchResult::ServerError { upstream, status });
+    }
+}

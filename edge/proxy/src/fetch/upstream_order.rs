@@ -1,0 +1,106 @@
+//! The order in which a request tries shields and origins.
+
+use std::io;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::pin_key::PinKey;
+use meridian_edge_upstream::resilience::load_balancing::{Candidate, rank_origins};
+use meridian_edge_upstream::shields::Shields;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::login::Login;
+use crate::fetch::affinity::is_chosen;
+use crate::fetch::request_head::{Condition, Purpose};
+use crate::site::Site;
+use crate::state::Core;
+
+/// Most sites have so few upstreams that this needs no allocation.
+pub(super) type UpstreamOrder<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
+
+/// Shields and origins in the order of the attempts.
+pub(super) fn order_upstreams<'a>(
+    core: &Core,
+    shields: &'a Shields,
+    site: &'a Site,
+    client: &ClientRequest,
+    withheld: &WithheldHeaders,
+    purpose: Purpose<'_>,
+) -> UpstreamOrder<'a> {
+    let mut origins = order_origins(core, site, client);
+    let excluded = match purpose {
+        Purpose::Part(_, Condition::IfUnchanged(_, excluded)) => excluded,
+        _ => &[],
+    };
+    if !excluded.is_empty() {
+        origins.retain(|origin| !excluded.contains(&origin.name));
+    }
+    if site.config.affinity_cookie.is_some() {
+        let is_preferred = |origin: &Upstream| {
+            origin.guard.is_up(core.mono()) && is_chosen(site, client, withheld, origin)
+        };
+        origins.sort_by_cached_key(|origin| !is_preferred(origin));
+    }
+    if let Some(key) = pin_key(site, client, purpose) {
+        origins.sort_by_key(|origin| !origin.pinned.contains(&key));
+    }
+    if core.is_rehearsal() {
+        origins.clear();
+        if purpose.is_shared() || !client.method.is_safe() {
+            return origins; // a shield's response would change the cache
+        }
+    }
+    // A request from another edge only goes to origins; tunnels and logins do not use shields.
+    let is_direct =
+        !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
+    // A shield outside the rollout would apply the old rules, origins and cache keys.
+    let is_in_rollout = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
+    if shields.is_empty() || !site.shielded || is_in_rollout || client.child.is_some() || is_direct {
+        return origins;
+    }
+    shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
+}
+
+/// The error of a request without any upstream. If its site has an origin, it is a rehearsal.
+pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchError {
+    match site.origins_for(client.matched).first() {
+        Some(origin) => FetchError::ConnectionRefused {
+            upstream: origin.name.clone(),
+            source: io::Error::other("outage rehearsal"),
+        },
+        None => FetchError::HttpRequestError { reason: "the site has no origin" },
+    }
+}
+
+/// The key of the client's pinned connections. A response that others may get never comes over one.
+pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>) -> Option<PinKey> {
+    match &client.login {
+        Some(Login::Pinned(owner)) if !purpose.is_shared() => Some(PinKey::new(owner, &site.name)),
+        Some(Login::Pinned(_) | Login::Unpinned) | None => None,
+    }
+}
+
+/// The origins of `site` in the order of the attempts.
+fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> UpstreamOrder<'a> {
+    let all = site.origins_for(client.matched);
+    if all.len() < 2 {
+        return all.iter().collect();
+    }
+    let now = core.mono();
+    let candidate = |is_backup, upstream: &Arc<Upstream>| Candidate {
+        is_up: upstream.guard.is_up(now),
+        is_backup,
+        weight: upstream.weight,
+        load: upstream.bulkhead.in_flight().saturating_add(upstream.bulkhead.waiting()),
+        latency: upstream.guard.latency(0.5),
+    };
+    let numbered = all.iter().enumerate();
+    let candidates =
+        numbered.map(|(index, upstream)| candidate(index >= site.resilience.primary_count, upstream));
+    let candidates: Vec<_> = candidates.collect();
+    let order = rank_origins(&candidates, site.resilience.balancing, [rand::random(), rand::random()]);
+    order.into_iter().filter_map(|index| all.get(index)).collect()
+}

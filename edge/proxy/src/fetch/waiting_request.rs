@@ -1,0 +1,466 @@
+//! A request that waits for a shared fetch, and what it gets: the fetched response, a stale one
+//! instead of an error, or nothing.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{Response, StatusCode, header};
+use tokio::time::{timeout, timeout_at};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::validate::has_range_condition;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_upstream::stale_timeout::StaleTimeout;
+
+use crate::collapse::flight::{FetchResult, Flight, ArrivingResponse, WaiterGuard};
+use crate::collapse::inline_fetch::InlineFetch;
+use crate::downstream::body::Body;
+use crate::fetch::{self, last_resort};
+use crate::fetch::fallback::find_fallback;
+use crate::functions::cache_sources::STALE;
+use crate::respond::{self, shield_headers};
+use crate::respond::control_lag_policy::ControlLagPolicy;
+use crate::respond::from_store::repeat_lookup;
+use crate::site::fallback::Fallback;
+use crate::site::outcome::Outcome;
+use crate::state::request_context::RequestContext;
+
+/// The reason for a stale response: the origin takes too long.
+const SLOW: &str = "slow-upstream";
+/// The reason for a stale response: the origin is not available.
+const BREAKER_OPEN: &str = "breaker-open";
+
+/// The response started but was incomplete.
+const INCOMPLETE: &str = "http_response_incomplete";
+
+/// A response replaces a stale one only after this much of its body has arrived, or all of it: an
+/// origin that sends its head at once and then hardly anything is slow, too. A distant origin sends
+/// this much together with the head (RFC 6928: initially ten segments).
+const MIN_FIRST_BYTES: u64 = 8 << 10;
+
+/// Additional time for a fetch that ends with its client's deadline to report the reason.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
+/// that.
+async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
+    let result = flight.wait_for_result().await;
+    match &result {
+        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => None,
+        _ => Some(result),
+    }
+}
+
+/// A request that waits for a flight, as its leader or as a follower.
+pub(crate) struct Waiter<'a> {
+    pub(crate) context: &'a RequestContext,
+    pub(crate) key: &'a CacheKey,
+    pub(crate) forward: &'a Forward<CacheObject>,
+    pub(crate) required: RequiredEpoch,
+    pub(crate) is_leader: bool,
+    /// The restrictions while purges may be missing.
+    pub(crate) lag_policy: &'a ControlLagPolicy,
+}
+
+impl Waiter<'_> {
+    /// Waits for the fetch and takes its response. `None`: the response is not for this request.
+    pub(crate) async fn wait_for_response(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
+        let result = match self.wait_for_result(guard).await {
+            Ok(result) => result,
+            Err(response) => return Some(response),
+        };
+        if matches!(result, FetchResult::AlreadyCached | FetchResult::Cancelled)
+            && let Ok(response) = repeat_lookup(self.context, self.key)
+        {
+            return Some(response);
+        }
+        self.serve_result(guard, result)
+    }
+
+    /// Like `wait_for_response`, for a leader that polls its fetch inline.
+    pub(crate) async fn run_inline(
+        &self,
+        guard: &WaiterGuard,
+        inline: InlineFetch<'_>,
+    ) -> Option<Response<Body>> {
+        let running = inline.run_until_result(guard);
+        let has_limit = has_earlier_deadline(self.context, guard.started_at());
+        let outcome =
+            if has_limit { Ok(running.await) } else { with_deadline(self.context, running).await };
+        match outcome {
+            Ok(result) => self.serve_result(guard, result),
+            Err(error) => self.serve_result(guard, FetchResult::Failed(Arc::new(error))),
+        }
+    }
+
+    /// The result of `flight`. If the client's timeout expires first, returns a stale response or a
+    /// timeout error. The fetch continues.
+    pub(crate) async fn wait_for_result(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
+        let has_stale = || self.find_fallback(FallbackCause::Slow).is_some();
+        if let Some(stale_after) =
+            self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
+        {
+            let result =
+                self.with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight)).await;
+            let reason = match result {
+                Some(Some(result)) => return Ok(result),
+                Some(None) => INCOMPLETE,
+                None => SLOW,
+            };
+            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(reason)) {
+                return Err(stale);
+            }
+        }
+        self.with_deadline(flight.wait_for_result())
+            .await
+            .map_err(|error| self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error)))
+    }
+
+    /// The result of `waiting`, or `None` once a client with a stale fallback should stop waiting
+    /// for a request sent at `since`.
+    pub(crate) async fn with_stale_timeout<T>(
+        &self,
+        stale_after: Duration,
+        since: Instant,
+        waiting: impl Future<Output = T>,
+    ) -> Option<T> {
+        let stale_timeout = StaleTimeout(self.context.site.origins_for(self.context.client.matched));
+        let mut waiting = pin!(waiting);
+        let remaining = |limit: Duration| {
+            limit.saturating_sub(self.context.core.mono().saturating_duration_since(since))
+        };
+        if let Ok(done) = timeout(remaining(stale_timeout.first_wait(stale_after)), waiting.as_mut()).await {
+            return Some(done);
+        }
+        if !stale_timeout.is_silent(since)
+            && let Ok(done) = timeout(remaining(stale_after), waiting).await
+        {
+            return Some(done);
+        }
+        stale_timeout.record_timeout(since);
+        None
+    }
+
+    /// The result of `waiting` within the client's deadline.
+    ///
+    /// # Errors
+    /// If the deadline passes.
+    pub(crate) async fn with_deadline<T>(
+        &self,
+        waiting: impl Future<Output = T>,
+    ) -> Result<T, FetchError> {
+        with_deadline(self.context, waiting).await
+    }
+
+    /// The result of `sending`, or a stale response if that may replace a slow one.
+    pub(crate) async fn wait_or_serve_stale<T>(
+        &self,
+        sending: impl Future<Output = T>,
+    ) -> Result<T, Response<Body>> {
+        let mut sending = pin!(sending);
+        if let Some(stale_after) = self.context.site.resilience.serve_stale_after {
+            let since = self.context.core.mono();
+            if let Some(output) = self.with_stale_timeout(stale_after, since, sending.as_mut()).await {
+                return Ok(output);
+            }
+            if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(SLOW)) {
+                return Err(stale);
+            }
+        }
+        Ok(sending.await)
+    }
+
+    /// The stale response that may replace an error.
+    pub(crate) fn stale_for_error(&self, error: &FetchError) -> Option<Response<Body>> {
+        let is_open = matches!(*error, FetchError::DestinationUnavailable { .. });
+        let detail = if is_open { BREAKER_OPEN } else { error.token() };
+        self.serve_fallback(FallbackCause::Disconnected, None, Some(detail))
+    }
+
+    /// The stale response that may replace a response with this status.
+    pub(crate) fn stale_for_status(&self, status: StatusCode) -> Option<Response<Body>> {
+        if !status.is_server_error() {
+            return None;
+        }
+        self.serve_fallback(FallbackCause::ServerError, Some(status), None)
+    }
+
+    /// The response for this request; `None` if the result is not for it.
+    pub(crate) fn serve_result(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
+        let mut response = match result {
+            FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
+            FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
+            FetchResult::Validated(stored)
+                if flight.can_serve(
+                    &stored.head().vary,
+                    &self.context.client.headers,
+                    self.forward,
+                ) =>
+            {
+                self.serve_validated(flight, &stored, true)
+            }
+            FetchResult::ValidatedForLeader(stored) if self.is_leader => {
+                self.serve_validated(flight, &stored, false)
+            }
+            FetchResult::Validated(_)
+            | FetchResult::ValidatedForLeader(_)
+            | FetchResult::AlreadyCached
+            | FetchResult::Cancelled
+            | FetchResult::Sliced { .. } => None,
+            FetchResult::Private => return self.serve_private(flight),
+            FetchResult::ServerError { upstream, status } => {
+                return self.stale_for_status(status).or_else(|| self.serve_private(flight)).or_else(|| {
+                    let upstream = upstream.to_string();
+                    Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
+                });
+            }
+            FetchResult::Failed(error) => {
+                return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
+            }
+        }?;
+        if self.is_leader {
+            flight.add_personal_headers(response.headers_mut());
+        }
+        Some(response)
+    }
+
+    fn serve_validated(
+        &self,
+        flight: &Flight,
+        stored: &CacheObject,
+        is_stored: bool,
+    ) -> Option<Response<Body>> {
+        if !respond::can_satisfy(&self.context.view(), stored)
+            || !self.may_share(flight, stored.mark().tags())
+        {
+            return None;
+        }
+        let now = self.context.core.now();
+        let status = CacheStatus {
+            fwd_status: Some(StatusCode::NOT_MODIFIED),
+            ttl: is_stored.then(|| stored.head().ttl(now)),
+            stored: is_stored, // also for followers: they got this response
+            detail: flight.not_stored.get().map(|reason| reason.0).or(self.lag_policy.detail()),
+            ..self.cache_status()
+        };
+        Some(self.finish_response(self.serve_cached(stored, now, &status)))
+    }
+
+    fn serve_arriving(&self, flight: &Flight, arriving: &ArrivingResponse) -> Option<Response<Body>> {
+        if !flight.can_serve(&arriving.head.vary, &self.context.client.headers, self.forward)
+            || !self.may_share(flight, &arriving.tags)
+        {
+            return None;
+        }
+        let reader = arriving.body.new_reader()?;
+        if let Some(shadow) = &self.context.client.shadow {
+            shadow.set_shared(&arriving.head, &arriving.surrogate);
+        }
+        let now = self.context.core.now();
+        let status = CacheStatus {
+            fwd_status: Some(match arriving.part {
+                Some(_) => StatusCode::PARTIAL_CONTENT,
+                None => arriving.head.status,
+            }),
+            ttl: Some(arriving.head.ttl(now)),
+            stored: true, // also for followers: they got this response
+            ..self.cache_status()
+        };
+        let age = arriving.head.current_age(now);
+        let (request, client) = (self.context.view(), &*self.context.client);
+        let lines = arriving.header_lines.as_ref().filter(|_| !arriving.has_encodings);
+        let head =
+            lines.map(|lines| respond::write_head(client, &arriving.head, lines, 0, age, &status));
+        let mut response = match head.flatten() {
+            Some(head) => Response::new(Body::arriving(reader, arriving.length, None).with_head(head)),
+            None => respond::from_arriving(&request, arriving, reader, age, &status),
+        };
+        if let Some(child) = &client.child {
+            shield_headers::add_for_fetched(child, &arriving.head, &arriving.surrogate, &mut response);
+        }
+        Some(self.finish_response(response))
+    }
+
+    fn serve_complete(&self, flight: &Flight, stored: &CacheObject) -> Option<Response<Body>> {
+        let RequestContext { core, client, .. } = self.context;
+        let head = stored.head();
+        if !flight.can_serve(&head.vary, &client.headers, self.forward)
+            || !self.may_share(flight, stored.mark().tags())
+        {
+            return None;
+        }
+        if let Some(shadow) = &client.shadow {
+            shadow.set_stored(stored);
+        }
+        let age = head.current_age(core.now());
+        let ttl = Some(head.ttl_at(age));
+        let status =
+            CacheStatus { fwd_status: Some(head.status), ttl, stored: true, ..self.cache_status() };
+        let mut response = respond::from_complete(client, stored, age, &status);
+        if let Some(child) = &client.child {
+            shield_headers::add_for_fetched(child, head, &stored.surrogate(), &mut response);
+        }
+        Some(self.finish_response(response))
+    }
+
+    /// Whether the fetch started after every matching purge that was applied before this request
+    /// arrived, and after every withdrawal. The tags of the response are known now.
+    pub(crate) fn may_share(&self, flight: &Flight, tags: &Tags) -> bool {
+        let epochs = &self.context.core.edge.epochs;
+        let resource = || self.key.resource();
+        if let Some(sources) = self.context.client.cache_sources() {
+            sources.add_tags(tags);
+        }
+        // A response through a shield may be older than a fetch of this edge. It may still be
+        // served if only a soft purge has made it stale.
+        let may_follow = || {
+            epochs.may_share(self.required, flight.stamp(), &resource(), tags)
+                && !flight.ticket().is_void()
+        };
+        (self.is_leader || may_follow())
+            && (!flight.is_older_than_fetch() || flight.fill_stamp() >= epochs.newest(&resource(), tags).hard)
+    }
+
+    fn cache_status(&self) -> CacheStatus<'_> {
+        CacheStatus {
+            fwd: Some(self.forward.reason),
+            collapsed: !self.is_leader,
+            detail: self.lag_policy.detail(),
+            ..self.context.site.cache_status(&self.context.core.edge.name, Some(self.key.as_str()))
+        }
+    }
+
+    fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
+        self.context.rewrite_shared_links(&mut response);
+        let outcome =
+            if self.is_leader { Outcome::Forwarded(self.forward.reason) } else { Outcome::Collapsed };
+        self.context.count_response(outcome, response)
+    }
+
+    /// A response for the leader only, if the leader can use it.
+    fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
+        let response = if self.is_leader {
+            flight.take_private_response()?
+        } else {
+            return None;
+        };
+        let is_full = response.status() == StatusCode::OK;
+        if is_full && self.context.client.headers.contains_key(header::RANGE) {
+            // The fetch was for the whole response, which turned out not to be shareable. The range
+            // for this client needs its own fetch.
+            return None;
+        }
+        let is_range_status = [StatusCode::PARTIAL_CONTENT, StatusCode::RANGE_NOT_SATISFIABLE]
+            .contains(&response.status());
+        let request = self.context.view();
+        if is_range_status && has_range_condition(request.method, request.headers) {
+            return None; // the origin has not seen the client's conditions
+        }
+        let reason = flight.not_stored.get().map(|reason| reason.0);
+        let code = Some(response.status());
+        let detail = reason.or(self.lag_policy.detail());
+        let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
+        let child = self.context.client.child.as_deref();
+        let response =
+            fetch::prepare_for_client(&self.context.site, self.context.client.matched, child, response);
+        let RequestContext { site, client, .. } = self.context;
+        Some(self.finish_response(respond::from_upstream(site, client, response, &status)))
+    }
+
+    /// The cached response that may replace `failure`, if it has all that the request needs.
+    fn find_fallback(&self, failure: FallbackCause) -> Option<Fallback> {
+        let fallback = find_fallback(self.context, self.key, self.forward, failure)?;
+        respond::can_satisfy(&self.context.view(), fallback.stored()).then_some(fallback)
+    }
+
+    fn serve_fallback(
+        &self,
+        failure: FallbackCause,
+        code: Option<StatusCode>,
+        detail: Option<&str>,
+    ) -> Option<Response<Body>> {
+        let fallback = self.find_fallback(failure)?;
+        let RequestContext { core, site, client, .. } = self.context;
+        let (stored, now) = (fallback.stored(), core.now());
+        let ttl = Some(stored.head().ttl(now));
+        if let Some(sources) = client.cache_sources() {
+            sources.forbid_puts(STALE);
+        }
+        if fallback.is_last_resort() {
+            let (ttl, detail) = (ttl.min(Some(0)), Some(NotStoredReason::LAST_RESORT.0));
+            let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
+            core.count_stale(site);
+            return Some(self.finish_response(last_resort::serve_copy(self.context, stored, &status)));
+        }
+        if detail == Some(BREAKER_OPEN) {
+            // No request was forwarded.
+            let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
+            let status = CacheStatus { hit: true, ttl, detail, ..status };
+            let mut response = self.serve_cached(stored, now, &status);
+            self.context.rewrite_shared_links(&mut response);
+            return Some(core.count_response(site, Outcome::HitStale, response));
+        }
+        let detail = self.lag_policy.detail().or(detail);
+        let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
+        core.count_stale(site);
+        Some(self.finish_response(self.serve_cached(stored, now, &status)))
+    }
+
+    fn serve_cached(&self, stored: &CacheObject, now: Now, status: &CacheStatus<'_>) -> Response<Body> {
+        let (core, age) = (&self.context.core, stored.head().current_age(now));
+        let mut response = respond::from_stored(
+            core,
+            &self.context.site,
+            &self.context.view(),
+            stored,
+            age,
+            status,
+        );
+        let child = self.context.client.child.as_deref();
+        shield_headers::add_for_cached(core, child, self.key.as_str(), stored, &mut response);
+        response
+    }
+
+    fn serve_error(&self, error: &FetchError) -> Response<Body> {
+        let status = self.cache_status();
+        let name = &self.context.core.edge.name;
+        self.finish_response(respond::upstream_error(name, &self.context.client, error, &status))
+    }
+}
+
+/// Whether a fetch that started at `started_at` reaches its own deadline before the client's,
+/// whichever upstream it uses.
+fn has_earlier_deadline(context: &RequestContext, started_at: Instant) -> bool {
+    let RequestContext { core, site, client, .. } = context;
+    let [first, others @ ..] = site.origins_for(client.matched) else { return false };
+    others.iter().all(|other| other.limits.total <= first.limits.total)
+        && client.child.is_none()
+        && core.edge.settings().shields.is_empty()
+        && started_at <= client.received_at + GRACE
+}
+
+/// The result of `waiting` within the client's deadline.
+///
+/// # Errors
+/// If the deadline passes.
+pub(crate) async fn with_deadline<T>(
+    context: &RequestContext,
+    waiting: impl Future<Output = T>,
+) -> Result<T, FetchError> {
+    let RequestContext { site, client, .. } = context;
+    let Some(origin) = site.origins_for(client.matched).first() else { return Ok(waiting.await) };
+    let limit = origin.limits.total.min(site.resilience.total_timeout);
+    let end = client.received_at + (limit + GRACE).min(client.child_timeout());
+    let limit = limit.min(client.child_timeout());
+    timeout_at(end.into(), waiting).await.map_err(|_elapsed| {
+        let upstream = origin.name.clone();
+        FetchError::HttpResponseTimeout { upstream, limit }
+    })
+}

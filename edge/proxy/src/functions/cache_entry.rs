@@ -1,0 +1,67 @@
+//! Which parts of a response the Cache API stores, and its messages when it stores nothing.
+
+use std::time::Duration;
+
+use http::header::{ACCEPT_ENCODING, AGE, HeaderMap};
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::policy::{Policy, RuleOverrides};
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_upstream::shield_protocol::remove_internal;
+
+/// The TTL of a response that has none, as on other platforms.
+const DEFAULT_TTL: Duration = Duration::from_secs(7_200);
+const MAX_HEADER_SIZE: usize = 32 << 10;
+
+/// The request headers that select a variant. Entries are decoded, so encodings do not.
+pub(crate) fn remove_encodings(mut request: HeaderMap) -> HeaderMap {
+    request.remove(ACCEPT_ENCODING);
+    request
+}
+
+/// The response headers that `cache.put()` may store.
+///
+/// # Errors
+/// If they are too large.
+pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, &'static str> {
+    let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if size > MAX_HEADER_SIZE {
+        return Err("its headers exceed 32KiB");
+    }
+    remove_hop_by_hop(&mut headers);
+    remove_internal(&mut headers);
+    for name in [AGE.as_str(), "date", "cache-status"] {
+        headers.remove(name); // these describe an earlier fetch
+    }
+    Ok(headers)
+}
+
+/// The policy for entries at a site. Of its rules, only `bypass` applies.
+pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
+    Policy {
+        default_lifetime: site_policy.default_lifetime.or(Some(DEFAULT_TTL)),
+        store_set_cookie: false,
+        // The disk does not keep the tags that an entry inherits.
+        overrides: RuleOverrides { bypass, memory_only: true, ..RuleOverrides::default() },
+        ..site_policy.clone()
+    }
+}
+
+/// The reason for the function's log.
+pub(crate) fn explain_rejection(reason: NotStorable, policy: &Policy) -> &'static str {
+    match reason {
+        NotStorable::Rule => "a rule bypasses the cache",
+        NotStorable::NoLifetime | NotStorable::NoValidator => "it is not fresh",
+        NotStorable::Cookie | NotStorable::IdentityHeader if policy.store_with_identity => {
+            "the client has cookies or credentials, and the response has no max-age"
+        }
+        NotStorable::Cookie | NotStorable::IdentityHeader => {
+            "the client has cookies or credentials, and store_with_cookies is false"
+        }
+        reason => reason.token(),
+    }
+}
+
+/// The warning for a `cache.put()` without effect.
+pub(crate) fn format_put_warning(reason: &str) -> String {
+    format!("cache.put() did not cache the response: {reason}")
+}

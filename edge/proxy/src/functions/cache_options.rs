@@ -1,0 +1,148 @@
+//! The options `cf` and `cache` of a `fetch()`.
+//!
+//! They are part of the cache key, so they never change what a request without them gets.
+
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use http::{HeaderValue, Method, StatusCode};
+use serde_json::{Map, Value};
+use meridian_control_wire::tag::normalize_tag;
+use meridian_edge_function::call::FunctionRequest;
+use meridian_edge_semantics::policy::RuleOverrides;
+use meridian_edge_semantics::storable::NotStorable;
+
+/// The max size of `cf` as JSON.
+const MAX_SIZE: usize = 16 << 10;
+/// The properties of `request.cf`, which scripts pass on together with their options.
+const REQUEST_PROPERTIES: [&str; 6] =
+    ["colo", "continent", "country", "httpProtocol", "isEUCountry", "tlsVersion"];
+
+/// `None`: do not cache.
+type Ttl = Option<Duration>;
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct CacheOptions {
+    /// Replaces the query, and the headers that the function has set, in the key.
+    pub(crate) key: Option<String>,
+    /// The first one that matches applies.
+    ttls: Vec<(RangeInclusive<u16>, Ttl)>,
+    /// As a `Cache-Tag` header.
+    pub(crate) tags: Option<HeaderValue>,
+    pub(crate) bypasses: bool,
+    /// The function has set `Authorization`, so it does not make the response private.
+    pub(crate) has_own_credentials: bool,
+    /// Why the response was not cached.
+    pub(crate) not_stored_reason: OnceLock<NotStorable>,
+}
+
+impl CacheOptions {
+    /// The options of `call`, if any has an effect. Those that are not supported go to `warn`.
+    ///
+    /// # Errors
+    /// If a value is invalid.
+    pub(crate) fn parse(call: &FunctionRequest, warn: &dyn Fn(&str)) -> Result<Option<Self>, String> {
+        if call.cf.is_none() && call.options.cache.is_none() {
+            return Ok(None);
+        }
+        let mut options = Self::default();
+        if let Some(cf) = &call.cf {
+            options.read_cf(cf, warn)?;
+        }
+        if !matches!(call.method, Method::GET | Method::HEAD) {
+            if options != Self::default() {
+                warn("fetch(): cf is ignored: only GET and HEAD use the cache");
+            }
+            return Ok(None);
+        }
+        match call.options.cache.as_deref() {
+            None | Some("default") => {}
+            Some("no-store" | "no-cache" | "reload") => options.bypasses = true,
+            Some(mode) => {
+                warn(&format!("fetch(): cache: {mode:?} is not supported, and is ignored"))
+            }
+        }
+        Ok((options != Self::default()).then_some(options))
+    }
+
+    fn read_cf(&mut self, text: &str, warn: &dyn Fn(&str)) -> Result<(), String> {
+        if text.len() > MAX_SIZE {
+            return Err(format!("cf must have at most {MAX_SIZE} bytes as JSON"));
+        }
+        let cf: Option<Map<String, Value>> =
+            serde_json::from_str(text).map_err(|_invalid| "cf must be an object")?;
+        let mut default_ttl = None;
+        for (name, value) in cf.iter().flatten().filter(|(_, value)| !value.is_null()) {
+            match name.as_str() {
+                "cacheKey" => {
+                    let key = value.as_str().filter(|key| !key.is_empty());
+                    self.key =
+                        Some(key.ok_or("cf.cacheKey must be a non-empty string")?.to_owned());
+                }
+                "cacheTtl" => {
+                    default_ttl = Some(value.as_f64().ok_or("cf.cacheTtl must be a number of seconds")?)
+                }
+                "cacheTtlByStatus" => {
+                    let message = r#"cf.cacheTtlByStatus must look like { "200-299": 60, "404": 1 }"#;
+                    self.ttls = parse_statuses(value).ok_or(message)?;
+                }
+                "cacheTags" => {
+                    let tags = parse_tags(value)
+                        .ok_or("cf.cacheTags must be an array of valid tags without commas")?;
+                    self.tags = Some(tags).filter(|tags| !tags.is_empty());
+                }
+                "cacheEverything" => {} // every content type is cacheable anyway
+                name if REQUEST_PROPERTIES.contains(&name) => {}
+                name => warn(&format!("fetch(): cf.{name} is not supported, and is ignored")),
+            }
+        }
+        // Like the `ttl` of a rule, it does not cache errors.
+        self.ttls.extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
+        Ok(())
+    }
+
+    /// Whether the function expects the response to be cached.
+    pub(crate) fn wants_caching(&self) -> bool {
+        self.key.is_some() || self.ttls.iter().any(|(_, ttl)| ttl.is_some_and(|ttl| !ttl.is_zero()))
+    }
+
+    /// Overrides the rules' settings for a response with this status.
+    pub(crate) fn apply(&self, status: StatusCode, overrides: &mut RuleOverrides) {
+        overrides.memory_only |= self.has_own_credentials;
+        match self.ttls.iter().find(|(range, _)| range.contains(&status.as_u16())) {
+            Some((_, Some(ttl))) => overrides.lifetime = Some(*ttl),
+            Some((_, None)) => overrides.bypass = true,
+            None => {}
+        }
+    }
+
+    /// What distinguishes these options in a cache key.
+    pub(crate) fn describe(&self) -> String {
+        format!("{:?}", (&self.key, &self.ttls, &self.tags, self.has_own_credentials))
+    }
+}
+
+fn convert_ttl(seconds: f64) -> Ttl {
+    Duration::try_from_secs_f64(seconds.min(f64::from(u32::MAX))).ok()
+}
+
+/// The narrowest range comes first.
+fn parse_statuses(value: &Value) -> Option<Vec<(RangeInclusive<u16>, Ttl)>> {
+    let mut ttls = Vec::new();
+    for (statuses, seconds) in value.as_object()? {
+        let (first, last) = statuses.split_once('-').unwrap_or((statuses, statuses));
+        let range: RangeInclusive<u16> = first.trim().parse().ok()?..=last.trim().parse().ok()?;
+        ttls.push((Some(range).filter(|range| !range.is_empty())?, convert_ttl(seconds.as_f64()?)));
+    }
+    ttls.sort_by_key(|(range, _)| range.len());
+    Some(ttls)
+}
+
+fn parse_tags(value: &Value) -> Option<HeaderValue> {
+    let tags = value
+        .as_array()?
+        .iter()
+        .map(|tag| normalize_tag(tag.as_str()?).ok().filter(|tag| !tag.contains(',')));
+    HeaderValue::try_from(tags.collect::<Option<Vec<_>>>()?.join(",")).ok()
+}

@@ -1,0 +1,61 @@
+//! The function state of an edge: a runtime for each core, and the code.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use meridian_config::edge::functions::Functions as Config;
+use meridian_edge_function::limits::Limits;
+use meridian_edge_function::pool::{FunctionPool, Options, Workers};
+
+use crate::functions::runtime::{MAX_FETCHES, Runtime};
+use crate::functions::code_store::CodeStore;
+
+pub struct EdgeFunctions {
+    /// One per core: workers belong to the thread that uses them.
+    runtimes: Box<[Arc<dyn Runtime>]>,
+    /// Loads code before it is used.
+    pub loader: Arc<dyn Runtime>,
+    pub code_store: Arc<CodeStore>,
+    pub workers: Workers,
+    /// `functions.body`
+    pub(crate) max_body: usize,
+}
+
+fn to_usize(number: NonZeroU32) -> usize {
+    usize::try_from(number.get()).unwrap_or(usize::MAX)
+}
+
+fn build_limits(config: &Config) -> Limits {
+    Limits {
+        turn: config.turn.get(),
+        cpu: config.cpu.get(),
+        load_cpu: config.start.get(),
+        timeout: config.time.get(),
+        memory: config.memory.to_usize(),
+        cpu_share: config.share.get(),
+        max_body: config.body.to_usize(),
+        max_fetches: usize::try_from(MAX_FETCHES).unwrap_or(usize::MAX),
+        max_log_lines: to_usize(config.log_lines),
+        max_waiting: to_usize(config.max_waiting),
+        max_streams: to_usize(config.max_streams),
+        stream_idle: config.stream_timeout.get(),
+        max_running: usize::from(config.max_running.get()),
+        idle_timeout: config.idle_timeout.get(),
+    }
+}
+
+impl EdgeFunctions {
+    /// No process is started before a function is used.
+    pub fn new(cores: usize, config: &Config, code_store: &Arc<CodeStore>) -> Self {
+        let options = Options::new(build_limits(config)).require_sandbox(!config.allow_unsandboxed);
+        let new_runtime = |_| Arc::new(FunctionPool::new(options.clone())) as Arc<dyn Runtime>;
+        let (code_store, workers) = (Arc::clone(code_store), options.workers.clone());
+        let (runtimes, max_body) = ((0..cores).map(new_runtime).collect(), config.body.to_usize());
+        Self { runtimes, loader: new_runtime(cores), code_store, workers, max_body }
+    }
+
+    /// The runtime of `core`.
+    pub(crate) fn runtime_for(&self, core: usize) -> &dyn Runtime {
+        &**self.runtimes.get(core).unwrap_or(&self.loader)
+    }
+}

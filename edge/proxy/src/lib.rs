@@ -1,0 +1,33 @@
+//! The caching proxy: takes a request from its client connection to its response.
+//!
+//! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
+//! `request/hit.rs`, and a miss goes through [`fetch`].
+//!
+//! Each module only imports from those below it in this list, which `tests/tidy` checks:
+//! - [`request`] the phases of a request, in order
+//! - [`access_rules`] access control and other rules that run before the cache lookup
+//! - [`seeding`] prefills the cache
+//! - [`range`] ranges and slices
+//! - [`fetch`] sends requests to origins, judges their responses, and receives the bodies
+//! - [`respond`] builds responses from the cache, an arriving body or upstream, and errors
+//! - [`state`] global and per-core state
+//! - [`http3`] client connections over QUIC
+//! - [`downstream`] client connections
+//! - [`site`] sites, their rules, and other reloadable settings
+//! - [`functions`] the code of sites, and its runtime
+//! - [`collapse`] one fetch for many clients
+//! - [`tls`] certificates and session tickets of HTTPS
+
+pub mod request;
+pub mod access_rules;
+pub mod seeding;
+pub mod range;
+pub mod fetch;
+pub mod respond;
+pub mod state;
+pub mod http3;
+pub mod downstream;
+pub mod site;
+pub mod functions;
+pub mod collapse;
+pub mod tls;

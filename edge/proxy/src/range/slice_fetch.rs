@@ -1,0 +1,176 @@
+//! Requests runs of slices, and checks that the response has them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use http::{HeaderValue, StatusCode};
+use http_body::Body as _;
+use meridian_edge_semantics::exchange::ResponseView;
+use meridian_edge_semantics::partial::{ContentRange, if_range, may_combine, complete_headers};
+use meridian_edge_semantics::ranges::ByteRange;
+use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::collapse::flight::FetchResult;
+use crate::collapse::slice_runs::SliceError;
+use crate::fetch;
+use crate::fetch::apply::apply_uncached;
+use crate::fetch::request_head::{Condition, Purpose};
+use crate::fetch::slice_run::{RunBody, RunTask, SliceHead, SlicedBody};
+use crate::fetch::storing::prepare_head;
+use crate::fetch::task::{Fetch, ReceivedHead};
+use crate::state::request_context::RequestContext;
+
+/// A cacheable response with at least the first requested slice.
+struct SliceResponse {
+    /// The head of the file.
+    head: Storable,
+    content: ContentRange,
+    /// The slice after its last complete one.
+    end: u64,
+    /// `false` if a shield does not know which purges it includes.
+    may_store: bool,
+}
+
+fn format_range(slices: &Range<u64>, size: u64, length: u64) -> HeaderValue {
+    let end = slices.end.saturating_mul(size).min(length);
+    let text = format!("bytes={}-{}", slices.start.saturating_mul(size), end.saturating_sub(1));
+    HeaderValue::try_from(text).expect("it has only ASCII")
+}
+
+/// Fetches or revalidates the head of a file, together with these slices.
+pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
+    let RequestContext { core, site, .. } = &fetch.context;
+    let size = site.ranges.slice_size;
+    let range = format_range(&slices, size, u64::MAX);
+    let received = fetch.send_request(|validated| {
+        let other = validated.map(|stored| Condition::IfChanged(&stored.head().validators));
+        Purpose::Part(&range, other.unwrap_or(Condition::Always))
+    });
+    let Some(mut received) = received.await else { return };
+    let status = received.reply.response.status();
+    match status {
+        StatusCode::PARTIAL_CONTENT => {}
+        // The range begins beyond the end, or the file is empty.
+        StatusCode::RANGE_NOT_SATISFIABLE => return fetch.leader.flight.complete(FetchResult::Private),
+        _ => return fetch::handle_response(&fetch, received).await,
+    }
+    let part = check_part(&fetch, &mut received, slices.start, size).filter(|part| part.may_store);
+    let (body, times) = (received.reply.response.into_body(), &received.times);
+    match part {
+        Some(SliceResponse { head, content, .. })
+            if content.is_complete() && !fetch.needs_slices(&head, content.complete_length) =>
+        {
+            fetch.store_body(&received.reply.upstream, head, body, times).await;
+        }
+        // Without a strong validator the next run could belong to another version.
+        Some(SliceResponse { head, content, end, .. }) if if_range(&head.validators).is_some() => {
+            let first = SlicedBody { status, slices: slices.start..end, body };
+            fetch.store_sliced(head, content.complete_length, first, times);
+        }
+        Some(_) | None => {
+            core.edge.collapse.mark_uncacheable(&fetch.key, times.received.mono);
+            fetch.leader.flight.complete(FetchResult::Private);
+        }
+    }
+}
+
+/// Fetches the slices of a run. Mirrors may have different validators for one file, so the file has changed only if no
+/// origin has the version of its head.
+pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
+    let RequestContext { core, site, client, .. } = &fetch.context;
+    let run = Arc::clone(&task.run);
+    let (validators, length) = (&run.object.head().validators, run.object.body().len());
+    let (slices, size) = (run.remaining(), run.slice_size);
+    let (range, origins) = (format_range(&slices, size, length), site.origins_for(client.matched));
+    let mut excluded = Vec::new();
+    loop {
+        let purpose = Purpose::Part(&range, Condition::IfUnchanged(validators, &excluded));
+        let mut received =
+            match check_failure(&fetch, fetch.send_without_backdating(|_| purpose).await) {
+                Ok(received) => received,
+                Err(error) if excluded.is_empty() => {
+                    return run.close(error.map(SliceError::Failed).as_ref());
+                }
+                Err(_) => break,
+            };
+        if let Some(SliceResponse { mut head, content, end, may_store }) =
+            check_part(&fetch, &mut received, slices.start, size)
+            && may_combine(validators, &head.validators)
+            && content.complete_length == length
+        {
+            run.set_end(end);
+            let surrogate = prepare_head(site, &mut head, &received.times);
+            let skip = slices.start * size - content.range.first;
+            let body = RunBody::new(received.reply.response.into_body(), skip);
+            return task
+                .receive_slices(SliceHead::new(&fetch, head, surrogate), body, may_store)
+                .await;
+        }
+        let name = received.reply.upstream.name.clone();
+        excluded.push(name);
+        if origins.len() < 2 || origins.iter().all(|origin| excluded.contains(&origin.name)) {
+            break;
+        }
+    }
+    fetch.leader.flight.complete(FetchResult::Cancelled); // the failure of another mirror must not be shared
+    core.edge.store.remove_partial(&fetch.key, &run.object);
+    run.close(Some(&SliceError::Changed));
+}
+
+/// `Err(None)`: the request was cancelled, because no client was waiting.
+fn check_failure<'a>(
+    fetch: &Fetch,
+    received: Option<ReceivedHead<'a>>,
+) -> Result<ReceivedHead<'a>, Option<Arc<FetchError>>> {
+    let received = received.ok_or_else(|| fetch.leader.flight.error())?;
+    let status = received.reply.response.status();
+    if status.is_server_error() {
+        let upstream = received.reply.upstream.name.clone();
+        let error = Arc::new(FetchError::SharedFailure { upstream, status });
+        fetch.remember_server_error(&received.reply.response);
+        fetch.leader.flight.complete(FetchResult::Failed(Arc::clone(&error)));
+        return Err(Some(error));
+    }
+    Ok(received)
+}
+
+/// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
+fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: u64) -> Option<SliceResponse> {
+    let response = &mut received.reply.response;
+    let (length, fill) = (response.body().size_hint().exact(), ShieldFill::from_response(response));
+    let content = match response.status() {
+        StatusCode::PARTIAL_CONTENT => ContentRange::from_headers(response.headers()).filter(|content| {
+            content.range.first == first.saturating_mul(size)
+                && length.is_none_or(|length| length == content.range.length())
+        })?,
+        StatusCode::OK => {
+            let range = ByteRange { first: 0, last: length?.checked_sub(1)? };
+            ContentRange { range, complete_length: length? }
+        }
+        status => {
+            let Fetch { context, key, leader, .. } = fetch;
+            let view = ResponseView { status, headers: response.headers() };
+            let ticket = leader.flight.ticket();
+            apply_uncached(context, key, ticket, Source::Pass, &view, fill, &received.times);
+            return None;
+        }
+    };
+    let after = content.range.last + 1;
+    let end = if after == content.complete_length { after.div_ceil(size) } else { after / size };
+    let headers = complete_headers(response.headers(), content.complete_length);
+    if end <= first {
+        return None;
+    }
+    let view = ResponseView { status: StatusCode::OK, headers: &headers };
+    let head = fetch
+        .apply(fetch.judge(Source::Get, &view, &received.times), fill)
+        .ok()?
+        .finish(|| headers.clone());
+    if let UpstreamBody::Arriving(transfer) = response.body_mut() {
+        transfer.expect_end(&received.reply.upstream, &headers);
+    }
+    Some(SliceResponse { head, content, end, may_store: fill.is_none_or(ShieldFill::may_be_stored) })
+}

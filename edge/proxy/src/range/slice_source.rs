@@ -1,0 +1,319 @@
+//! Gets the slices of one response: from memory, the disk, a run of another client, or a new run.
+//!
+//! # Invariants
+//! - Every slice has the strong validator of the file's head, and a `Vary` that matches the client.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Receiver;
+use tokio::time::timeout;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::partial::may_combine;
+use meridian_edge_semantics::ranges::{ByteRange, RangeSpec, requested_ranges};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::RequiredEpoch;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::collapse::shared_body::SharedBodyReader;
+use crate::collapse::flight::WaiterGuard;
+use crate::collapse::slice_runs::{SliceRun, SliceError, SliceResult};
+use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::slice_run::RunTask;
+use crate::fetch::task::Fetch;
+use crate::range::slice_fetch::fetch_run;
+use crate::respond::MAX_RANGES;
+use crate::respond::from_store::forward_for_missing;
+use crate::state::request_context::RequestContext;
+
+/// Players send open ranges and then seek. So their first run has this many slices, and each further one twice as many.
+const FIRST_OPEN_RUN: u64 = 4;
+/// Attempts for one slice. The last ones do not join the runs of other clients.
+const MAX_ATTEMPTS: usize = 4;
+const MAX_JOINS: usize = 2;
+/// After this time a client stops waiting for a run that is more than `range_skip` behind.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time the rest of the response comes from upstream.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One slice.
+pub(super) enum Slice {
+    Stored(StoredBody),
+    Arriving(SharedBodyReader),
+}
+
+type JoinedRun = (Arc<SliceRun>, WaiterGuard);
+
+pub(super) struct SliceSource {
+    pub(super) context: RequestContext,
+    key: CacheKey,
+    /// The head of the file.
+    object: CacheObject,
+    pub(super) size: u64,
+    required: RequiredEpoch,
+    /// The max number of slices in the next run.
+    window: AtomicU64,
+    /// The last two runs that were joined. They pause rather than end while the client is slow.
+    joined: Mutex<[Option<JoinedRun>; 2]>,
+    /// The last slice on disk was purged or of another version, so the following ones probably are, too.
+    is_disk_outdated: AtomicBool,
+    is_disk_slow: AtomicBool,
+}
+
+/// The max number of slices of `size` bytes in a client's first run.
+pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
+    let max = count_max_run(context, size);
+    match requested_ranges(&context.client.headers, MAX_RANGES)[..] {
+        [RangeSpec::From(_)] => FIRST_OPEN_RUN.min(max),
+        _ => max,
+    }
+}
+
+/// Without memory a run ends after its first slice.
+fn count_max_run(context: &RequestContext, size: u64) -> u64 {
+    let has_capacity = context.core.edge.memory.can_reserve(size);
+    if has_capacity { (context.site.ranges.slice_run / size).clamp(1, 1_024) } else { 1 }
+}
+
+impl SliceSource {
+    pub(super) fn new(
+        context: RequestContext,
+        key: CacheKey,
+        object: CacheObject,
+        size: u64,
+        required: RequiredEpoch,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            window: choose_first_window(&context, size).into(),
+            context,
+            key,
+            object,
+            size,
+            required,
+            joined: Mutex::default(),
+            is_disk_outdated: false.into(),
+            is_disk_slow: false.into(),
+        })
+    }
+
+    /// Whether a run should stop before this slice.
+    fn has_slice(&self, index: u64) -> bool {
+        let RequestContext { core, site, .. } = &self.context;
+        let key = self.key.for_slice(self.size, index);
+        let trusts_disk = !self.is_disk_outdated.load(Relaxed) && !self.is_disk_slow.load(Relaxed);
+        self.peek_slice(&key, index).is_some()
+            || trusts_disk && disk_read::find_disk(core, site, key.as_str()).is_some()
+    }
+
+    /// A slice in memory. It does not count as a use.
+    fn peek_slice(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
+        self.select_slice(key, index, &self.context.core.edge.store.variants(key.as_str()))
+    }
+
+    fn select_slice(&self, key: &CacheKey, index: u64, variants: &[CacheObject]) -> Option<StoredBody> {
+        let RequestContext { core, client, .. } = &self.context;
+        let found = core.edge.store.select(key.as_str(), variants, &client.headers, core.now());
+        let Lookup::Found(slice) = found else { return None };
+        let length = self.object.body().len().saturating_sub(index * self.size).min(self.size);
+        (self.has_same_version(&slice) && slice.body().len() == length)
+            .then(|| slice.body().clone())
+    }
+
+    fn has_same_version(&self, other: &CacheObject) -> bool {
+        may_combine(&other.head().validators, &self.object.head().validators)
+    }
+
+    /// The slice with the first byte of `range`.
+    pub(super) async fn get_slice(&self, range: ByteRange) -> Result<Slice, SliceError> {
+        let RequestContext { core, client, .. } = &self.context;
+        let (index, end) = (range.first / self.size, range.last / self.size + 1);
+        let key = self.key.for_slice(self.size, index);
+        if range.first.is_multiple_of(self.size) {
+            // Counts a use. One player's many small ranges within a slice are not many uses.
+            drop(core.edge.store.lookup(key.as_str(), &client.headers, core.now()));
+        }
+        let mut tried = Vec::new();
+        for _ in 0..MAX_ATTEMPTS {
+            let own = self.find_purged_run(index).filter(|_| tried.is_empty());
+            if own.is_none()
+                && let Some(body) = self.find_cached(&key, index).await
+            {
+                return Ok(Slice::Stored(body));
+            }
+            let request = |run: &Arc<SliceRun>| (Arc::clone(run), run.request_slice(index));
+            let joined = match &own {
+                Some(run) => Some(request(run)),
+                None => self.join_run(index, end, &tried, request)?,
+            };
+            let Some((run, receiver)) = joined else { continue };
+            self.prefetch_run(&run, index, end);
+            match self.wait_for_slice(&run, index, receiver).await.transpose()? {
+                Some((reader, vary)) if vary.matches(&client.headers) => {
+                    return Ok(Slice::Arriving(reader));
+                }
+                Some(_) | None => tried.push(run.flight.id()),
+            }
+        }
+        Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
+    }
+
+    /// A run of this client from before a purge. The client stays with it, in case the file has changed but its
+    /// validator has not.
+    fn find_purged_run(&self, index: u64) -> Option<Arc<SliceRun>> {
+        let epochs = &self.context.core.edge.epochs;
+        let purge = epochs.newest(&self.key.resource(), self.object.mark().tags()).hard;
+        let joined = self.joined.lock();
+        let mut runs = joined.iter().flatten().map(|(run, _)| run);
+        runs.find(|run| run.flight.stamp() < purge && run.remaining().contains(&index)).cloned()
+    }
+
+    async fn find_cached(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
+        let RequestContext { core, site, .. } = &self.context;
+        if let Some(body) = self.peek_slice(key, index) {
+            return Some(body);
+        }
+        let disk = core.edge.disk.as_ref().filter(|_| !self.is_disk_slow.load(Relaxed))?;
+        disk.wait_for_writer(|| !disk.is_writing(key.as_str())).await;
+        let variants = match disk_read::start_read(core, site, key.as_str()) {
+            DiskLookup::Miss => return None,
+            DiskLookup::Ready(variants) => variants,
+            DiskLookup::Pending(read) => {
+                let found =
+                    timeout(DISK_TIMEOUT.min(self.slice_timeout() / 2), read.wait_for_result()).await;
+                self.is_disk_slow.store(found.is_err(), Relaxed);
+                disk.counters.read_timeouts.fetch_add(found.is_err().into(), Relaxed);
+                found.ok()?.unwrap_or_default().to_vec()
+            }
+        };
+        let body = self.select_slice(key, index, &variants);
+        self.is_disk_outdated.store(body.is_none(), Relaxed);
+        body
+    }
+
+    /// A client waits for each slice as long as for a response.
+    pub(super) fn slice_timeout(&self) -> Duration {
+        let RequestContext { site, client, .. } = &self.context;
+        let (origin, total) = (site.origins_for(client.matched).first(), site.resilience.total_timeout);
+        origin.map_or(total, |origin| origin.limits.total.min(total))
+    }
+
+    /// `None`: the slice has to come from elsewhere.
+    async fn wait_for_slice(
+        &self,
+        run: &SliceRun,
+        index: u64,
+        mut receiver: Receiver<SliceResult>,
+    ) -> Option<SliceResult> {
+        if let Ok(result) = timeout(CATCH_UP_TIMEOUT, &mut receiver).await {
+            return result.ok();
+        }
+        let max_ahead = (self.context.site.ranges.skip / self.size).max(1);
+        if index > run.remaining().start.saturating_add(max_ahead) {
+            None
+        } else {
+            receiver.await.ok()
+        }
+    }
+
+    /// Requests the run after `current` when that is half read, so that the client does not wait for a round trip.
+    fn prefetch_run(&self, current: &SliceRun, index: u64, end: u64) {
+        let next = current.remaining().end;
+        let is_near = index < next && next - index <= self.window.load(Relaxed) / 4;
+        if is_near && next < end && self.context.core.edge.memory.can_reserve(self.size) {
+            drop(self.join_run(next, end, &[], |_| ())); // an error is repeated when the slice is needed
+        }
+    }
+
+    /// Joins or starts a run with slice `index`, and calls `register` before another client can. A new run stops before
+    /// `end`, a cached slice or another run. `None`: the slice is cached by now.
+    fn join_run<T>(
+        &self,
+        index: u64,
+        end: u64,
+        tried: &[u64],
+        register: impl FnOnce(&Arc<SliceRun>) -> T,
+    ) -> Result<Option<T>, SliceError> {
+        let Self { context, key, .. } = self;
+        let (max_run, mut started) = (count_max_run(context, self.size), None);
+        let registered = context.core.edge.collapse.runs.update(key, |runs| {
+            let usable = runs.iter().filter(|run| {
+                tried.len() < MAX_JOINS
+                    && !tried.contains(&run.flight.id())
+                    && self.may_join(run)
+            });
+            let usable: Vec<_> = usable.map(|run| (run, run.remaining())).collect();
+            let covering = usable
+                .iter()
+                .filter(|(_, rest)| rest.contains(&index) && index - rest.start <= max_run);
+            let run = if let Some((run, _)) = covering.max_by_key(|(_, rest)| rest.start) {
+                Arc::clone(run)
+            } else {
+                if self.has_slice(index) {
+                    return Ok(None);
+                }
+                let window = self.window.load(Relaxed).min(max_run);
+                self.window.store(window * 2, Relaxed);
+                let later =
+                    usable.iter().map(|(_, rest)| rest.start).filter(|start| *start > index);
+                let end = later.fold(end.min(index + window), u64::min);
+                let end = (index + 1..end).find(|next| self.has_slice(*next)).unwrap_or(end);
+                let leader = self.lead_fetch(index)?;
+                let run = SliceRun::new(self.object.clone(), self.size, index..end, &leader.flight);
+                if !context.core.is_rehearsal() {
+                    runs.push(Arc::clone(&run));
+                }
+                started = Some((leader, Arc::clone(&run)));
+                run
+            };
+            self.hold_run(&run);
+            Ok(Some(register(&run)))
+        });
+        if let Some((leader, run)) = started {
+            let task = RunTask { context: context.clone(), key: key.clone(), run };
+            let fetch =
+                Fetch { context: context.clone(), key: key.clone(), forward: forward_for_missing(None), leader };
+            drop(context.core.tasks.spawn(fetch_run(fetch, task)));
+        }
+        registered
+    }
+
+    fn may_join(&self, run: &SliceRun) -> bool {
+        let RequestContext { core, client, .. } = &self.context;
+        let tags = run.object.mark().tags();
+        !core.is_rehearsal()
+            && (run.slice_size, run.object.body().len()) == (self.size, self.object.body().len())
+            && self.has_same_version(&run.object)
+            && run.object.head().vary.matches(&client.headers)
+            && core.edge.epochs.may_share(
+                self.required,
+                run.flight.stamp(),
+                &self.key.resource(),
+                tags,
+            )
+    }
+
+    /// Runs share slices through their own table, and through flights only a failure within `failure_ttl`.
+    fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
+        let (core, key) = (&self.context.core, self.key.for_slice(self.size, index));
+        match self.context.join_fetch(&key, &[], self.required) {
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
+            CollapseRole::Follower(guard) => match guard.failure_expiry().and_then(|_| guard.error()) {
+                Some(error) => Err(SliceError::Failed(error)),
+                None => Ok(core.edge.collapse.lead_uncollapsed(&key, core.mono())),
+            },
+        }
+    }
+
+    fn hold_run(&self, run: &Arc<SliceRun>) {
+        let mut joined = self.joined.lock();
+        if !joined.iter().flatten().any(|(held, _)| Arc::ptr_eq(held, run)) {
+            let [older, newer] = &mut *joined;
+            *older = newer.replace((Arc::clone(run), WaiterGuard::new(&run.flight)));
+        }
+    }
+}

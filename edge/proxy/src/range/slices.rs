@@ -1,0 +1,460 @@
+//! Serves files that are cached in slices of a fixed size.
+//!
+//! The file's key stores only a head. Slices are stored by number under keys derived from it, and are fetched in runs
+//! ([`crate::collapse::slice_runs`]).
+//!
+//! # Invariants
+//! - All slices of a response have the same strong validator. If the origin has another
+//!   representation, the head is dropped; a response that has not begun starts again, and one in
+//!   progress is cut off before its announced end.
+//! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use http::{Response, StatusCode};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::partial::may_combine;
+use meridian_edge_semantics::ranges::{ByteRange, BodySegment, RangeSelection, RangeSpec, requested_ranges as asked_for};
+use meridian_edge_semantics::validate::Precondition;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::{RequiredEpoch, PurgeState};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::collapse::flight::{FetchResult, WaiterGuard};
+use crate::collapse::slice_runs::SliceError;
+use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
+use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::downstream::body::Body;
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::fallback::find_fallback;
+use crate::fetch::task::Fetch;
+use crate::fetch::waiting_request::{Waiter, with_deadline};
+use crate::range::slice_body::SliceStream;
+use crate::range::slice_fetch::fetch_head;
+use crate::range::slice_source::{Slice, SliceSource, choose_first_window};
+use crate::respond::{self, shield_headers};
+use crate::respond::control_lag_policy::UNRESTRICTED;
+use crate::respond::from_store::{forward_for_missing, hit_outcome, serve_late_hit};
+use crate::respond::range_outcome::RangeOutcome;
+use crate::site::evaluate;
+use crate::site::fallback::Fallback;
+use crate::site::outcome::Outcome;
+use crate::state::request_context::RequestContext;
+use crate::state::{Core, Edge};
+
+/// How many slices are looked up to decide whether a response is a hit.
+const MAX_LOOKUPS: u64 = 256;
+
+/// Serves a request for a sliced object.
+pub(crate) async fn serve(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) -> RangeOutcome {
+    let request = SlicedRequest::new(context, key);
+    let size = context.site.ranges.slice_size;
+    let (first, last) = match asked_for(&context.client.headers, respond::MAX_RANGES).first() {
+        Some(RangeSpec::Between(first, last)) => (first / size, last / size),
+        Some(RangeSpec::From(first)) => (first / size, u64::MAX),
+        Some(RangeSpec::Suffix(_)) => (0, 0),
+        None => (0, u64::MAX),
+    };
+    let count = last.saturating_sub(first).min(choose_first_window(context, size) - 1) + 1;
+    let slices = first..first.saturating_add(count);
+    let mut fetch = HeadFetch { request, slices, initial: forward, forward: forward.clone() };
+    join_or_lead(&mut fetch).await.unwrap_or(RangeOutcome::Pass)
+}
+
+/// Serves a request whose fetch has received or revalidated the head of a sliced file. `None`: it
+/// has not, or the head is not for this request. The `guard` keeps the fetch's run alive until the
+/// client has joined it.
+pub(crate) async fn serve_fetched(
+    waiter: &Waiter<'_>,
+    guard: &WaiterGuard,
+) -> Option<Response<Body>> {
+    let Waiter { context, key, forward, required, is_leader, .. } = *waiter;
+    let (object, status) = match guard.result().as_ref()? {
+        FetchResult::Sliced { object, status } => (object.clone(), *status),
+        FetchResult::Validated(stored) => (stored.clone(), StatusCode::NOT_MODIFIED),
+        FetchResult::ValidatedForLeader(stored) if is_leader => {
+            (stored.clone(), StatusCode::NOT_MODIFIED)
+        }
+        _ => return None,
+    };
+    // The head of a 304 for the leader alone has no `Vary`.
+    let is_private = guard.not_stored.get().is_some();
+    if context.client.is_signed()
+        || !is_private && !guard.can_serve(&object.head().vary, &context.client.headers, forward)
+        || !waiter.may_share(guard, object.mark().tags())
+    {
+        return None;
+    }
+    let fetched = HeadFetchInfo { reason: forward.reason, status: Some(status), is_leader };
+    let mut response =
+        SlicedRequest { context, key, required }.respond(&object, Some(fetched)).await?;
+    if is_leader {
+        guard.add_personal_headers(response.headers_mut());
+    }
+    Some(response)
+}
+
+/// The head of a sliced file in memory for this client, fresh or not. It does not count as a use.
+pub(crate) fn find_head(context: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
+    let RequestContext { core, client, .. } = context;
+    let variants = core.edge.store.variants(key.as_str());
+    match core.edge.store.select(key.as_str(), &variants, &client.headers, core.now()) {
+        Lookup::Found(stored) => Some(stored).filter(is_sliced),
+        Lookup::UriMiss | Lookup::VaryMiss => None,
+    }
+}
+
+/// The keys of all slices of a file.
+pub(crate) fn list_keys(object: &CacheObject) -> impl Iterator<Item = CacheKey> + use<> {
+    let (key, length) = (CacheKey::from(object.key()), object.body().len());
+    let (count, size) = match *object.body() {
+        StoredBody::Sliced { size, .. } => (length.div_ceil(size), size),
+        _ => (0, 0),
+    };
+    (0..count).map(move |index| key.for_slice(size, index))
+}
+
+/// Whether a request could be served without a fetch.
+pub(crate) fn is_fresh_and_complete(context: &RequestContext, key: &CacheKey) -> bool {
+    match SlicedRequest::new(context, key).find() {
+        SliceLookup::Hit(_) => true,
+        SliceLookup::Head(stored) => has_all_slices(&context.core.edge, &stored),
+        SliceLookup::Forward(_) | SliceLookup::Unsatisfiable => false,
+    }
+}
+
+/// How the head of a response was fetched.
+#[derive(Clone, Copy)]
+struct HeadFetchInfo {
+    reason: Fwd,
+    status: Option<StatusCode>,
+    is_leader: bool,
+}
+
+/// A request for an object in slices.
+#[derive(Clone, Copy)]
+struct SlicedRequest<'a> {
+    context: &'a RequestContext,
+    key: &'a CacheKey,
+    /// Purges that the response must take into account.
+    required: RequiredEpoch,
+}
+
+/// The result of a cache lookup.
+enum SliceLookup {
+    Hit(Response<Body>),
+    /// The head of the object. Slices may still have to be fetched.
+    Head(CacheObject),
+    /// Nothing usable.
+    Forward(Forward<CacheObject>),
+    /// Nothing, and nothing may be fetched.
+    Unsatisfiable,
+}
+
+/// The fetch of a file's head. Requests for different ranges share it, so that their runs do not overlap.
+struct HeadFetch<'a> {
+    request: SlicedRequest<'a>,
+    /// The first slices that the request needs.
+    slices: Range<u64>,
+    /// How to forward the request, unless a new lookup decides that.
+    initial: &'a Forward<CacheObject>,
+    forward: Forward<CacheObject>,
+}
+
+/// The result of waiting for a fetch.
+enum WaitResult {
+    Finished(FetchResult),
+    /// The head of a stale object, because upstream takes too long.
+    Stale(Fallback),
+    Response(Response<Body>),
+}
+
+impl SharedFetch for HeadFetch<'_> {
+    type Output = RangeOutcome;
+    const MAX_FETCHES: usize = 4;
+
+    async fn lookup(&mut self) -> LookupResult<RangeOutcome> {
+        let SlicedRequest { context: RequestContext { core, .. }, key, .. } = self.request;
+        self.forward = match self.request.find() {
+            SliceLookup::Hit(response) => return LookupResult::Hit(RangeOutcome::done(response)),
+            SliceLookup::Head(stored) => {
+                let response = self.request.respond(&stored, None).await;
+                return response.map_or(LookupResult::Outdated, |response| {
+                    LookupResult::Hit(RangeOutcome::done(response))
+                });
+            }
+            SliceLookup::Forward(forward) => forward,
+            SliceLookup::Unsatisfiable => self.initial.clone(),
+        };
+        self.request.context.watch_stale(key, &self.forward);
+        let validated = self.forward.validate.as_ref();
+        if validated.is_some_and(|stored| stored.body().is_complete())
+            || core.edge.collapse.is_uncacheable(key, core.mono())
+        {
+            return LookupResult::Hit(RangeOutcome::FetchFull);
+        }
+        LookupResult::Miss
+    }
+
+    fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
+        let SlicedRequest { context, key, required } = self.request;
+        Some(context.join_fetch(&key.subkey("head"), tried, required))
+    }
+
+    fn lookup_again(&mut self) -> LookupResult<RangeOutcome> {
+        match self.request.find() {
+            SliceLookup::Hit(response) => LookupResult::Hit(RangeOutcome::done(response)),
+            SliceLookup::Head(_) => LookupResult::Outdated,
+            SliceLookup::Forward(_) | SliceLookup::Unsatisfiable => LookupResult::Miss,
+        }
+    }
+
+    fn start(&mut self, leader: LeaderGuard) {
+        let (context, key) = (self.request.context.clone(), self.request.key.clone());
+        let tasks = context.core.tasks.clone();
+        let task = Fetch { context, key, forward: self.forward.clone(), leader };
+        drop(tasks.spawn(fetch_head(task, self.slices.clone())));
+    }
+
+    async fn wait_for_response(&mut self, guard: WaiterGuard, is_leader: bool) -> Option<RangeOutcome> {
+        let SlicedRequest { context, key, required } = self.request;
+        let (core, forward) = (&context.core, &self.forward);
+        let waiter = Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
+        let fallback = match self.request.wait_for_head(&waiter, &guard).await {
+            WaitResult::Response(response) => return Some(RangeOutcome::done(response)),
+            WaitResult::Stale(fallback) => fallback,
+            WaitResult::Finished(result) => {
+                match find_failure(&result)
+                    .and_then(|failure| self.request.find_fallback(forward, failure))
+                {
+                    Some(fallback) => fallback,
+                    None => {
+                        let is_private = matches!(result, FetchResult::Private);
+                        let response = match waiter.serve_result(&guard, result) {
+                            None => serve_fetched(&waiter, &guard).await,
+                            response => response,
+                        };
+                        let passes =
+                            is_leader && is_private && !core.edge.collapse.is_uncacheable(key, core.mono());
+                        return response
+                            .map(RangeOutcome::done)
+                            .or(passes.then_some(RangeOutcome::Pass));
+                    }
+                }
+            }
+        };
+        let fetched = HeadFetchInfo { reason: forward.reason, status: None, is_leader };
+        self.request.respond(fallback.stored(), Some(fetched)).await.map(RangeOutcome::done)
+    }
+}
+
+impl<'a> SlicedRequest<'a> {
+    fn new(context: &'a RequestContext, key: &'a CacheKey) -> Self {
+        let required = context.core.edge.epochs.required_epoch();
+        Self { context, key, required }
+    }
+
+    fn find(&self) -> SliceLookup {
+        let RequestContext { core, site, client, .. } = self.context;
+        let (view, now) = (self.context.view(), core.now());
+        let found = core.edge.store.lookup(self.key.as_str(), &client.headers, now);
+        match evaluate::decide_cache(site, client.matched, &view, found, now) {
+            Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
+                SliceLookup::Hit(serve_late_hit(self.context, self.key, &stored, age, ttl, now.mono))
+            }
+            Decision::Serve { stored, revalidate: None, .. } if is_sliced(&stored) => {
+                SliceLookup::Head(stored)
+            }
+            Decision::Serve { revalidate, .. } => SliceLookup::Forward(forward_for_missing(revalidate)),
+            Decision::Forward(forward) => SliceLookup::Forward(forward),
+            Decision::Unsatisfiable => SliceLookup::Unsatisfiable,
+        }
+    }
+
+    /// Waits for the fetch of a head, like [`Waiter::wait_for_result`] for other fetches.
+    async fn wait_for_head(&self, waiter: &Waiter<'_>, guard: &WaiterGuard) -> WaitResult {
+        if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
+            return waiter.wait_for_result(guard).await.map_or_else(WaitResult::Response, WaitResult::Finished);
+        }
+        let stale_after = self.context.site.resilience.serve_stale_after;
+        if let Some(stale_after) = stale_after
+            && self.find_fallback(waiter.forward, FallbackCause::Slow).is_some()
+        {
+            if let Some(result) = waiter.with_stale_timeout(stale_after, guard.started_at(), guard.wait_for_result()).await {
+                return WaitResult::Finished(result);
+            }
+            // Checked again: a purge or withdrawal may have come meanwhile.
+            if let Some(fallback) = self.find_fallback(waiter.forward, FallbackCause::Slow) {
+                return WaitResult::Stale(fallback);
+            }
+        }
+        let outcome = waiter.with_deadline(guard.wait_for_result()).await;
+        WaitResult::Finished(outcome.unwrap_or_else(|error| FetchResult::Failed(Arc::new(error))))
+    }
+
+    /// The head of a stale object that may replace an error (RFC 5861 §4).
+    fn find_fallback(&self, forward: &Forward<CacheObject>, failure: FallbackCause) -> Option<Fallback> {
+        find_fallback(self.context, self.key, forward, failure)
+            .filter(|fallback| is_sliced(fallback.stored()))
+    }
+
+    /// Builds the response from slices. `None` if `stored` has none, or the origin has another
+    /// version by now.
+    async fn respond(&self, stored: &CacheObject, fetched: Option<HeadFetchInfo>) -> Option<Response<Body>> {
+        let StoredBody::Sliced { size, .. } = *stored.body() else { return None };
+        let RequestContext { core, site, client, .. } = self.context;
+        let (view, head) = (self.context.view(), stored.head());
+        let wanted = match respond::evaluate_conditions(&view, head) {
+            Precondition::Proceed => requested_ranges(&view, stored),
+            Precondition::NotModified | Precondition::Failed => Vec::new(),
+        };
+        let (context, key) = (self.context.clone(), self.key.clone());
+        let source = SliceSource::new(context, key, stored.clone(), size, self.required);
+        let is_probably_cached = fetched.is_none() && is_probable_hit(&core.edge, &view, stored);
+        let reason = fetched.map_or(Fwd::Partial, |fetched| fetched.reason);
+        // The first slice is awaited before the head is sent, so that a failure can have a status.
+        let first = match wanted.first() {
+            None => None,
+            Some(range) => match with_deadline(self.context, source.get_slice(*range)).await {
+                Ok(Ok(slice)) => Some(slice),
+                Ok(Err(SliceError::Changed)) => return None,
+                Ok(Err(SliceError::Failed(error))) => return Some(self.serve_error(&error, reason)),
+                Err(error) => return Some(self.serve_error(&error, reason)),
+            },
+        };
+        let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
+        let now = core.now();
+        let ttl = head.ttl(now);
+        let status = CacheStatus {
+            hit: is_hit,
+            fwd: (!is_hit).then_some(reason),
+            fwd_status: fetched.and_then(|fetched| fetched.status),
+            collapsed: fetched.is_some_and(|fetched| !fetched.is_leader),
+            detail: match &first {
+                Some(Slice::Stored(body)) if is_hit => body.source(),
+                _ => None,
+            },
+            ttl: Some(ttl),
+            stored: !is_hit && ttl > 0,
+            ..site.cache_status(&core.edge.name, Some(self.key.as_str()))
+        };
+        let outcome = match status.fwd {
+            Some(_) if status.collapsed => Outcome::Collapsed,
+            Some(fwd) => Outcome::Forwarded(fwd),
+            None => hit_outcome(ttl),
+        };
+        let first = std::cell::Cell::new(first);
+        let assemble = |plan: Vec<BodySegment>| {
+            let length = plan.iter().map(|piece| match piece {
+                BodySegment::Head(text) | BodySegment::Tail(text) => text.len() as u64,
+                BodySegment::Body(range) => range.length(),
+            });
+            let length = length.sum();
+            let stream = SliceStream::new(Arc::clone(&source), plan, first.take());
+            Body::from_segments(length, Box::new(stream))
+        };
+        let age = head.current_age(now);
+        let mut response = respond::from_slices(&view, stored, &assemble, age, &status);
+        self.context.rewrite_links(&mut response);
+        let (child, key) = (client.child.as_deref(), self.key.as_str());
+        shield_headers::add_for_cached(core, child, key, stored, &mut response);
+        Some(match status.fwd {
+            Some(_) => self.context.count_response(outcome, response),
+            None => core.count_response(site, outcome, response),
+        })
+    }
+
+    fn serve_error(&self, error: &FetchError, reason: Fwd) -> Response<Body> {
+        let RequestContext { core, site, client, .. } = self.context;
+        let name = &core.edge.name;
+        let status = site.cache_status(name, Some(self.key.as_str()));
+        let status = CacheStatus { fwd: Some(reason), ..status };
+        let response = respond::upstream_error(name, client, error, &status);
+        self.context.count_response(Outcome::Forwarded(reason), response)
+    }
+}
+
+fn find_failure(result: &FetchResult) -> Option<FallbackCause> {
+    match result {
+        FetchResult::ServerError { .. } => Some(FallbackCause::ServerError),
+        FetchResult::Failed(_) => Some(FallbackCause::Disconnected),
+        FetchResult::ValidatedForLeader(_)
+        | FetchResult::Shared(_)
+        | FetchResult::Complete(_)
+        | FetchResult::Validated(_)
+        | FetchResult::AlreadyCached
+        | FetchResult::Cancelled
+        | FetchResult::Sliced { .. }
+        | FetchResult::Private => None,
+    }
+}
+
+fn requested_ranges(request: &RequestView<'_>, stored: &CacheObject) -> Vec<ByteRange> {
+    let length = stored.body().len();
+    match respond::requested_ranges(request, stored.head(), length) {
+        RangeSelection::Full => vec![ByteRange { first: 0, last: length.saturating_sub(1) }],
+        RangeSelection::Single(range) => vec![range],
+        RangeSelection::Multiple(ranges) => ranges,
+        RangeSelection::Unsatisfiable => Vec::new(),
+    }
+}
+
+fn is_sliced(stored: &CacheObject) -> bool {
+    matches!(stored.body(), StoredBody::Sliced { .. })
+}
+
+/// Whether a request needs no fetch, judging by the first [`MAX_LOOKUPS`] slices of each range.
+pub(crate) fn is_probable_hit(edge: &Edge, request: &RequestView<'_>, stored: &CacheObject) -> bool {
+    let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
+    let key = CacheKey::from(stored.key());
+    requested_ranges(request, stored).iter().all(|range| {
+        let (first, last) = (range.first / size, range.last / size);
+        (first..=last.min(first + MAX_LOOKUPS))
+            .all(|index| has_slice(edge, stored, &key.for_slice(size, index)))
+    })
+}
+
+/// Whether the cache has everything that the request needs, for `only-if-cached`.
+pub(crate) fn has_requested_slices(edge: &Edge, request: &RequestView<'_>, stored: &CacheObject) -> bool {
+    let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
+    requested_ranges(request, stored).iter().all(|range| range.length() <= MAX_LOOKUPS * size)
+        && is_probable_hit(edge, request, stored)
+}
+
+/// Whether the cache has every slice of `stored`.
+pub fn has_all_slices(edge: &Edge, stored: &CacheObject) -> bool {
+    is_sliced(stored) && list_keys(stored).all(|key| has_slice(edge, stored, &key))
+}
+
+/// Does not count as a use, and does not read the disk, where the slice may turn out to be purged.
+fn has_slice(edge: &Edge, object: &CacheObject, key: &CacheKey) -> bool {
+    let key = key.as_str();
+    let mut slices = edge.store.variants(key);
+    slices.retain(|slice| !slice.body().is_unavailable());
+    if slices.is_empty() {
+        return edge.disk.as_ref().is_some_and(|disk| disk.is_writing(key) || disk.may_contain(key));
+    }
+    slices.iter().any(|slice| {
+        may_combine(&slice.head().validators, &object.head().validators)
+            && edge.store.purge_state(key, slice) != PurgeState::Purged
+    })
+}
+
+/// Whether the store has all requested slices, so that nothing has to be fetched.
+pub(crate) fn is_cached(core: &Arc<Core>, key: &CacheKey, client: &ClientRequest) -> bool {
+    let view = RequestView { method: &client.method, headers: &client.headers };
+    match core.edge.store.lookup(key.as_str(), &client.headers, core.now()) {
+        Lookup::Found(stored) => has_requested_slices(&core.edge, &view, &stored),
+        Lookup::UriMiss | Lookup::VaryMiss => false,
+    }
+}

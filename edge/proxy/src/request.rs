@@ -1,0 +1,47 @@
+//! Takes a request from its connection to its response. Start reading at [`driver`].
+//!
+//! - [`handler`] takes requests from a connection; [`fast_path`] parses plain ones without hyper
+//! - [`driver`] runs the phases on one [`session`], and applies the [`response_edits`] once
+//! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
+//! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`],
+//!   [`check_miss`], [`start_fetch`]
+//! - [`hit`] serves from the cache; [`forward`] waits for upstream; [`wait`] for everything else
+//!
+//! Helpers of the phases:
+//! - [`delta`]: delta hits for clients that have another version of the file
+//! - [`markers`]: recognizes requests of the console and of outage rehearsals
+//! - [`https`]: enforces HTTPS and client certificates
+//! - [`unchanged_request`]: decides which requests go upstream unchanged
+//! - [`revalidate`]: background revalidation
+//! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
+//! - [`trial`]: copies requests for `site try`
+//! - [`side_effects`]: how uncached responses change the cache
+//! - [`span`]: tracing
+
+pub mod response_future;
+mod check_access;
+mod check_miss;
+mod delta;
+mod driver;
+pub mod fast_path;
+mod forward;
+pub mod handler;
+mod hit;
+mod https;
+mod lookup;
+mod markers;
+mod prepare;
+mod purge_method;
+mod reject;
+mod response_edits;
+mod revalidate;
+mod route;
+mod run_function;
+mod session;
+mod side_effects;
+mod span;
+mod start_fetch;
+mod trial;
+mod unchanged_request;
+mod upgrade;
+mod wait;

@@ -1,0 +1,200 @@
+//! Serves a hit as a delta against the client's version (RFC 9842), or queues one for later
+//! clients.
+//!
+//! The `id` of a dictionary is its URL at the client
+//! ([`crate::respond::negotiate::announce_dictionary`]), so the cache needs no index of hashes.
+//!
+//! # Invariants
+//! - ID and hash come from the client. They only reach cached dictionaries of the same site that
+//!   need no credentials, and never cause a request to an origin.
+//! - Functions and other edges get no deltas: they do not have the client's dictionary.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use meridian_edge_semantics::coding::AcceptEncoding;
+use meridian_edge_semantics::decide::{Decision, Lookup};
+use meridian_edge_semantics::derived::{find_client_copy, derive_delta, forbids_transformation};
+use meridian_edge_semantics::dictionary::{accepts_delta, is_readable, read_hash, read_id, read_pattern};
+use meridian_edge_semantics::validate::Precondition;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::{header_edits, host};
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::deltas::{BodyHash, DeltaStatus};
+use meridian_edge_cache::store::encoder::CompressionSettings;
+use meridian_edge_cache::store::encodings::{EncodedBodies, EncodedBody};
+use meridian_edge_cache::store::header_lines::{HeaderFormat as _, unpack_head};
+
+use crate::fetch::disk_read::{self, DiskLookup};
+use crate::request::session::LookupResult;
+use crate::site::access_rules::AccessRules;
+use crate::site::cache_key::{KeyInput, write_key};
+use crate::site::outcome::Outcome;
+use crate::site::rewrite::rewrite_target;
+use crate::site::rules::RuleSet;
+use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+
+/// Why a request with a dictionary did or did not get a delta.
+const DELTA_STATUS: HeaderName = HeaderName::from_static("delta-status");
+
+/// The client's headers that may select a dictionary. None of them identifies the client.
+const SELECTING_HEADERS: [HeaderName; 4] =
+    [header::ACCEPT, header::ACCEPT_ENCODING, header::ACCEPT_LANGUAGE, header::ORIGIN];
+
+/// Replaces the response of a hit, if the client has a dictionary for it.
+#[inline]
+pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut LookupResult<'_>) {
+    if let Decision::Serve { stored, .. } = &lookup.decision
+        && stored.is_dictionary()
+        && let Some(selected) = build_response(core, lookup, stored)
+        && let Decision::Serve { stored, .. } = &mut lookup.decision
+    {
+        *stored = selected;
+    }
+}
+
+/// The response for this request alone: a delta, or `stored` with the reason why there is none.
+#[inline(never)]
+fn build_response(core: &Arc<Core>, lookup: &LookupResult<'_>, stored: &CacheObject) -> Option<CacheObject> {
+    let (site, request) = (lookup.site, lookup.view());
+    let hash = STANDARD.decode(read_hash(request.headers)?).ok()?.try_into().ok()?;
+    let settings = site.compression.as_ref().filter(|settings| settings.max_deltas > 0)?;
+    let encodings = stored.encodings().filter(|_| wants_delta(lookup, stored))?;
+    let (bodies, mut head) = (encodings.bodies(), unpack_head(stored.head()));
+    let found = find_delta(core, lookup, settings, bodies, &head.headers, hash);
+    let status = found.as_ref().err().copied().unwrap_or(DeltaStatus::Hit);
+    let counters = &core.edge.compressor.counters;
+    if let Some(count) = counters.delta_requests.get(status as usize) {
+        core.meters.edge.increment(count);
+    }
+    if !site.cache_status(&core.edge.name, None).hidden {
+        head.headers.insert(DELTA_STATUS, HeaderValue::from_static(status.token()));
+    }
+    let mark = PurgeMark::new(stored.mark().stamp(), stored.mark().tags().clone());
+    let build = |head, body: &StoredBody| {
+        CacheObject::new(&bodies.key, head, &HeaderMap::new(), body.clone(), mark)
+    };
+    let Ok(delta) = found else {
+        return Some(build(&head, stored.body()).with_encodings(Some(encodings.for_new_head())));
+    };
+    let head = derive_delta(&head, delta.digest, delta.length);
+    if *request.method == Method::GET && head.precondition(&request) == Precondition::Proceed {
+        let full_len = bodies.min_encoded_len().unwrap_or(stored.body().len());
+        core.meters.edge.add(&counters.delta_saved, full_len.saturating_sub(delta.length));
+    }
+    Some(build(&head, &delta.body))
+}
+
+/// A range refers to the unencoded body, and a 304 for the client's own copy is shorter than any
+/// delta.
+fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
+    let request = lookup.view();
+    lookup.state.child.is_none()
+        && lookup.state.inner.is_none()
+        && accepts_delta(request.headers)
+        && !request.headers.contains_key(header::RANGE)
+        && !forbids_transformation(request.headers, &header::CACHE_CONTROL)
+        && find_client_copy(&request, stored.head(), AcceptEncoding::from_headers(request.headers)).is_none()
+}
+
+/// The delta of the response with these `bodies` and `headers`. Queues its creation if it is
+/// missing.
+fn find_delta(
+    core: &Arc<Core>,
+    lookup: &LookupResult<'_>,
+    settings: &CompressionSettings,
+    bodies: &Arc<EncodedBodies<StoredBody>>,
+    headers: &HeaderMap,
+    hash: BodyHash,
+) -> Result<Arc<EncodedBody<StoredBody>>, DeltaStatus> {
+    // A `cors` rule overrides the origin's headers.
+    let sent =
+        header_edits::apply_edits(lookup.header_edits.to_vec(), headers.clone(), Outcome::Hit.cache_status_values(), |_| {
+            false
+        });
+    if !is_readable(lookup.request.headers(), &sent) {
+        return Err(DeltaStatus::CrossOrigin);
+    }
+    if let Some(delta) = bodies.deltas().find(&hash, settings.max_deltas)? {
+        return Ok(delta);
+    }
+    let old = find_dictionary(core, lookup)?;
+    // Unrelated files must not use up `max_deltas`.
+    let is_version =
+        old.is_dictionary() && read_pattern(&old.head().headers.to_map()) == read_pattern(headers);
+    let old = old.encodings().filter(|_| is_version).ok_or(DeltaStatus::UnknownDictionary)?.bodies();
+    if old.deltas().hash.get().is_some_and(|existing| *existing != hash) {
+        return Err(DeltaStatus::UnknownDictionary);
+    }
+    core.edge.compressor.schedule_delta(bodies, old, hash, settings);
+    Err(DeltaStatus::Pending)
+}
+
+/// The response that `Dictionary-ID` names, from memory or disk.
+fn find_dictionary(core: &Arc<Core>, lookup: &LookupResult<'_>) -> Result<CacheObject, DeltaStatus> {
+    let LookupResult { site, request, now, .. } = lookup;
+    let selecting = request.headers().iter().filter(|(name, _)| SELECTING_HEADERS.contains(name));
+    let mut anonymous: HeaderMap =
+        selecting.map(|(name, value)| (name.clone(), value.clone())).collect();
+    if let Some(Ok(host)) =
+        host::authority(request.uri(), request.headers()).map(HeaderValue::from_str)
+    {
+        anonymous.insert(header::HOST, host);
+    }
+    let key = build_key(lookup, &anonymous).ok_or(DeltaStatus::UnknownDictionary)?;
+    if let DiskLookup::Pending(_) = disk_read::start_read(core, site, &key) {
+        return Err(DeltaStatus::Pending);
+    }
+    match core.edge.store.lookup(&key, &anonymous, *now) {
+        Lookup::Found(stored) if !stored.head().authorized => Ok(stored),
+        Lookup::Found(_) | Lookup::UriMiss | Lookup::VaryMiss => {
+            Err(DeltaStatus::UnknownDictionary)
+        }
+    }
+}
+
+/// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
+fn build_key(lookup: &LookupResult<'_>, anonymous: &HeaderMap) -> Option<String> {
+    let LookupResult { site, request, state, .. } = lookup;
+    let id = read_id(request.headers()).filter(|id| id.starts_with('/'))?;
+    let target = Destination::resolve(request.uri()).replace_target(&id)?;
+    let target = Destination::resolve(&target);
+    // The delta is shared, so it is not enough that this client has access.
+    let match_rules = |target: &Destination<'_>| {
+        match_public(site, target, anonymous, &Visitor::UNKNOWN)?;
+        match_public(site, target, request.headers(), &state.visitor)?;
+        match_public(site, target, anonymous, &state.visitor)
+    };
+    let (scheme, matched) = (state.scheme(request.headers()), match_rules(&target)?);
+    let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
+    let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
+    let matched = if rewritten.is_some() { match_rules(&target)? } else { matched };
+    let input = KeyInput {
+        client_targets: rewritten.as_ref().map(|(_, client_targets)| &**client_targets),
+        public_url: Some(&state.read_public_url(request.headers())),
+        ..KeyInput::new(site, scheme, &target, anonymous, matched)
+    };
+    let mut key = String::new();
+    write_key(&mut key, site, &input);
+    Some(key)
+}
+
+/// The rules that match a GET; `None` if a function or an access rule other than a rate limit applies to it.
+fn match_public(
+    site: &Site,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    visitor: &Visitor,
+) -> Option<RuleSet> {
+    let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
+    let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
+    let has_function = evaluate::find_function(site, &Method::GET, target, headers).is_some();
+    let is_unrestricted = AccessRules { limits: RuleSet::NONE, ..required } == AccessRules::default();
+    (is_unrestricted && !has_function).then_some(matched)
+}

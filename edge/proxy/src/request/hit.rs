@@ -1,0 +1,151 @@
+//! Serves a hit. The hit of a [plain](crate::request::fast_path) request is written straight from
+//! the cached bytes; any other becomes a `Response`. Both have the same headers.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::header::{self, HeaderName};
+use http::{Request, Response, StatusCode};
+use http_body::Body as _;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::http1::writer::{MAX_COPY, write_header};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::Decision;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_base::message::host;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::HeaderLines;
+use meridian_edge_base::sys::net::HAS_SENDFILE;
+
+use crate::downstream::body::Body;
+use crate::downstream::disk_body::DiskSendfile;
+use crate::downstream::request_state::RequestState;
+use crate::downstream::http1_socket::{UnsentBody, DirectWrite};
+use crate::range::disk_fallback;
+use crate::request::https;
+use crate::request::session::{Hit, LookupResult};
+use crate::respond::from_store::{self, CacheHit, hit_outcome};
+use crate::respond::negotiate::{self, Representation};
+use crate::site::Site;
+use crate::site::origin_links::restore_query;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+/// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
+pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit> {
+    let VerbatimHit { stored, selected, age, status, outcome } = &find_verbatim_hit(core, lookup)?;
+    let (copied, rest): (&[u8], _) = match selected.body {
+        StoredBody::One(body) if body.len() <= MAX_COPY => (body, UnsentBody::default()),
+        StoredBody::One(body) => (&[], UnsentBody::Bytes(body.clone())),
+        StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
+            (&[], UnsentBody::Bytes(rope.chunks().first()?.clone()))
+        }
+        StoredBody::File { file, .. } => (&[], UnsentBody::File { file: Arc::clone(file), offset: 0 }),
+        StoredBody::Disk(body)
+            if HAS_SENDFILE
+                && !lookup.state.peer.connection.is_tls()
+                && body.can_sendfile(core.edge.clock.millis()) =>
+        {
+            (&[], UnsentBody::Disk(DiskSendfile::new(body.file()?)))
+        }
+        StoredBody::Disk(_)
+        | StoredBody::Many { .. }
+        | StoredBody::Parts(_)
+        | StoredBody::Sliced { .. } => return None,
+    };
+    let lines = &selected.head.headers;
+    let mut buffer = Vec::with_capacity(lines.max_head_len() + copied.len());
+    lines.write_head(&mut buffer, *age, status)?;
+    lookup.header_edits.write(&mut buffer, || outcome.cache_status_values(), |name| lines.contains(name));
+    if lookup.has_alt_svc
+        && let Some(value) = https::alt_svc(&core.edge)
+    {
+        write_header(&mut buffer, &header::ALT_SVC, value);
+    }
+    buffer.extend_from_slice(b"\r\n");
+    buffer.extend_from_slice(copied);
+    core.record_for_estimate(lookup.key, || stored.weight());
+    core.count_outcome(lookup.site, *outcome, StatusCode::OK);
+    let record = core.new_record(lookup.site, *outcome);
+    let written = DirectWrite::new(buffer, rest).with_record(record, selected.body.len());
+    Some(Hit { written, received_at: lookup.now.mono })
+}
+
+/// Builds a hit with a pre-serialized head for HTTP/2.
+pub(super) fn write_http2(core: &Core, lookup: &LookupResult<'_>) -> Option<Response<Body>> {
+    let found = find_verbatim_hit(core, lookup)?;
+    let body = match found.selected.body {
+        StoredBody::One(body) => Body::full(body.clone()),
+        body @ (StoredBody::File { .. } | StoredBody::Many { .. }) => {
+            Body::from_chunks(body.chunks().iter().cloned().collect())
+        }
+        StoredBody::Disk(_) | StoredBody::Parts(_) | StoredBody::Sliced { .. } => return None,
+    };
+    let lines = &found.selected.head.headers;
+    let mut head = Vec::with_capacity(lines.max_head_len());
+    lines.write_head(&mut head, found.age, &found.status)?;
+    core.record_for_estimate(lookup.key, || found.stored.weight());
+    Some(core.count_response(lookup.site, found.outcome, Response::new(body.with_head(head))))
+}
+
+/// Builds the response for any hit, including conditional, range and stale ones.
+pub(super) fn build_response(
+    core: &Arc<Core>,
+    site: &Arc<Site>,
+    request: &Request<ClientBody>,
+    state: &RequestState<'_>,
+    cached: &CacheHit<'_>,
+    now: Instant,
+) -> Response<Body> {
+    let view = RequestView { method: request.method(), headers: request.headers() };
+    let mut response = from_store::serve_hit(core, site, &view, cached, now);
+    if response.status().is_redirection() {
+        let authority = host::authority(request.uri(), view.headers);
+        restore_query(site, state.matched, request.uri().query(), authority, &mut response);
+    }
+    if cached.stored.body().source().is_some()
+        && !response.body().is_end_stream()
+        && let Some(rest) =
+            disk_fallback::build_fallback(core, site, cached.key, request, cached.stored, state)
+    {
+        response.body_mut().set_fallback(rest);
+    }
+    response
+}
+
+/// A hit whose client gets the cached head, and perhaps additional headers.
+struct VerbatimHit<'a> {
+    stored: &'a CacheObject,
+    selected: Representation<'a, &'a StoredBody, HeaderLines>,
+    age: u64,
+    status: CacheStatus<'a>,
+    outcome: Outcome,
+}
+
+/// The stored response, if it is fresh enough and the client gets it unchanged.
+fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a LookupResult<'_>) -> Option<VerbatimHit<'a>> {
+    let LookupResult { site, state, key, now, .. } = lookup;
+    let Decision::Serve { stored, age, ttl, revalidate: None } = &lookup.decision else {
+        return None;
+    };
+    if site.control_loss(state.matched, now.mono).is_some() {
+        return None;
+    }
+    let status = site.cache_status(&core.edge.name, Some(key));
+    let detail = stored.body().source().or(lookup.disk.source());
+    let status = CacheStatus { hit: true, ttl: Some(*ttl), detail, ..status };
+    let selected = negotiate::select_for_client(core, site, &lookup.view(), stored)?;
+    let head = &*selected.head;
+    let has = |name: &HeaderName| head.headers.contains(name);
+    let replaces_header =
+        !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
+    let is_rewritten = || state.seen_as.is_some();
+    if replaces_header
+        || !stored.has_content_length()
+        || !head.headers.can_write_head(head, &status, is_rewritten)
+    {
+        return None;
+    }
+    Some(VerbatimHit { stored, selected, age: age.as_secs(), status, outcome: hit_outcome(*ttl) })
+}

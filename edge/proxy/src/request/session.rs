@@ -1,0 +1,186 @@
+//! The state that the phases of a request share, and what they return to the
+//! [driver](crate::request::driver).
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::{Request, Response};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_control_wire::cursor::Cursor;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::header_edits::{AccessEffects, HeaderEdits};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::shield_protocol::ChildEdge;
+
+use crate::access_rules::decision::PendingDecision;
+use crate::access_rules::progress::AccessProgress;
+use crate::downstream::access_log::line::PendingLine;
+use crate::downstream::body::Body;
+use crate::downstream::connection::Connection;
+use crate::downstream::request_state::RequestState;
+use crate::downstream::http1_socket::DirectWrite;
+use crate::fetch::disk_read::{DiskLookup, BodyPrefix};
+use crate::request::response_future::ResponseFuture;
+use crate::request::response_edits::ResponseEdits;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::state::Core;
+
+/// One request at its site. It only borrows: moving these values would be a measurable part of a hit.
+pub(super) struct Session<'a, 'c> {
+    pub(super) core: &'a Arc<Core>,
+    pub(super) site: &'a Arc<Site>,
+    pub(super) request: &'a mut Request<ClientBody>,
+    pub(super) state: &'a mut RequestState<'c>,
+    /// `None` if no access rule concerns the request.
+    pub(super) progress: &'a mut Option<AccessProgress>,
+    pub(super) edits: &'a mut ResponseEdits,
+    pub(super) hit_format: HitFormat,
+}
+
+impl Session<'_, '_> {
+    /// Ends the request with a rejection by the edge itself, and counts it.
+    pub(super) fn reject(&self, response: Response<Body>) -> Step {
+        Step::Respond(ResponseFuture::ready(self.core.count_response(self.site, Outcome::Rejected, response)))
+    }
+}
+
+/// Owns the parts of a [`Session`] while its request waits.
+pub(super) struct Suspended {
+    pub(super) core: Arc<Core>,
+    pub(super) site: Arc<Site>,
+    pub(super) request: Request<ClientBody>,
+    pub(super) state: RequestState<'static>,
+    pub(super) progress: Option<AccessProgress>,
+    pub(super) edits: ResponseEdits,
+}
+
+impl Suspended {
+    #[inline]
+    pub(super) fn take(session: &mut Session<'_, '_>) -> Self {
+        Self {
+            core: Arc::clone(session.core),
+            site: Arc::clone(session.site),
+            request: mem::take(session.request),
+            state: session.state.detach(),
+            progress: session.progress.take(),
+            edits: mem::take(session.edits),
+        }
+    }
+
+    pub(super) const fn resume(&mut self) -> Session<'_, 'static> {
+        let Self { core, site, request, state, progress, edits } = self;
+        Session { core, site, request, state, progress, edits, hit_format: HitFormat::Response }
+    }
+}
+
+/// In the order in which they run. A request skips those that do not concern it.
+pub(super) enum Phase {
+    Prepare,
+    CheckAccess,
+    RunFunction,
+    LookUp,
+    /// With the variants that the disk has delivered.
+    LookUpAfterDisk(CacheKey, Option<Vec<CacheObject>>),
+    /// For requests that bypass the cache, with the reason.
+    InterceptPurge(Fwd),
+    CheckMiss(FetchPlan),
+    /// With the headers and permits of the limits for misses, which only a forwarded request keeps.
+    StartFetch(FetchPlan, AccessEffects),
+}
+
+/// The result of a phase.
+pub(super) enum Step {
+    Next(Phase),
+    Wait(Wait),
+    /// The response, or the future of a fetch or function that makes it.
+    Respond(ResponseFuture),
+    Hit(Hit),
+}
+
+/// What a request waits for before it can go on.
+pub(super) enum Wait {
+    Purges(Box<MissingPurges>),
+    /// A password check or an auth service.
+    AccessRule(PendingDecision),
+    /// The auth service for misses.
+    MissAuth(FetchPlan),
+    Disk(Box<DiskRead>),
+}
+
+/// Another edge has applied purges that this shield has not received yet.
+pub(super) struct MissingPurges {
+    pub(super) child: ChildEdge,
+    pub(super) cursor: Cursor,
+}
+
+pub(super) struct DiskRead {
+    pub(super) key: CacheKey,
+    pub(super) disk: DiskLookup,
+    /// Set if the head is known, but the start of the body is not in memory.
+    pub(super) prefix: Option<BodyPrefix>,
+}
+
+/// How a request goes upstream.
+pub(super) enum FetchPlan {
+    /// Concurrent requests share the fetch, and its response may be cached.
+    Shared(CacheKey, Forward<CacheObject>),
+    /// The same for a sliced file whose slices are probably cached. It does not count as a miss.
+    CachedSlices(CacheKey),
+    /// For one client, but with a cache key, as for a HEAD. The response may change what is cached, and a stale one
+    /// may replace a failure.
+    PassOrStale(CacheKey, Forward<CacheObject>),
+    /// For one client, bypassing the cache.
+    Pass(Fwd),
+    /// A tunnel with this protocol.
+    Upgrade(String),
+}
+
+/// The cheapest format in which the connection can send a hit.
+#[derive(Clone, Copy)]
+pub(super) enum HitFormat {
+    /// The bytes of the complete message: a [`Hit`].
+    Http1,
+    /// A response whose head is text, which spares a header map.
+    Http2,
+    Response,
+}
+
+/// A hit that is written as HTTP/1.1.
+pub(super) struct Hit {
+    pub(super) written: DirectWrite,
+    /// When its request was read.
+    pub(super) received_at: Instant,
+}
+
+impl Hit {
+    /// The output for the client at `connection`. `line`: if a log wants one.
+    pub(super) fn into_output(self, connection: &Arc<Connection>, line: Option<Box<PendingLine>>) -> DirectWrite {
+        self.written.attach_client(connection, self.received_at, line)
+    }
+}
+
+/// A request and the result of its cache lookup.
+pub(super) struct LookupResult<'a> {
+    pub(super) site: &'a Arc<Site>,
+    pub(super) request: &'a Request<ClientBody>,
+    pub(super) state: &'a RequestState<'a>,
+    /// The header edits for this client.
+    pub(super) header_edits: HeaderEdits<'a>,
+    pub(super) has_alt_svc: bool,
+    pub(super) key: &'a str,
+    pub(super) decision: Decision<CacheObject>,
+    /// The result of the disk lookup, after a miss in memory.
+    pub(super) disk: DiskLookup,
+    pub(super) now: Now,
+}
+
+impl LookupResult<'_> {
+    pub(super) fn view(&self) -> RequestView<'_> {
+        RequestView { method: self.request.method(), headers: self.request.headers() }
+    }
+}

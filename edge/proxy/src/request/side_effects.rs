@@ -1,0 +1,298 @@
+//! Applies the effects of uncached responses to the cache. An unsafe method invalidates (RFC 9111
+//! §4.4, RFC 9875), a HEAD updates (§4.3.5), a rejection withdraws, and the response to a POST may
+//! be cached for later GETs (RFC 9110 §9.3.3).
+//!
+//! # Invariants
+//! - After the response to an unsafe method, no older fetch is used, even if it is still running:
+//!   these invalidations are purges of this edge alone.
+//! - Other clients never see data that an origin received from one client, above all its host.
+
+use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::coding::has_keyed_codings;
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
+use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates, is_cacheable_as_get};
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState, Stamp};
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::purge::selector::{Group, Selector, PurgeStrength};
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::collapse::flight::FetchResult;
+use crate::downstream::body::Body;
+use crate::downstream::client_request::ClientRequest;
+use crate::{fetch, respond};
+use crate::fetch::apply::apply_uncached;
+use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::revalidation::refresh_by_head;
+use crate::fetch::task::Fetch;
+use crate::request::unchanged_request::has_unkeyed_input;
+use crate::respond::from_store::forward_for_missing;
+use crate::site::Site;
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::rules::RuleSet;
+use crate::site::verdict::SiteRequest;
+use crate::state::Core;
+use crate::state::request_context::RequestContext;
+
+/// Taken before the request is sent.
+pub(crate) struct SendSnapshot<'a> {
+    sent: Now,
+    /// Set for a GET or HEAD that was looked up.
+    key: Option<&'a CacheKey>,
+    /// Only if the response to a POST may be stored.
+    stamp: Option<Stamp>,
+}
+
+impl<'a> SendSnapshot<'a> {
+    pub(crate) fn take(context: &RequestContext, key: Option<&'a CacheKey>) -> Self {
+        let RequestContext { core, site, client, .. } = context;
+        let may_be_stored = client.method == Method::POST
+            && site.policy.store_post
+            && is_shareable(core, site, client);
+        if may_be_stored {
+            context.take_ticket(&own_key(context).0);
+        } else if let Some(key) = key.filter(|_| client.method == Method::HEAD) {
+            context.take_ticket(key);
+        }
+        Self { stamp: may_be_stored.then(|| core.edge.epochs.stamp()), sent: core.now(), key }
+    }
+}
+
+/// Applies the effects of a response before its client gets it. `None`: the response is not stored.
+pub(crate) fn apply(
+    context: &RequestContext,
+    snapshot: SendSnapshot<'_>,
+    reply: &UpstreamResponse,
+) -> Option<CacheablePost> {
+    let RequestContext { core, site, client, .. } = context;
+    let status = reply.response.status();
+    if let Some(key) = snapshot.key {
+        apply_to_variants(
+            context,
+            key,
+            &reply.response,
+            &reply.times(snapshot.sent, core.now()),
+        );
+    }
+    if !invalidates(&client.method, status) {
+        return None;
+    }
+    let targets = list_targets(site, client, reply);
+    let times = reply.times(snapshot.sent, core.now());
+    let entry = snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
+    let last_epoch = core.edge.epochs.current();
+    // Checked before the invalidation, which would count as a purge itself.
+    let entry = entry.filter(|entry| entry.is_unpurged(core));
+    let epoch = invalidate(context, &targets, reply.response.headers());
+    let PostEntry { key, head, .. } = entry.filter(|_| epoch == last_epoch + 1)?;
+    let leader = core.edge.collapse.lead_uncollapsed(&key, core.mono());
+    leader.flight.set_ticket(|| client.ticket().clone());
+    leader.flight.backdate(site.retired.get());
+    (leader.flight.stamp() == epoch).then_some(())?;
+    let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
+    Some(CacheablePost { fetch, head, times })
+}
+
+/// Whether the response to this unchanged request may be shared: the request contains nothing
+/// outside the cache key, and no host that the configuration does not name.
+fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
+    let host = client.effective_host();
+    let is_known = host.is_none_or(|host| core.edge.is_configured_host(site, host))
+        || (site.preserve_host && host == client.authority.as_deref());
+    is_known
+        && client.login.is_none()
+        && !client.public_url.has_default_port
+        && !has_unkeyed_input(site, client)
+}
+
+/// The target as the client named it and as the origin knows it. An origin that gets its own
+/// authority as `Host` also uses that in `Location` headers, with the forwarded scheme.
+fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -> Vec<Uri> {
+    let headers = reply.response.headers();
+    if !headers.contains_key(header::LOCATION)
+        && !headers.contains_key(header::CONTENT_LOCATION)
+        && client.client_targets.is_none()
+        && site.rules.is_empty()
+    {
+        return Vec::new(); // they would all have the request's own key
+    }
+    let host = client.authority.as_deref().unwrap_or("localhost");
+    let origin = reply.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
+    let scheme = if reply.upstream.tls.is_some() { "https" } else { "http" };
+    let client_scheme = reply.upstream.client_scheme.unwrap_or(client.scheme);
+    let names = [("http", Some(host)), (client_scheme, Some(host)), (scheme, origin), (client_scheme, origin)];
+    let targets = names.into_iter().filter_map(|(scheme, authority)| {
+        let target = Uri::builder().scheme(scheme).authority(authority?);
+        target.path_and_query(client.target.as_str()).build().ok()
+    });
+    targets.collect()
+}
+
+/// The key of a GET for `target` with the headers of this request, and the matching rules.
+fn build_get_key(
+    context: &RequestContext,
+    target: &Uri,
+    client_targets: Option<&ClientTargets>,
+) -> (CacheKey, RuleSet) {
+    let destination = Destination::resolve(target);
+    let matched = context.match_get(&destination);
+    let input = KeyInput { client_targets, ..context.client.describe_key(&destination, matched) };
+    (build_key(&context.site, &input), matched)
+}
+
+fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
+    let client = &context.client;
+    build_get_key(context, &client.to_uri().unwrap_or_default(), client.client_targets.as_deref())
+}
+
+/// Invalidates what an unsafe request has changed, and returns the number of that purge.
+fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) -> u64 {
+    let RequestContext { core, site, .. } = context;
+    let mut keys = vec![own_key(context).0];
+    for uri in targets.iter().flat_map(|target| invalidated_uris(target, headers)) {
+        let (key, _) = build_get_key(context, &uri, None);
+        if !keys.contains(&key) {
+            keys.push(key);
+        }
+    }
+    if site.function.is_some() {
+        keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
+    }
+    let groups = parse_groups(headers, &CACHE_GROUP_INVALIDATION);
+    let host = keys.first().map_or("", |key| key.resource().host);
+    let groups = groups.iter().map(|name| Selector::Group(Group { site: &site.name, host, name }));
+    let urls = keys.iter().flat_map(|key| key.resource().split_targets()).map(Selector::Url);
+    let epoch = core.edge.epochs.apply(urls.chain(groups), PurgeStrength::Hard);
+    for key in &keys {
+        core.edge.store.invalidate(key.as_str()); // frees the memory at once
+    }
+    epoch
+}
+
+/// The response to a POST, stored for later GETs.
+struct PostEntry {
+    key: CacheKey,
+    head: Storable,
+    mark: PurgeMark,
+    /// Keeps newer purges in the table.
+    _stamp: Stamp,
+}
+
+impl PostEntry {
+    /// Whether no purge since the request was sent matches it.
+    fn is_unpurged(&self, core: &Core) -> bool {
+        core.edge.epochs.purge_state(&self.mark, || self.key.resource()) == PurgeState::Current
+    }
+}
+
+fn build_post_entry(
+    context: &RequestContext,
+    targets: &[Uri],
+    stamp: Stamp,
+    times: &ExchangeTimes,
+    reply: &UpstreamResponse,
+) -> Option<PostEntry> {
+    let RequestContext { core, site, client, .. } = context;
+    let response = &reply.response;
+    let headers = response.headers();
+    let view = ResponseView { status: response.status(), headers };
+    if !targets.iter().any(|target| is_cacheable_as_get(target, &view))
+        || !has_keyed_codings(&client.headers, headers)
+    {
+        return None;
+    }
+    // Stored like the response to a GET.
+    let (key, matched) = own_key(context);
+    if !site.rules.have_same_request_effects(matched, client.matched) {
+        return None;
+    }
+    let request = SiteRequest { matched, ..context.site_request() };
+    let verdict = request.judge(Source::Post, &view, times);
+    if verdict.personal_headers.is_some() {
+        return None; // its client would not get them
+    }
+    let mut head = verdict.new.ok()?.finish(|| headers.clone());
+    if let Some(fill) = ShieldFill::from_response(response) {
+        fill.may_be_stored().then_some(())?;
+        fill.limit_lifetime(&mut head);
+    }
+    if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
+        return None;
+    }
+    let labels = hash_labels(&core.edge.epochs, || key.resource(), headers, headers);
+    Some(PostEntry { mark: PurgeMark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
+}
+
+/// The response to a POST that may be cached.
+pub(crate) struct CacheablePost {
+    fetch: Fetch,
+    head: Storable,
+    times: ExchangeTimes,
+}
+
+/// Serves it while it is being cached.
+pub(crate) async fn serve_and_store(
+    core: &Core,
+    client: &ClientRequest,
+    cacheable: CacheablePost,
+    reply: UpstreamResponse,
+    status: CacheStatus<'_>,
+) -> Response<Body> {
+    let CacheablePost { fetch, head, times } = cacheable;
+    let guard = fetch.leader.add_waiter();
+    core.edge.collapse.clear_uncacheable(&fetch.key);
+    drop(core.tasks.spawn(async move {
+        let UpstreamResponse { response, upstream } = reply;
+        fetch.stream_body(&upstream, head, response.into_body(), &times).await;
+    }));
+    let FetchResult::Shared(arriving) = guard.wait_for_result().await else {
+        let error = FetchError::ProxyInternalError;
+        return respond::upstream_error(&core.edge.name, client, &error, &status);
+    };
+    let Some(reader) = arriving.body.new_reader() else {
+        let error = FetchError::ProxyInternalError;
+        return respond::upstream_error(&core.edge.name, client, &error, &status);
+    };
+    let now = core.now();
+    let status = CacheStatus { stored: true, ttl: Some(arriving.head.ttl(now)), ..status };
+    // The origin has already evaluated the request's conditions and ranges.
+    let plain_get = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
+    let age = arriving.head.current_age(now);
+    respond::from_arriving(&plain_get, &arriving, reader, age, &status)
+}
+
+/// Lets the response to a GET or HEAD refresh, outdate or withdraw what is cached under `key`.
+fn apply_to_variants(
+    context: &RequestContext,
+    key: &CacheKey,
+    response: &Response<UpstreamBody>,
+    times: &ExchangeTimes,
+) {
+    let RequestContext { core, site, client, .. } = context;
+    if client.has_override() {
+        return; // the origin may have answered for another URL
+    }
+    if client.method == Method::HEAD {
+        let (get_key, matched) = own_key(context);
+        if !site.rules.have_same_request_effects(matched, client.matched) {
+            return;
+        }
+        let may_refresh = response.status() == StatusCode::OK
+            && get_key == *key
+            && is_shareable(core, site, client);
+        if may_refresh && refresh_by_head(context, key, matched, response, times) {
+            return;
+        }
+    }
+    let view = ResponseView { status: response.status(), headers: response.headers() };
+    let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
+    apply_uncached(context, key, client.ticket(), source, &view, ShieldFill::from_response(response), times);
+}

@@ -1,0 +1,88 @@
+//! The last phase: moves the request into a future that gets its response from upstream.
+
+use std::mem;
+
+use http::Version;
+use http_body::Body as _;
+use meridian_control_node::boxed::pin_in_place;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::request_head::Purpose;
+use crate::request::response_future::ResponseFuture;
+use crate::request::forward::{FullFetch, forward_request, rehearse_miss, serve_miss, reject_too_large};
+use crate::request::session::{FetchPlan, Session, Step};
+use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
+use crate::request::upgrade::open_tunnel;
+use crate::respond::from_store::forward_for_missing;
+use crate::state::request_context::RequestContext;
+
+#[inline(never)] // keeps the futures out of the stack frame of a hit
+pub(super) fn start_fetch(session: &mut Session<'_, '_>, plan: FetchPlan, limits: AccessEffects) -> Step {
+    match plan {
+        FetchPlan::Shared(key, forward) => start_shared(session, key, forward, limits),
+        FetchPlan::CachedSlices(key) => start_shared(session, key, forward_for_missing(None), limits),
+        FetchPlan::PassOrStale(key, forward) => {
+            let (context, _empty) = take_request(session, limits);
+            let fetch = async move { FullFetch::new(&context, &key, forward).forward_alone().await };
+            Step::Respond(ResponseFuture::pending(fetch))
+        }
+        FetchPlan::Pass(reason) => start_pass(session, reason, limits),
+        FetchPlan::Upgrade(protocol) => open_tunnel(session, protocol, limits),
+    }
+}
+
+fn start_shared(
+    session: &mut Session<'_, '_>,
+    key: CacheKey,
+    forward: Forward<CacheObject>,
+    limits: AccessEffects,
+) -> Step {
+    let may_inline = session.state.is_plain
+        && session.request.version() == Version::HTTP_11
+        && session.state.inner.is_none()
+        && session.site.function.is_none();
+    let (context, _empty) = take_request(session, limits);
+    if session.core.is_rehearsal() {
+        let fetch = async move { rehearse_miss(&context, &key, forward).await };
+        return Step::Respond(ResponseFuture::pending(fetch));
+    }
+    Step::Respond(ResponseFuture::Pending(pin_in_place(|| async move {
+        if !must_pass_unchanged(&context, &key, &forward) {
+            return serve_miss(&context, &key, forward, may_inline).await;
+        }
+        let response = FullFetch::new(&context, &key, forward).forward_alone().await;
+        record_shareability(&context, &key, response.status(), response.headers());
+        response
+    })))
+}
+
+fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects) -> Step {
+    let Session { core, site, request, state, .. } = session;
+    let (limit, _) =
+        site.find_body_size(state.matched, core.edge.settings().accept.body_size.get());
+    if request.body().size_hint().lower() > limit {
+        let rejection = reject_too_large(core, site, request.method(), state.matched);
+        return session.reject(rejection);
+    }
+    let (context, body) = take_request(session, limits);
+    let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
+    let fetch = || async move { forward_request(&context, body, Purpose::Pass, reason, None).await };
+    Step::Respond(ResponseFuture::Pending(pin_in_place(fetch)))
+}
+
+/// Splits the request into the parts that upstream needs.
+fn take_request(session: &mut Session<'_, '_>, limits: AccessEffects) -> (RequestContext, ClientBody) {
+    let Session { core, site, request, state, edits, .. } = session;
+    edits.add_forwarding(limits);
+    let (head, body) = mem::take(*request).into_parts();
+    let withheld = WithheldHeaders::from_extensions(&head.extensions);
+    let client = ClientRequest::new(head, state).with_interims(site, state);
+    (RequestContext::new(core, site, client, withheld), body)
+}

@@ -1,0 +1,77 @@
+//! Decides which requests go upstream unchanged, although their responses could be shared.
+//!
+//! Before a shared fetch, the edge removes everything from the request that is not in the cache
+//! key, or that concerns one client's own copy. But a response to credentials is usually for one
+//! client (RFC 9111 §3.5), and credentials may sign the head. So if the edge would have to remove
+//! something from a request with credentials, that request goes upstream alone and unchanged.
+//!
+//! # Invariants
+//! - If a request contains more than the cache key, its response is neither stored nor shared.
+//! - A request that may be signed is never changed.
+
+use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
+use http::{HeaderMap, StatusCode};
+use meridian_edge_semantics::coding::has_only_known_codings;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::verdict::Source;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
+
+use crate::downstream::client_request::ClientRequest;
+use crate::range::slices::is_cached;
+use crate::site::{Site, evaluate};
+use crate::state::request_context::RequestContext;
+
+/// Whether a request has headers or parameters outside the cache key, apart from ranges and
+/// conditions.
+pub(crate) fn has_unkeyed_input(site: &Site, client: &ClientRequest) -> bool {
+    client.has_override()
+        || !has_only_known_codings(&client.headers)
+        || strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
+            .is_some_and(|keyed| keyed != client.target)
+}
+
+/// Whether a GET goes upstream alone and unchanged.
+pub(crate) fn must_pass_unchanged(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) -> bool {
+    let RequestContext { core, site, client, .. } = context;
+    // Only the origin can evaluate these (RFC 9111 §4.3.2). With a range they are about cached bytes.
+    let has_precondition =
+        client.headers.keys().any(|name| matches!(*name, IF_MATCH | IF_UNMODIFIED_SINCE));
+    if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {
+        return true;
+    }
+    if !client.has_credentials() || !(client.is_client_specific() || has_unkeyed_input(site, client)) {
+        return false;
+    }
+    if client.is_signed() {
+        return !is_cached(core, key, client);
+    }
+    // A response that is known to be shareable is fetched for all clients. So clients that only
+    // send conditional or range requests fill the store, too.
+    let is_shareable = forward.reason != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
+    client.has_override() || !is_shareable
+}
+
+/// Remembers whether the response to a request with credentials may be shared.
+pub(crate) fn record_shareability(
+    context: &RequestContext,
+    key: &CacheKey,
+    status: StatusCode,
+    headers: &HeaderMap,
+) {
+    let core = &context.core;
+    let now = core.now();
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
+    // A 206 and a 304 have the same caching headers as the complete response.
+    let stands_for_200 = [StatusCode::PARTIAL_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
+    let status = if stands_for_200 { StatusCode::OK } else { status };
+    let response = ResponseView { status, headers };
+    if context.site_request().judge(Source::Get, &response, &times).new.is_ok() {
+        core.edge.collapse.mark_shareable(key, now.mono);
+    }
+}

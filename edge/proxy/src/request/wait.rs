@@ -1,0 +1,112 @@
+//! The one place where a request waits between its phases.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Response;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_upstream::shield_protocol::ShieldProtocol;
+
+use crate::access_rules::forward_auth;
+use crate::access_rules::decision::{AccessDecision, PendingDecision};
+use crate::downstream::body::Body;
+use crate::fetch::disk_read::{self, DiskLookup};
+use crate::request::route::{accept_edge, reject_unknown_host};
+use crate::request::session::{DiskRead, FetchPlan, MissingPurges, Phase, Suspended, Wait};
+
+/// The phase at which the request resumes, or its rejection.
+type Resumption = ControlFlow<Response<Body>, Phase>;
+
+/// Awaits `wait`, and records its result in the request's state.
+pub(super) async fn finish_wait(suspended: &mut Suspended, wait: Wait) -> Resumption {
+    match wait {
+        Wait::Purges(missing) => wait_for_purges(suspended, *missing).await,
+        Wait::AccessRule(check) => wait_for_access_rule(suspended, check).await,
+        Wait::MissAuth(plan) => wait_for_miss_auth(suspended, plan).await,
+        Wait::Disk(read) => Continue(wait_for_disk(suspended, *read).await),
+    }
+}
+
+/// If the purges do not arrive in time, the request bypasses the cache.
+async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> Resumption {
+    let Suspended { core, site, request, state, edits, .. } = suspended;
+    let MissingPurges { child, cursor } = missing;
+    let edge = &core.edge;
+    // An edge without a control plane receives no purges, so waiting is useless.
+    let protocol = edge.shield_protocol.as_ref().filter(|_| edge.ready_after.is_some());
+    let timeout = protocol.map_or(Duration::ZERO, |protocol| protocol.catch_up_timeout);
+    let has_caught_up = edge.cursors.wait_until_applied(&cursor, timeout).await;
+    if let Some(ShieldProtocol { counters, .. }) = &edge.shield_protocol {
+        let counter = if has_caught_up { &counters.caught_up } else { &counters.bypassed };
+        core.meters.shield.increment(counter);
+    }
+    let child = if has_caught_up { child } else { child.with_bypass() };
+    let sites = edge.sites.load();
+    let Some(current) = sites.by_name(&child.site) else {
+        edits.child = Some(Arc::new(child));
+        return Break(reject_unknown_host(core, request.method()));
+    };
+    *site = Arc::clone(accept_edge(current, request.headers(), state, child));
+    Continue(Phase::Prepare)
+}
+
+async fn wait_for_access_rule(suspended: &mut Suspended, mut check: PendingDecision) -> Resumption {
+    let Suspended { core, site, request, state, progress, edits } = suspended;
+    let progress = progress.as_mut().expect("only the access phase waits for a rule");
+    let effects = loop {
+        match check.await {
+            AccessDecision::Wait(next) => check = next,
+            AccessDecision::Allow(effects) => break effects,
+            AccessDecision::Granted(grant) => break grant.apply(request.headers_mut()),
+            AccessDecision::Respond(rejection) => {
+                // Its permits are released now, not when the rejection is sent.
+                drop(progress.effects.take_permits());
+                edits.add_access(core, site, progress, request.method(), &state.visitor);
+                return Break(rejection);
+            }
+        }
+    };
+    progress.complete_step(effects);
+    Continue(Phase::CheckAccess)
+}
+
+async fn wait_for_miss_auth(suspended: &mut Suspended, plan: FetchPlan) -> Resumption {
+    let Suspended { core, site, request, state, edits, .. } = suspended;
+    // Boxed, so that the other waits do not pay for the size of a request to the service.
+    let check = Box::pin(forward_auth::check_miss(core, site, request, state));
+    match check.await {
+        Ok(grant) => {
+            state.miss_auth = None;
+            edits.add_forwarding(grant.effects);
+            Continue(Phase::CheckMiss(plan))
+        }
+        Err(rejection) => Break(*rejection),
+    }
+}
+
+async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
+    let Suspended { core, site, request, state, .. } = suspended;
+    let DiskRead { key, disk, prefix } = read;
+    if let Some(prefix) = prefix {
+        disk_read::read_prefix(core, site, state.matched, &prefix).await;
+    }
+    let found = match disk {
+        DiskLookup::Pending(pending) => disk_read::wait_for_read(core, site, state.matched, &pending).await,
+        DiskLookup::Miss | DiskLookup::Ready(_) => {
+            disk_read::read_variants(core, site, state.matched, &key).await
+        }
+    };
+    let prefix = found.as_ref().and_then(|found| {
+        let view = RequestView { method: request.method(), headers: request.headers() };
+        match core.edge.store.select(key.as_str(), found, view.headers, core.now()) {
+            Lookup::Found(stored) => disk_read::find_unread_prefix(core, site, &view, &stored),
+            Lookup::UriMiss | Lookup::VaryMiss => None,
+        }
+    });
+    if let Some(prefix) = prefix {
+        disk_read::read_prefix(core, site, state.matched, &prefix).await;
+    }
+    Phase::LookUpAfterDisk(key, found)
+}

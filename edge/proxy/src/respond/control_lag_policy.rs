@@ -1,0 +1,115 @@
+//! Requests of routes that do not trust stored responses while purges may be missing
+//! (`meridian_edge_cache::purge::control_lag`): which fetches they may share, and what their responses say.
+//!
+//! `revalidate`: each request validates the stored response. It may share a running fetch that
+//! started within the route's `max_control_lag`, since that can only miss purges that are newer
+//! than its start. `fail_closed`: nothing stored is used, and nothing is shared.
+
+use std::time::{Duration, Instant};
+
+use http::{Response, StatusCode};
+use meridian_config::control_loss::ControlLoss;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::store::CacheObject;
+
+use crate::downstream::body::Body;
+use crate::downstream::client_request::ClientRequest;
+use crate::respond;
+use crate::site::Site;
+use crate::site::counters::LagAction;
+use crate::site::rules::RuleSet;
+use crate::state::Core;
+
+/// The restrictions for one request of a route with `revalidate`.
+#[derive(Debug, Default)]
+pub(crate) struct ControlLagPolicy {
+    /// The lag as text; `None`: no restrictions.
+    lag: Option<String>,
+    /// The max age of a fetch that may be shared.
+    max_shared_age: Duration,
+}
+
+/// No restrictions.
+pub(crate) static UNRESTRICTED: ControlLagPolicy =
+    ControlLagPolicy { lag: None, max_shared_age: Duration::MAX };
+
+impl ControlLagPolicy {
+    pub(crate) fn for_request(
+        core: &Core,
+        site: &Site,
+        client: &ClientRequest,
+        forward: &Forward<CacheObject>,
+        now: Instant,
+    ) -> Self {
+        if !must_revalidate(site, client.matched, now) {
+            return Self { lag: None, max_shared_age: Duration::MAX };
+        }
+        if forward.validate.is_some() || forward.stale.is_some() {
+            core.count_lag_action(site, LagAction::Revalidated);
+        }
+        Self { lag: site.describe_lag(now), max_shared_age: site.max_control_lag(client.matched) }
+    }
+
+    /// Whether a fetch that started at `started_at` may be shared.
+    pub(crate) fn allows(&self, started_at: Instant, now: Instant) -> bool {
+        now.saturating_duration_since(started_at) <= self.max_shared_age
+    }
+
+    /// For `Cache-Status`.
+    pub(crate) fn detail(&self) -> Option<&str> {
+        self.lag.as_deref()
+    }
+}
+
+/// Whether a route now validates stored responses before each use.
+pub(crate) fn must_revalidate(site: &Site, matched: RuleSet, now: Instant) -> bool {
+    site.control_loss(matched, now) == Some(ControlLoss::Revalidate)
+}
+
+/// A request that bypasses the cache because its route is `fail_closed`.
+#[derive(Debug)]
+pub(crate) struct FailClosed {
+    /// The lag as text; `None`: its route is not `fail_closed` now.
+    lag: Option<String>,
+}
+
+impl FailClosed {
+    /// `reason`: the reason for forwarding the request.
+    pub(crate) fn for_request(core: &Core, site: &Site, client: &ClientRequest, reason: Fwd) -> Self {
+        let now = core.mono();
+        let is_closed = reason == Fwd::Bypass
+            && site.control_loss(client.matched, now) == Some(ControlLoss::FailClosed)
+            && !site.rules.bypasses(client.matched);
+        if is_closed {
+            core.count_lag_action(site, LagAction::Bypassed);
+        }
+        Self { lag: site.describe_lag(now).filter(|_| is_closed) }
+    }
+
+    /// For `Cache-Status`.
+    pub(crate) fn detail(&self) -> Option<&str> {
+        self.lag.as_deref()
+    }
+
+    /// The error if the origin fails, too; `None`: the route is not `fail_closed` now.
+    pub(crate) fn build_error(
+        &self,
+        core: &Core,
+        site: &Site,
+        client: &ClientRequest,
+        error: &FetchError,
+        status: &CacheStatus<'_>,
+    ) -> Option<Response<Body>> {
+        self.lag.as_ref()?;
+        core.count_lag_action(site, LagAction::Rejected);
+        let detail = "the control plane is unreachable, so cached responses must not be used, and \
+                      the origin did not answer";
+        let (edge, code) = (&core.edge.name, StatusCode::SERVICE_UNAVAILABLE);
+        let (error, method) = (error.token(), &client.method);
+        let mut response = respond::proxy_error(edge, error, method, code, "control_lost", detail);
+        respond::add_cache_status(response.headers_mut(), status);
+        Some(response)
+    }
+}

@@ -1,0 +1,138 @@
+//! Serves requests from the cache, also if the response is cached only while the request waits.
+//!
+//! If the cached part does not contain the requested range, the request goes upstream
+//! (`fwd=partial`).
+
+use std::time::{Duration, Instant};
+
+use http::{Response, StatusCode};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
+use meridian_edge_upstream::shield_protocol::ChildEdge;
+
+use crate::collapse::shared_fetch::LookupResult;
+use crate::downstream::body::Body;
+use crate::respond::{self, shield_headers};
+use crate::site::{Site, evaluate};
+use crate::site::counters::LagAction;
+use crate::site::origin_links::rewrite_origin_links;
+use crate::site::outcome::Outcome;
+use crate::site::rules::RuleSet;
+use crate::state::Core;
+use crate::state::request_context::RequestContext;
+
+/// A cached response that satisfies a request.
+pub(crate) struct CacheHit<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) stored: &'a CacheObject,
+    pub(crate) age: Duration,
+    pub(crate) ttl: i64,
+    /// The rules that match the request.
+    pub(crate) matched: RuleSet,
+    /// Set if another edge of this CDN sent the request.
+    pub(crate) child: Option<&'a ChildEdge>,
+}
+
+pub(crate) fn serve_hit(
+    core: &Core,
+    site: &Site,
+    request: &RequestView<'_>,
+    hit: &CacheHit<'_>,
+    now: Instant,
+) -> Response<Body> {
+    let CacheHit { key, stored, age, ttl, matched, child } = *hit;
+    core.record_for_estimate(key, || stored.weight());
+    let lag = site.control_loss(matched, now).and_then(|_| {
+        core.count_lag_action(site, LagAction::Served);
+        site.describe_lag(now)
+    });
+    let status = site.cache_status(&core.edge.name, Some(key));
+    let detail = lag.as_deref().or(stored.body().source());
+    let status = CacheStatus { hit: true, ttl: Some(ttl), detail, ..status };
+    let mut response = respond::from_stored(core, site, request, stored, age, &status);
+    if child.is_none() {
+        let target = resource(key).split_targets().next().map_or("", |url| url.target);
+        let authority = None; // the request for it had `default_host`
+        rewrite_origin_links(site, request.method, target, scheme(key), authority, response.headers_mut());
+    }
+    let mut response = core.count_response(site, hit_outcome(ttl), response);
+    shield_headers::add_for_cached(core, child, key, stored, &mut response);
+    response
+}
+
+/// Serves a hit for a request that was about to go upstream.
+pub(crate) fn serve_late_hit(
+    context: &RequestContext,
+    key: &CacheKey,
+    stored: &CacheObject,
+    age: Duration,
+    ttl: i64,
+    now: Instant,
+) -> Response<Body> {
+    let RequestContext { core, site, client, .. } = context;
+    let (key, matched, child) = (key.as_str(), client.matched, client.child.as_deref());
+    let hit = CacheHit { key, stored, age, ttl, matched, child };
+    let mut response = serve_hit(core, site, &context.view(), &hit, now);
+    context.restore_query(&mut response);
+    response
+}
+
+/// The error for `only-if-cached` without a usable stored response (RFC 9111 §5.2.1.7).
+pub(crate) fn only_if_cached_error(core: &Core, site: &Site, request: &RequestView<'_>) -> Response<Body> {
+    let detail = "only-if-cached is set, but no usable response is cached";
+    let status = StatusCode::GATEWAY_TIMEOUT;
+    let edge = &core.edge.name;
+    let error = "proxy_internal_response"; // upstream was not contacted
+    let mut response =
+        respond::proxy_error(edge, error, request.method, status, "only_if_cached", detail);
+    let status = CacheStatus { detail: Some("only-if-cached"), ..site.cache_status(edge, None) };
+    respond::add_cache_status(response.headers_mut(), &status);
+    core.count_response(site, Outcome::Rejected, response)
+}
+
+/// The outcome of a request that was served from the cache.
+pub(crate) const fn hit_outcome(ttl: i64) -> Outcome {
+    if ttl > 0 { Outcome::Hit } else { Outcome::HitStale }
+}
+
+/// How to fetch the missing part of a stored response. A response that would be refreshed in the
+/// background is validated now instead.
+pub fn forward_for_missing(revalidate: Option<Forward<CacheObject>>) -> Forward<CacheObject> {
+    revalidate.unwrap_or(Forward { reason: Fwd::Partial, validate: None, stale: None, store: true })
+}
+
+/// Repeats the cache lookup. Returns a response, or how to forward the request now.
+pub(crate) fn repeat_lookup(
+    context: &RequestContext,
+    key: &CacheKey,
+) -> Result<Response<Body>, Option<Forward<CacheObject>>> {
+    let RequestContext { core, site, client, .. } = context;
+    let (view, now) = (context.view(), core.now());
+    let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
+    match evaluate::decide_cache(site, client.matched, &view, found, now) {
+        Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
+            Ok(serve_late_hit(context, key, &stored, age, ttl, now.mono))
+        }
+        Decision::Serve { revalidate, .. } => Err(Some(forward_for_missing(revalidate))),
+        Decision::Forward(updated) => Err(Some(updated)),
+        Decision::Unsatisfiable => Err(None),
+    }
+}
+
+/// Repeats the lookup for a request that is about to fetch, and updates `forward`.
+pub(crate) fn find_again(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &mut Forward<CacheObject>,
+) -> LookupResult<Response<Body>> {
+    match repeat_lookup(context, key) {
+        Ok(response) => return LookupResult::Hit(response),
+        Err(Some(updated)) => *forward = updated,
+        Err(None) => {}
+    }
+    context.watch_stale(key, forward);
+    LookupResult::Miss
+}

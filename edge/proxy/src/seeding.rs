@@ -1,0 +1,6 @@
+//! Fills the store before clients request anything: [`prefetch`] fetches URLs, [`upload`] stores uploads, and [`error_page`]
+//! fetches the error pages of sites.
+
+pub mod error_page;
+pub mod prefetch;
+pub mod upload;

@@ -1,0 +1,162 @@
+//! Fetches and finds one error page of a site.
+//!
+//! A page has a cache entry of its own, which the purges of its URL cover. So only a complete 200 to the edge's own
+//! request replaces it: neither the errors of a failing origin, nor a response that was made for a client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::ResponseView;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::reusable::may_serve_fresh;
+use meridian_edge_semantics::verdict::Source;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::last_resort::store_when_read;
+use crate::fetch::priority::Priority;
+use crate::fetch::disk_read::{self, DiskLookup};
+use crate::fetch::request_head::Purpose;
+use crate::fetch::resume::send_upstream;
+use crate::seeding::prefetch::{Prefetcher, resolve_seed_url, hash_body, transient_failure, permanent_failure};
+use crate::site::Site;
+use crate::site::fallback::Fallback;
+use crate::state::Core;
+
+/// The name of the entry within the key of its URL.
+pub const ERROR_PAGE: &str = "error-page";
+/// How long a page stays pinned after its site has stopped using it.
+const PIN_TIME: Duration = Duration::from_secs(600);
+
+/// The request for a page, which is the same for all clients.
+pub struct PageRequest {
+    core: Arc<Core>,
+    site: Arc<Site>,
+    pub(crate) target: Uri,
+    pub(crate) headers: HeaderMap,
+    /// After the site's rules.
+    pub(crate) client: Arc<ClientRequest>,
+    /// The key under which clients request the page's URL.
+    public_key: CacheKey,
+    key: CacheKey,
+}
+
+impl PageRequest {
+    pub fn new(core: &Arc<Core>, site: &Arc<Site>, path: &str) -> Result<Self, SeedOutcome> {
+        // A wildcard is no host, but any name below it leads to the site.
+        let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
+        let host = site.first_host().map(str::to_owned).or_else(any);
+        let url = host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"));
+        let (target, mut headers, _site) = resolve_seed_url(core, &SeedUrl::new(url).map_err(permanent_failure)?)?;
+        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        let fetcher = Prefetcher { core, site, target: &target, pin: None, force: false };
+        let (client, public_key) = fetcher.prepare_request(&headers)?;
+        let (core, site, key) = (Arc::clone(core), Arc::clone(site), public_key.subkey(ERROR_PAGE));
+        Ok(Self { core, site, target, headers, client, public_key, key })
+    }
+
+    /// The page. Uploads, and the disks of earlier releases, have it under its public key.
+    pub(crate) fn find_page(&self) -> Option<Fallback> {
+        let Self { core, site, client, .. } = self;
+        // A page that always needs validation may have been generated for one client.
+        let is_shared = |page: &CacheObject| {
+            let head = page.head();
+            let max_use =
+                head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
+            !head.no_cache && !max_use.get().is_zero()
+        };
+        let page =
+            self.lookup(&self.key).or_else(|| self.lookup(&self.public_key).filter(is_shared))?;
+        Fallback::check(
+            site,
+            client.matched,
+            &core.edge.store,
+            &page,
+            FallbackCause::NeedsErrorPage,
+            core.now(),
+        )
+    }
+
+    fn lookup(&self, key: &CacheKey) -> Option<CacheObject> {
+        let Self { core, site, client, .. } = self;
+        let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
+        let mut found = store.lookup(key, &client.headers, now);
+        if matches!(found, Lookup::UriMiss)
+            && let DiskLookup::Ready(variants) = disk_read::start_read(core, site, key)
+        {
+            found = store.select(key, &variants, &client.headers, now);
+        }
+        let Lookup::Found(page) = found else { return None };
+        (page.head().status == StatusCode::OK && page.body().is_complete()).then_some(page)
+    }
+
+    /// Whether the page is in memory, and no purge applies to it.
+    pub fn is_current(&self) -> bool {
+        let (store, key) = (&self.core.edge.store, self.key.as_str());
+        store.variants(key).iter().any(|page| store.purge_state(key, page) == PurgeState::Current)
+    }
+
+    /// Pins the page, and fetches it unless it is fresh.
+    pub async fn refresh(&self) -> Result<SeedOutcome, SeedOutcome> {
+        let Self { core, site, client, key, public_key, .. } = self;
+        for key in [key, public_key] {
+            core.edge.store.pin(key, core.mono() + PIN_TIME);
+            // After a restart the origin may be down, and only the disk has it.
+            disk_read::read_variants(core, site, client.matched, key).await;
+        }
+        let fetched =
+            !self.lookup(key).is_some_and(|page| may_serve_fresh(page.head(), core.now()));
+        if fetched {
+            self.fetch_page().await?;
+        }
+        core.edge.store.persist(key.as_str());
+        let body = self.lookup(key).ok_or_else(|| transient_failure("it was purged"))?.body().clone();
+        let (bytes, sha256) =
+            (body.len(), hash_body(body).await.map_err(|error| transient_failure(error.to_string()))?);
+        Ok(SeedOutcome::Stored { fetched, bytes, sha256 })
+    }
+
+    async fn fetch_page(&self) -> Result<(), SeedOutcome> {
+        let Self { core, site, target, client, key, .. } = self;
+        let fetcher = Prefetcher { core, site, target, pin: None, force: false };
+        let (context, sent) = (fetcher.build_context(client), core.now());
+        let leader = core.edge.collapse.lead_uncollapsed(key, sent.mono);
+        leader.flight.set_ticket(|| core.issue_ticket(key));
+        leader.flight.backdate(site.retired.get());
+        // Not in the background: after a purge of everything, the origin has no free slot for that.
+        let priority = Priority::for_client(client, true);
+        let upstream = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
+        let upstream = upstream.map_err(|error| transient_failure(error.to_string()))?;
+        let (times, fill) = (upstream.times(sent, core.now()), ShieldFill::from_response(&upstream.response));
+        let (mut response, mut body) = upstream.response.into_parts();
+        if response.status != StatusCode::OK {
+            return Err(transient_failure(format!("the origin answered {}", response.status)));
+        }
+        if let Some(fill) = fill {
+            if !fill.may_be_stored() {
+                return Err(transient_failure("the shield has no current copy"));
+            }
+            leader.flight.set_fill_stamp(fill.stamp());
+        }
+        // Clients get only the body and its type.
+        response.headers.remove(header::SET_COOKIE);
+        response.headers.remove(header::VARY);
+        let view = ResponseView { status: response.status, headers: &response.headers };
+        let verdict = context.site_request().judge(Source::ErrorPage, &view, &times);
+        let draft =
+            verdict.new.map_err(|reason| permanent_failure(format!("the response was not cached: {reason}")))?;
+        let head = draft.finish(|| view.headers.clone());
+        store_when_read(&context, key, &leader, head, &mut body, &times);
+        let is_stored = fetcher.finish_copy(key, body, sent.mono).await;
+        is_stored
+            .then_some(())
+            .ok_or_else(|| transient_failure("it was incomplete, too large, or purged meanwhile"))
+    }
+}

@@ -1,0 +1,437 @@
+//! Fetches one URL before a client requests it.
+//!
+//! The fetch uses the same steps as a request: rules, keys, collapsing, breakers, limits (as
+//! background work, which leaves a reserve for clients) and the purge stamp. A fresh cached
+//! response is not fetched again.
+//!
+//! # Invariants
+//! - A URL is reported as stored only if the next client gets it from the cache, and its body has
+//!   the expected hash.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http_body_util::BodyExt;
+use sha2::Digest as _;
+use tokio::time::{sleep, timeout};
+use meridian_config::edge::RangeFill;
+use meridian_control_node::sys;
+use meridian_control_wire::seed::{Digest, SeedOutcome, SeedTask, SeedUrl};
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::collapse::flight::FetchResult;
+use crate::collapse::{CollapseRole, FetchPurpose};
+use crate::downstream::client_request::ClientRequest;
+use crate::downstream::connection::Connection;
+use crate::downstream::request_state::RequestState;
+use crate::fetch;
+use crate::fetch::task::Fetch;
+use crate::range::{is_sliced, slices};
+use crate::respond::negotiate::precompress;
+use crate::respond::range_outcome::RangeOutcome;
+use crate::site::{Site, evaluate};
+use crate::site::rewrite::rewrite_target;
+use crate::site::signatures::without_signature;
+use crate::state::request_context::RequestContext;
+use crate::state::{RequestSource, Core};
+
+/// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
+/// of the first is verified.
+pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
+
+/// How long to wait for the fetch of another request, or for the body of a copy.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+const PIN_FAILED: &str = "no memory left to pin it: see seeding.pinned";
+
+/// Delay between two cache lookups.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(crate) fn transient_failure(reason: impl Into<String>) -> SeedOutcome {
+    SeedOutcome::Failed { why: reason.into(), again: true }
+}
+
+pub(crate) fn permanent_failure(reason: impl Into<String>) -> SeedOutcome {
+    SeedOutcome::Failed { why: reason.into(), again: false }
+}
+
+/// The target, headers and site of a seed URL.
+pub(crate) fn resolve_seed_url(
+    core: &Core,
+    url: &SeedUrl,
+) -> Result<(Uri, HeaderMap, Arc<Site>), SeedOutcome> {
+    let Ok(target) = url.url.parse::<Uri>() else { return Err(permanent_failure("invalid URL")) };
+    if Destination::resolve(&target).is_ambiguous() {
+        return Err(permanent_failure("ambiguous path: never cached"));
+    }
+    let mut headers = HeaderMap::new();
+    let host = target.authority().map(|host| HeaderValue::from_str(host.as_str()));
+    if let Some(Ok(host)) = host {
+        headers.insert(header::HOST, host);
+    }
+    let sites = core.edge.sites.load_full();
+    let Some(site) = sites.route(|| host::host(&target, &headers)) else {
+        return Err(permanent_failure("no site here has this host"));
+    };
+    let target = without_signature(site, &target).unwrap_or_else(|| target.clone());
+    if core.edge.client_scheme(site, &target) == "https" {
+        headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+    }
+    site.languages.negotiate(&mut headers);
+    let host = evaluate::resolve_seed_host(
+        site,
+        host::authority(&target, &headers),
+        core.edge.site_host.as_deref(),
+    );
+    if let Some(Ok(host)) = host.map(HeaderValue::from_str) {
+        headers.insert(header::HOST, host);
+    }
+    Ok((target, headers, Arc::clone(site)))
+}
+
+pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
+    let url = &task.url;
+    let (target, mut headers, site) = match resolve_seed_url(core, url) {
+        Ok(resolved) => resolved,
+        Err(failed) => return failed,
+    };
+    let pin = task.pin_ms.map(|ms| core.mono() + Duration::from_millis(ms));
+    for force in [false, true] {
+        let fetcher = Prefetcher { core, site: &site, target: &target, pin, force };
+        let result = match fetcher.fetch_sliced(&headers).await {
+            Err(None) => fetcher.fetch_unsliced(&mut headers).await,
+            result => {
+                result.map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached")))
+            }
+        };
+        match result {
+            Ok((bytes, sha256, fetched)) if url.sha256.is_none_or(|expected| expected == sha256) => {
+                return SeedOutcome::Stored { fetched, bytes, sha256 };
+            }
+            Ok((_, _, false)) if !force => {} // an older response was cached: fetch it again
+            Ok((_, sha256, _)) => {
+                return permanent_failure(format!("its sha256 is {sha256}, not the expected one"));
+            }
+            Err(failed) => return failed,
+        }
+    }
+    transient_failure("the fetch did not succeed")
+}
+
+/// Hashes a body on a thread that serves no clients.
+pub(crate) async fn hash_body(body: StoredBody) -> Result<Digest, tokio::task::JoinError> {
+    let hash = move || {
+        let mut hasher = sha2::Sha256::new();
+        body.load().iter().flat_map(|chunks| chunks.iter()).for_each(|chunk| hasher.update(chunk));
+        Digest(hasher.finalize().into())
+    };
+    sys::blocking(hash).await
+}
+
+/// Fetches one URL.
+pub(crate) struct Prefetcher<'a> {
+    pub(crate) core: &'a Arc<Core>,
+    pub(crate) site: &'a Arc<Site>,
+    pub(crate) target: &'a Uri,
+    pub(crate) pin: Option<Instant>,
+    /// Fetch from the origin even if the cached response is fresh.
+    pub(crate) force: bool,
+}
+
+/// Length, hash, and whether it was fetched from the origin.
+type PrefetchResult = (u64, Digest, bool);
+
+impl Prefetcher<'_> {
+    /// Fetches a response that is not known to be cached in slices.
+    async fn fetch_unsliced(&self, headers: &mut HeaderMap) -> Result<PrefetchResult, SeedOutcome> {
+        let (stored, fetched) = self.fetch_encodings(headers).await?;
+        if !stored.body().is_complete() {
+            let result = Prefetcher { force: false, ..*self }.fetch_sliced(headers).await;
+            let not_whole = || permanent_failure("it is not cached in one piece");
+            let (bytes, sha256, also_fetched) = result.map_err(|reason| reason.unwrap_or_else(not_whole))?;
+            return Ok((bytes, sha256, fetched || also_fetched));
+        }
+        let unverified = |error| transient_failure(format!("cannot verify it: {error}"));
+        let sha256 = hash_body(stored.body().clone()).await.map_err(unverified)?;
+        Ok((stored.body().len(), sha256, fetched))
+    }
+
+    /// Fetches all encodings. Returns the unencoded response, and whether anything was fetched from
+    /// the origin.
+    async fn fetch_encodings(&self, headers: &mut HeaderMap) -> Result<(CacheObject, bool), SeedOutcome> {
+        let [identity, compressed @ ..] = ACCEPT_ENCODINGS;
+        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(identity));
+        let (first, mut fetched) = self.get_or_fetch(headers, self.force).await?;
+        if !first.body().is_complete() {
+            return Ok((first, fetched));
+        }
+        for coding in compressed {
+            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(coding));
+            let (stored, also_fetched) = self.get_or_fetch(headers, false).await?;
+            precompress(self.core, self.site, headers, Some(&stored));
+            fetched |= also_fetched;
+        }
+        Ok((first, fetched))
+    }
+
+    /// The cached response for a client with these headers, and whether it was fetched from the
+    /// origin.
+    async fn get_or_fetch(&self, headers: &HeaderMap, force: bool) -> Result<(CacheObject, bool), SeedOutcome> {
+        let core = self.core;
+        let (client, key) = self.prepare_request(headers)?;
+        let started_at = core.mono();
+        while core.mono().saturating_duration_since(started_at) < FETCH_TIMEOUT {
+            let forward = match self.decision(&key, &client) {
+                Decision::Serve { stored, revalidate: None, .. } if !force => {
+                    return check_usable(stored, false);
+                }
+                Decision::Serve { revalidate: Some(forward), .. } | Decision::Forward(forward) => {
+                    forward
+                }
+                Decision::Serve { stored, .. } => {
+                    Forward { reason: Fwd::Stale, validate: Some(stored), stale: None, store: true }
+                }
+                Decision::Unsatisfiable => {
+                    return Err(permanent_failure("the request does not allow a cached response"));
+                }
+            };
+            if !forward.store {
+                return Err(permanent_failure("a rule of its site bypasses the cache"));
+            }
+            if self.fetch(&key, &client, forward).await? {
+                // A cached response is a success even if each use must validate it.
+                return match core.edge.store.lookup(key.as_str(), &client.headers, core.now()) {
+                    Lookup::Found(stored) => check_usable(stored, true),
+                    Lookup::UriMiss | Lookup::VaryMiss => Err(permanent_failure(
+                        "the cache is full of more popular responses: pin it, or seed less",
+                    )),
+                };
+            }
+        }
+        Err(transient_failure("another fetch of it takes too long"))
+    }
+
+    /// Fetches a response that is stored in slices: reads it like a client, but uncounted.
+    /// `Err(None)`: it is not stored in slices.
+    async fn fetch_sliced(&self, headers: &HeaderMap) -> Result<PrefetchResult, Option<SeedOutcome>> {
+        let Self { core, site, .. } = *self;
+        let (client, key) = self.prepare_request(headers)?;
+        let core = core.with_source(RequestSource::Seeding);
+        let context =
+            &RequestContext { core, site: Arc::clone(site), client, withheld: WithheldHeaders::default() };
+        if site.ranges.fill != RangeFill::Slices && !is_sliced(context, &key) {
+            return Err(None);
+        }
+        let store = &self.core.edge.store;
+        if self.force {
+            store.invalidate(key.as_str());
+        }
+        let was_cached = slices::is_fresh_and_complete(context, &key);
+        let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
+        let response = match slices::serve(context, &key, &forward).await {
+            RangeOutcome::Done(response) => *response,
+            RangeOutcome::Pass => return Err(Some(permanent_failure("the response may not be cached"))),
+            RangeOutcome::FetchFull => return Err(None),
+        };
+        if response.status() != StatusCode::OK {
+            return Err(Some(transient_failure(format!("the response status was {}", response.status()))));
+        }
+        let object = slices::find_head(context, &key);
+        // Pin before the slices arrive: a full cache would evict them immediately.
+        let pins =
+            |until| object.iter().flat_map(slices::list_keys).all(|key| store.pin(&key, until));
+        if !self.pin.is_none_or(pins) {
+            return Err(Some(permanent_failure(PIN_FAILED)));
+        }
+        let (mut body, mut bytes, mut hasher) = (response.into_body(), 0, sha2::Sha256::new());
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| transient_failure(error.to_string()))?;
+            if let Some(data) = frame.data_ref() {
+                bytes += data.len() as u64;
+                hasher.update(data);
+            }
+        }
+        let has_slices =
+            object.is_none_or(|object| slices::has_all_slices(&self.core.edge, &object));
+        if !has_slices || !store.contains(key.as_str()) {
+            return Err(Some(permanent_failure("the cache is full of more popular responses: seed less")));
+        }
+        Ok((bytes, Digest(hasher.finalize().into()), !was_cached))
+    }
+
+    /// Builds the request of a client with these headers and its cache key. Pins the key if
+    /// requested.
+    pub(crate) fn prepare_request(
+        &self,
+        headers: &HeaderMap,
+    ) -> Result<(Arc<ClientRequest>, CacheKey), SeedOutcome> {
+        let client = self.build_request(headers)?;
+        let key = client.build_key(self.site).ok_or_else(|| permanent_failure("invalid URL"))?;
+        let client = Arc::new(client);
+        if let Some(until) = self.pin
+            && !self.core.edge.store.pin(&key, until)
+        {
+            return Err(permanent_failure(PIN_FAILED));
+        }
+        Ok((client, key))
+    }
+
+    /// Fetches it, or waits for the fetch of another request. `true`: this call fetched it.
+    async fn fetch(
+        &self,
+        key: &CacheKey,
+        client: &Arc<ClientRequest>,
+        forward: Forward<CacheObject>,
+    ) -> Result<bool, SeedOutcome> {
+        let core = self.core;
+        let demand = core.edge.epochs.required_epoch();
+        let now = core.mono();
+        let role = core.edge.collapse.join(key, &client.headers, &[], demand, now);
+        let mut leader = match role {
+            CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,
+            CollapseRole::Follower(guard) => {
+                drop(guard.wait_for_result().await);
+                sleep(POLL_INTERVAL).await; // its body may still be arriving
+                return Ok(false);
+            }
+        };
+        if !self.force && self.is_cached(key, client) {
+            leader.flight.complete(FetchResult::AlreadyCached); // stored since the lookup
+            return Ok(false);
+        }
+        leader.purpose = FetchPurpose::Background;
+        let guard = leader.add_waiter();
+        let context = self.build_context(client);
+        fetch::run(Fetch { context, key: key.clone(), forward, leader }).await;
+        match guard.wait_for_result().await {
+            FetchResult::Shared(_)
+            | FetchResult::Sliced { .. }
+            | FetchResult::Complete(_)
+            | FetchResult::Validated(_) => match self.find_not_stored_reason(key, now) {
+                None => Ok(true),
+                Some(reason) => Err(reason),
+            },
+            FetchResult::AlreadyCached | FetchResult::Cancelled => Ok(false),
+            FetchResult::ServerError { status, .. } => {
+                Err(transient_failure(format!("the origin answered {status}")))
+            }
+            FetchResult::Failed(error) => Err(transient_failure(error.to_string())),
+            FetchResult::Private | FetchResult::ValidatedForLeader(_) => {
+                if let Some(response) = guard.take_private_response()
+                    && self.finish_copy(key, response.into_body(), now).await
+                {
+                    return Ok(true);
+                }
+                let unknown = || permanent_failure("the response may not be cached");
+                Err(self.find_not_stored_reason(key, now).unwrap_or_else(unknown))
+            }
+        }
+    }
+
+    pub(super) fn build_context(&self, client: &Arc<ClientRequest>) -> RequestContext {
+        let (core, site, client) =
+            (Arc::clone(self.core), Arc::clone(self.site), Arc::clone(client));
+        RequestContext { core, site, client, withheld: WithheldHeaders::default() }
+    }
+
+    /// Reads a body that may be kept as a last-resort copy. Returns whether a response was cached
+    /// under `key` after `since`.
+    pub(super) async fn finish_copy(
+        &self,
+        key: &CacheKey,
+        body: UpstreamBody,
+        since: Instant,
+    ) -> bool {
+        timeout(FETCH_TIMEOUT, body.finish_copy()).await.is_ok()
+            && self
+                .core
+                .edge
+                .store
+                .variants(key.as_str())
+                .iter()
+                .any(|variant| variant.head().arrived >= since)
+    }
+
+    fn is_cached(&self, key: &CacheKey, client: &ClientRequest) -> bool {
+        matches!(self.decision(key, client), Decision::Serve { revalidate: None, .. })
+    }
+
+    /// The cache decision for a request now.
+    fn decision(&self, key: &CacheKey, client: &ClientRequest) -> Decision<CacheObject> {
+        let view = RequestView { method: &client.method, headers: &client.headers };
+        let now = self.core.now();
+        let found = self.core.edge.store.lookup(key.as_str(), &client.headers, now);
+        evaluate::decide_cache(self.site, client.matched, &view, found, now)
+    }
+
+    /// Why a response that arrived after `since` was not cached, if known.
+    fn find_not_stored_reason(&self, key: &CacheKey, since: Instant) -> Option<SeedOutcome> {
+        let last = self.core.edge.not_stored.last(key);
+        let cause = last.filter(|entry| entry.at >= since)?.reason;
+        let transient = [
+            NotStoredReason::NO_MEMORY,
+            NotStoredReason::INCOMPLETE,
+            NotStoredReason::UNKNOWN_AGE,
+            NotStoredReason::SERVER_ERROR,
+            NotStoredReason::LAST_RESORT,
+        ];
+        let reason = format!("the response was not cached: {}", cause.0);
+        Some(if transient.contains(&cause) { transient_failure(reason) } else { permanent_failure(reason) })
+    }
+
+    /// The request of a client with these headers, after the rules.
+    fn build_request(&self, headers: &HeaderMap) -> Result<ClientRequest, SeedOutcome> {
+        let Self { core, site, target, .. } = *self;
+        let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);
+        let mut state = RequestState::new(&connection, ([127, 0, 0, 1], 0).into());
+        state.peer.trusted = true;
+        let match_rules = |target: &Destination<'_>| {
+            evaluate::match_rules(site, &Method::GET, target, headers, &state.visitor)
+        };
+        let destination = Destination::resolve(target);
+        let matched = match_rules(&destination);
+        let scheme = state.scheme(headers);
+        let rewritten = rewrite_target(site, matched, scheme, &destination, headers, None);
+        let (target, matched, client_targets) = match rewritten {
+            None => (target.clone(), matched, None),
+            Some((to, client_targets)) => {
+                let matched = match_rules(&Destination::resolve(&to));
+                (to, matched, Some(client_targets))
+            }
+        };
+        let path = target.path_and_query().map_or("/", |path| path.as_str());
+        let request = Request::get(path).body(());
+        let (mut head, ()) = request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
+        head.headers = headers.clone();
+        site.rules.withhold_headers(
+            matched,
+            &mut head.headers,
+            Some(&state.values(&target, headers)),
+        );
+        state.matched = matched;
+        state.seen_as = client_targets;
+        Ok(ClientRequest::new(head, &state))
+    }
+}
+
+/// Rejects a stored response that is useless to the next client.
+fn check_usable(stored: CacheObject, fetched: bool) -> Result<(CacheObject, bool), SeedOutcome> {
+    let status = stored.head().status;
+    if status.is_client_error() || status.is_server_error() {
+        return Err(permanent_failure(format!("the origin answered {status}")));
+    }
+    if stored.is_withdrawn() {
+        return Err(transient_failure("the origin has refused it to another client meanwhile"));
+    }
+    Ok((stored, fetched))
+}

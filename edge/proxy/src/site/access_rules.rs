@@ -1,0 +1,136 @@
+//! Which access rules apply to a URL: `networks`, `limits`, `signed`, `basic_auth`, `forward_auth`, and
+//! `respond` with an error.
+
+use http::{HeaderMap, Method};
+use meridian_edge_access::layers::Layers;
+use meridian_edge_base::message::destination::Destination;
+
+use crate::site::rules::RuleSet;
+use crate::site::rules::access_matching::AccessMatches;
+use crate::site::visitor::Visitor;
+use crate::site::{Site, evaluate};
+
+/// A set of rules for each kind of check.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct AccessRules {
+    pub(crate) networks: RuleSet,
+    pub(crate) limits: RuleSet,
+    pub(crate) signed: RuleSet,
+    pub(crate) basic_auth: RuleSet,
+    pub(crate) auth: RuleSet,
+    pub(crate) miss_auth: RuleSet,
+    pub(crate) blocks: RuleSet,
+}
+
+impl AccessRules {
+    /// The rules that a request must pass, under each interpretation of its path by an origin.
+    /// `matched`: the rules that match it literally.
+    pub(crate) fn select(
+        site: &Site,
+        matched: RuleSet,
+        method: &Method,
+        target: &Destination<'_>,
+        headers: &HeaderMap,
+        visitor: &Visitor,
+    ) -> Self {
+        if !site.rules.has_access_rules() {
+            return Self::default();
+        }
+        let select_for = |target: &Destination<'_>, matched| {
+            Self::from_matches(
+                site,
+                &evaluate::match_access_rules(site, matched, method, target, headers, visitor),
+            )
+        };
+        let mut rules = select_for(target, matched);
+        for alias in evaluate::list_aliases(site, matched, target, headers) {
+            let alias = Destination::resolve(&alias);
+            rules = rules
+                .union(select_for(&alias, evaluate::match_rules(site, method, &alias, headers, visitor)));
+        }
+        rules
+    }
+
+    fn from_matches(site: &Site, matches: &AccessMatches) -> Self {
+        let access_rules = &*site.access_rules;
+        if matches.aliases.is_empty() && matches.interpretations().all(|rules| rules.is_empty()) {
+            return Self::default();
+        }
+        Self {
+            networks: select_last(access_rules, matches, |layers| layers.networks.as_ref()),
+            limits: select_limits(access_rules, matches),
+            signed: select_last(access_rules, matches, |layers| layers.signed.as_ref()),
+            basic_auth: select_last(access_rules, matches, |layers| layers.passwords.as_ref()),
+            auth: select_last(access_rules, matches, |layers| layers.auth.as_ref()),
+            miss_auth: select_last(access_rules, matches, |layers| layers.miss_auth.as_ref()),
+            blocks: select_last(access_rules, matches, |layers| layers.block.as_ref()),
+        }
+    }
+
+    /// The rules that `other` does not have.
+    pub(crate) fn without(self, other: Self) -> Self {
+        Self {
+            networks: self.networks.without(other.networks),
+            limits: self.limits.without(other.limits),
+            signed: self.signed.without(other.signed),
+            basic_auth: self.basic_auth.without(other.basic_auth),
+            auth: self.auth.without(other.auth),
+            miss_auth: self.miss_auth.without(other.miss_auth),
+            blocks: self.blocks.without(other.blocks),
+        }
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self {
+            networks: self.networks.union(other.networks),
+            limits: self.limits.union(other.limits),
+            signed: self.signed.union(other.signed),
+            basic_auth: self.basic_auth.union(other.basic_auth),
+            auth: self.auth.union(other.auth),
+            miss_auth: self.miss_auth.union(other.miss_auth),
+            blocks: self.blocks.union(other.blocks),
+        }
+    }
+}
+
+/// The rules of `among` that have a setting, the last one first, and whether it restricts (`false`: it is `{}`).
+fn rules_with_setting<'g, T: 'g>(
+    access_rules: &'g [Layers],
+    among: RuleSet,
+    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>>,
+) -> impl Iterator<Item = (usize, bool)> {
+    let indices = among.indices().rev();
+    indices.filter_map(move |index| Some((index, setting(access_rules.get(index)?)?.is_some())))
+}
+
+/// For each interpretation, the last rule with the setting; and each rule for an alias that no
+/// later one overrides.
+fn select_last<'g, T: 'g>(
+    access_rules: &'g [Layers],
+    matches: &AccessMatches,
+    setting: impl Fn(&'g Layers) -> Option<&'g Option<T>> + Copy,
+) -> RuleSet {
+    let applies = |(index, restricts): &(usize, bool)| *restricts || matches.cancelling.contains(*index);
+    let last = matches
+        .interpretations()
+        .filter_map(|matched| rules_with_setting(access_rules, matched, setting).find(applies));
+    let aliases = rules_with_setting(access_rules, matches.aliases.union(matches.exact), setting);
+    let aliases = aliases.take_while(|(index, _)| !matches.exact.contains(*index));
+    collect_restricting(last.chain(aliases))
+}
+
+/// Limits add up: all rules apply, back to the last one that cancels those before it.
+fn select_limits(access_rules: &[Layers], matches: &AccessMatches) -> RuleSet {
+    let back_to_cancel = |among: RuleSet, cancelling: RuleSet| {
+        let rules = rules_with_setting(access_rules, among, |layers| layers.limits.as_ref());
+        rules.take_while(move |(index, restricts)| *restricts || !cancelling.contains(*index))
+    };
+    let direct = matches.interpretations().flat_map(|matched| back_to_cancel(matched, matches.cancelling));
+    let aliases = back_to_cancel(matches.aliases.union(matches.exact), matches.exact);
+    collect_restricting(direct.chain(aliases.filter(|(index, _)| matches.aliases.contains(*index))))
+}
+
+fn collect_restricting(rules: impl Iterator<Item = (usize, bool)>) -> RuleSet {
+    let restricting = rules.filter(|(_, restricts)| *restricts);
+    restricting.map(|(index, _)| index).collect()
+}

@@ -1,0 +1,137 @@
+//! Builds the cache key of a request. Clients, seeds, functions, purges and reports all use [`write_key`].
+
+use http::{HeaderMap, Uri};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::store::key::{CacheKey, KeyParts, add_public_url, add_function_key, add_client_targets, resource, widen_to_path, write_key_with};
+use meridian_edge_upstream::s3::object_path::fold_path;
+
+use crate::site::rules::RuleSet;
+use crate::site::{Site, evaluate};
+
+/// All inputs of a cache key.
+#[derive(Clone, Copy)]
+pub struct KeyInput<'a> {
+    pub scheme: &'a str,
+    /// With its port. It is used only if the site passes the client's host to the origin.
+    pub host: Option<&'a str>,
+    pub destination: &'a Destination<'a>,
+    /// After the site's rules.
+    pub headers: &'a HeaderMap,
+    pub matched: RuleSet,
+    /// The client's URL, if a rule or function has changed it.
+    pub client_targets: Option<&'a ClientTargets>,
+    /// The port and path prefix that a trusted proxy reports.
+    pub public_url: Option<&'a PublicUrl>,
+    /// The component that a function adds.
+    pub function_part: Option<&'a str>,
+}
+
+impl<'a> KeyInput<'a> {
+    /// For a direct request that no rewrite or function has changed.
+    #[inline]
+    pub fn new(
+        site: &Site,
+        scheme: &'a str,
+        destination: &'a Destination<'a>,
+        headers: &'a HeaderMap,
+        matched: RuleSet,
+    ) -> Self {
+        Self {
+            scheme,
+            host: if site.preserve_host { destination.authority(headers) } else { None },
+            destination,
+            headers,
+            matched,
+            client_targets: None,
+            public_url: None,
+            function_part: None,
+        }
+    }
+}
+
+/// Writes the key to `out`, replacing its content.
+pub fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
+    let parts = KeyParts {
+        site: &site.name,
+        scheme: input.scheme,
+        host: input.host.filter(|_| site.preserve_host),
+        path: input.destination.path(),
+        query: input.destination.query(),
+    };
+    if evaluate::is_for_bucket(site, input.matched) {
+        let path = &*fold_path(parts.path);
+        // Rules may treat differently encoded paths differently, so these share purges but no
+        // response.
+        let literal_path = Some(parts.path).filter(|literal| *literal != path && !site.rules.is_empty());
+        let parts = KeyParts { path, query: None, ..parts };
+        write_parts(out, site, &parts, literal_path, input.headers, input.matched);
+    } else {
+        write_parts(out, site, &parts, None, input.headers, input.matched);
+    }
+    add_client_targets(out, input.client_targets);
+    if let Some(url) = input.public_url {
+        add_public_url(out, url);
+    }
+    if let Some(part) = input.function_part {
+        add_function_key(out, part);
+    }
+}
+
+pub(crate) fn build_key(site: &Site, input: &KeyInput<'_>) -> CacheKey {
+    let mut key = String::new();
+    write_key(&mut key, site, input);
+    CacheKey::from(key.as_str())
+}
+
+fn write_parts(
+    out: &mut String,
+    site: &Site,
+    parts: &KeyParts<'_>,
+    literal_path: Option<&str>,
+    headers: &HeaderMap,
+    matched: RuleSet,
+) {
+    write_key_with(out, parts, evaluate::query_policy(site, matched), |out| {
+        if let Some(literal_path) = literal_path {
+            out.push_str(";path=");
+            out.extend(utf8_percent_encode(literal_path, NON_ALPHANUMERIC));
+        }
+        if !matched.is_empty() {
+            site.rules.write_key(out, matched, headers);
+        }
+        site.auth.write_key(out, headers);
+    });
+}
+
+/// The keys that a purge of `target` covers. A purge does not know whether a request went to a bucket.
+pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> Vec<String> {
+    let destination = Destination::resolve(target);
+    let matched = evaluate::match_rules_by_url(site, &destination);
+    let host = host.filter(|_| site.preserve_host);
+    let format_key = |path: &str, query: Option<&str>| {
+        let mut key = String::new();
+        let parts = KeyParts { site: &site.name, scheme: "http", host, path, query };
+        write_parts(&mut key, site, &parts, None, &HeaderMap::new(), matched);
+        key
+    };
+    let mut keys = vec![format_key(destination.path(), destination.query())];
+    if evaluate::has_bucket(site) {
+        keys.push(format_key(&fold_path(destination.path()), None));
+    }
+    if site.function.is_some() {
+        keys.extend(keys.clone().iter().map(|key| widen_to_path(key)));
+    }
+    keys.dedup();
+    keys
+}
+
+/// The path and query under which purges address `destination`.
+pub(crate) fn format_purge_target(site: &Site, destination: &Destination<'_>) -> String {
+    let (mut key, headers) = (String::new(), HeaderMap::new());
+    let matched = evaluate::match_rules_by_url(site, destination);
+    write_key(&mut key, site, &KeyInput::new(site, "http", destination, &headers, matched));
+    resource(&key).target.to_owned()
+}

@@ -1,0 +1,121 @@
+//! Counters for each site.
+//!
+//! Each core has its own counters, so no cache line is written by two cores.
+//! `meridian_edge::admin::metrics` adds them up.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use meridian_control_wire::traffic::Cause;
+
+use crate::site::outcome::Outcome;
+use crate::site::response_counters::ResponseCounters;
+
+/// How a request was answered while purges may be missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LagAction {
+    /// From the store.
+    Served,
+    /// From the store after validation.
+    Revalidated,
+    /// By the origin, bypassing the cache.
+    Bypassed,
+    /// With an error, since the origin did not respond either.
+    Rejected,
+}
+
+impl LagAction {
+    /// All values, in the order of their counters.
+    pub const ALL: [Self; 4] =
+        [Self::Served, Self::Revalidated, Self::Bypassed, Self::Rejected];
+
+    /// Its name in metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Served => "served",
+            Self::Revalidated => "revalidated",
+            Self::Bypassed => "bypassed",
+            Self::Rejected => "refused",
+        }
+    }
+}
+
+/// The counters of one core for one site. Has its own cache lines.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct SiteCounters {
+    outcomes: [AtomicU64; Outcome::ALL.len()],
+    pub server_errors: AtomicU64,
+    /// Forwarded requests, in the order of [`Cause::ALL`].
+    causes: [AtomicU64; Cause::ALL.len()],
+    /// Total time that forwarded requests waited for their response headers.
+    pub(crate) miss_micros: AtomicU64,
+    /// Stale responses in place of an error, whose outcome is that of a forwarded request.
+    pub stale_for_errors: AtomicU64,
+    /// In the order of [`LagAction::ALL`].
+    lagging: [AtomicU64; LagAction::ALL.len()],
+    /// Status, size and duration of the responses to clients.
+    pub responses: ResponseCounters,
+    /// The name of the site, for logs.
+    pub(crate) site: Box<str>,
+}
+
+impl SiteCounters {
+    pub fn new(site: &str) -> Self {
+        Self { site: site.into(), ..Self::default() }
+    }
+
+    pub(crate) fn count_lagging(&self, action: LagAction) {
+        if let Some(count) = self.lag_counter(action) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The counter of `action`.
+    pub fn lag_counter(&self, action: LagAction) -> Option<&AtomicU64> {
+        LagAction::ALL.iter().zip(&self.lagging).find(|(candidate, _)| **candidate == action).map(|(_, n)| n)
+    }
+
+    pub(crate) fn count(&self, outcome: Outcome, is_server_error: bool) {
+        if let Some(counter) = self.outcomes.get(outcome.index()) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        if is_server_error {
+            self.server_errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn count_miss(&self, cause: Cause, micros: u64) {
+        if let Some(counter) = self.causes.get(cause as usize) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        self.miss_micros.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    pub fn read_cause(&self, cause: Cause) -> u64 {
+        self.causes.get(cause as usize).map_or(0, |counter| counter.load(Ordering::Relaxed))
+    }
+
+    /// The count of `outcome`.
+    pub fn read_outcome(&self, outcome: Outcome) -> u64 {
+        self.outcomes.get(outcome.index()).map_or(0, |counter| counter.load(Ordering::Relaxed))
+    }
+
+    /// The count of requests that needed no fetch of their own.
+    pub fn hits(&self) -> u64 {
+        Outcome::ALL
+            .into_iter()
+            .filter(|outcome| outcome.is_hit())
+            .map(|hit| self.read_outcome(hit))
+            .sum()
+    }
+
+    /// The count of stale responses.
+    pub fn stale(&self) -> u64 {
+        self.read_outcome(Outcome::HitStale) + self.stale_for_errors.load(Ordering::Relaxed)
+    }
+
+    /// The count of all requests.
+    pub fn requests(&self) -> u64 {
+        self.outcomes.iter().map(|counter| counter.load(Ordering::Relaxed)).sum()
+    }
+}

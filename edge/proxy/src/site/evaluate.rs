@@ -1,0 +1,183 @@
+//! Applies the configuration of a site to a request: the matching rules, rewrites, and whether a cached response
+//! answers it. Requests and `explain` use the same functions.
+
+use http::{HeaderMap, Method, Uri};
+use meridian_config::control_loss::ControlLoss;
+use meridian_config::loopback::is_address;
+use meridian_config::query::Query;
+use meridian_edge_access::target::RequestUrl;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup, decide, decide_with_validation};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_upstream::s3::Bucket;
+use meridian_edge_upstream::s3::object_path::is_directory;
+
+use crate::site::Site;
+use crate::site::function::SiteFunction;
+use crate::site::rules::access_matching::AccessMatches;
+use crate::site::rules::{RuleSet, RuleInput};
+use crate::site::visitor::Visitor;
+
+/// The rules of `site` that match a request, before the response is known.
+pub fn match_rules(
+    site: &Site,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    visitor: &Visitor,
+) -> RuleSet {
+    if site.rules.is_empty() {
+        return RuleSet::NONE;
+    }
+    site.rules.match_request(&rule_input(method, target, headers, visitor))
+}
+
+/// The access rules that apply to a request, given the rules that match it literally.
+pub(crate) fn match_access_rules(
+    site: &Site,
+    matched: RuleSet,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    visitor: &Visitor,
+) -> AccessMatches {
+    site.rules.match_access_rules(&rule_input(method, target, headers, visitor), matched, OverriddenParts::from_headers(headers))
+}
+
+pub(super) fn rule_input<'a>(
+    method: &'a Method,
+    target: &'a Destination<'a>,
+    headers: &'a HeaderMap,
+    visitor: &'a Visitor,
+) -> RuleInput<'a> {
+    RuleInput {
+        method,
+        host: target.host(headers),
+        path: target.path(),
+        query: target.query(),
+        headers,
+        visitor,
+    }
+}
+
+/// The rules that match a plain GET for `target`: a purge knows only the URL.
+pub(crate) fn match_rules_by_url(site: &Site, target: &Destination<'_>) -> RuleSet {
+    match_rules(site, &Method::GET, target, &HeaderMap::new(), &Visitor::UNKNOWN)
+}
+
+/// Whether any origin of `site` is a bucket.
+pub(crate) fn has_bucket(site: &Site) -> bool {
+    site.origins.iter().any(|origin| origin.bucket.is_some())
+}
+
+/// Whether only buckets serve these requests. They get neither queries nor cookies.
+pub(super) fn is_for_bucket(site: &Site, matched: RuleSet) -> bool {
+    has_bucket(site) && site.origins_for(matched).iter().all(|origin| origin.bucket.is_some())
+}
+
+/// The query parameters that are part of the key.
+pub(crate) fn query_policy(site: &Site, matched: RuleSet) -> &Query {
+    let from_rule = if matched.is_empty() { None } else { site.rules.query(matched) };
+    from_rule.unwrap_or(&site.query)
+}
+
+/// The URL parts that redirects and rewrites can use.
+pub fn request_url<'a>(
+    scheme: &'a str,
+    target: &'a Destination<'a>,
+    headers: &'a HeaderMap,
+) -> RequestUrl<'a> {
+    let host = target.authority(headers).unwrap_or_default();
+    RequestUrl { scheme, host, path: target.path(), query: target.query() }
+}
+
+/// The other URLs of the site whose content a request for `target` reads: the path that a route
+/// sends to a server which clients also reach directly, and the index of a bucket. Their access
+/// rules apply to this request too.
+pub(crate) fn list_aliases(
+    site: &Site,
+    matched: RuleSet,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+) -> Vec<Uri> {
+    let mut aliases = list_indexes(site, matched, target);
+    let route = site.find_route(matched).filter(|route| route.shares_server);
+    let routed = route.map(|route| route.rewrite.target(&request_url("http", target, headers)));
+    // An invalid target is not sent either.
+    if let Some(routed) = routed.and_then(|routed| target.replace_target(&routed)) {
+        aliases.extend(list_indexes(site, matched, &Destination::resolve(&routed)));
+        aliases.push(routed);
+    }
+    aliases
+}
+
+fn list_indexes(site: &Site, matched: RuleSet, target: &Destination<'_>) -> Vec<Uri> {
+    if !is_directory(target.path()) {
+        return Vec::new();
+    }
+    let buckets = site.origins_for(matched).iter().filter_map(|origin| origin.bucket.as_ref());
+    let names = buckets.filter_map(Bucket::encode_index);
+    names.filter_map(|name| target.replace_target(&format!("{}{name}", target.path()))).collect()
+}
+
+/// The function of `site`, if its `when` matches the request or the index that it reads: it may guard either.
+pub fn find_function<'s>(
+    site: &'s Site,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+) -> Option<&'s SiteFunction> {
+    let function = site.function.as_deref()?;
+    let is_for = |target: &Destination<'_>| {
+        function.matches(&rule_input(method, target, headers, &Visitor::UNKNOWN))
+    };
+    let is_for_index = || {
+        let matched = match_rules(site, method, target, headers, &Visitor::UNKNOWN);
+        let indexes = list_indexes(site, matched, target);
+        indexes.iter().any(|index| is_for(&Destination::resolve(index)))
+    };
+    (is_for(target) || has_bucket(site) && is_for_index()).then_some(function)
+}
+
+/// The host for a seed URL with `authority`. An IP address or a bare path names no host, and stands
+/// for the one that most visitors use. `site_host` is the host of the edge's `site_url`.
+pub fn resolve_seed_host<'h>(
+    site: &'h Site,
+    authority: Option<&'h str>,
+    site_host: Option<&'h str>,
+) -> Option<&'h str> {
+    let default = site.default_host.as_deref().or(site_host).or_else(|| site.first_host());
+    let explicit = authority.filter(|authority| !is_address(authority));
+    explicit
+        .or(default
+            .filter(|_| site.preserve_host && (site.config.default || site.default_host.is_some())))
+        .or(authority)
+}
+
+/// How to answer a request, given the stored response and the age of the purge state.
+pub fn decide_cache(
+    site: &Site,
+    matched: RuleSet,
+    request: &RequestView<'_>,
+    found: Lookup<CacheObject>,
+    now: Now,
+) -> Decision<CacheObject> {
+    let loss = site.control_loss(matched, now.mono);
+    if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
+        return match loss {
+            Some(ControlLoss::Revalidate) => decide_with_validation(request, found, &site.policy, now),
+            Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {
+                decide(request, found, &site.policy, now)
+            }
+        };
+    }
+    match decide(request, Lookup::UriMiss, &site.policy, now) {
+        Decision::Forward(Forward { reason: Fwd::UriMiss, validate, stale, .. }) => {
+            Decision::Forward(Forward { reason: Fwd::Bypass, validate, stale, store: false })
+        }
+        other => other, // depends on the method, or on only-if-cached
+    }
+}

@@ -1,0 +1,78 @@
+//! Calls [`meridian_edge_semantics::fallback`] with the edge's state: purges, withdrawals, control lag
+//! and the current rules. A cached response replaces a failure only as a [`Fallback`].
+
+use std::time::Duration;
+
+use meridian_config::control_loss::ControlLoss;
+use meridian_edge_semantics::fallback::{FallbackConditions, FallbackCause, FallbackPermit, permit_fallback};
+use meridian_edge_semantics::time::Now;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_cache::store::{Store, CacheObject};
+
+use crate::site::Site;
+use crate::site::rules::RuleSet;
+
+/// A cached response that may be served in place of a failure.
+#[derive(Debug)]
+pub struct Fallback {
+    stored: CacheObject,
+    permit: FallbackPermit,
+}
+
+impl Fallback {
+    /// `None`: `stored` must not replace this failure now.
+    pub fn check(
+        site: &Site,
+        matched: RuleSet,
+        store: &Store,
+        stored: &CacheObject,
+        failure: FallbackCause,
+        now: Now,
+    ) -> Option<Self> {
+        let loss = site.control_loss(matched, now.mono);
+        if stored.is_withdrawn()
+            || loss == Some(ControlLoss::FailClosed)
+            || store.purge_state(stored.key(), stored) == PurgeState::Purged
+        {
+            return None;
+        }
+        let conditions = FallbackConditions {
+            may_miss_purges: loss == Some(ControlLoss::Revalidate),
+            last_resort: &|| find_last_resort_limit(site, matched, stored),
+        };
+        let permit = permit_fallback(stored.head(), failure, conditions, &site.policy, now)?;
+        Some(Self { stored: stored.clone(), permit })
+    }
+
+    pub(crate) fn stored(&self) -> &CacheObject {
+        &self.stored
+    }
+
+    pub fn is_last_resort(&self) -> bool {
+        self.permit == FallbackPermit::LastResort
+    }
+}
+
+/// For how much longer `stored` is a last-resort copy.
+pub fn find_last_resort_time(
+    site: &Site,
+    matched: RuleSet,
+    stored: &CacheObject,
+    now: Now,
+) -> Duration {
+    let limit = find_last_resort_limit(site, matched, stored);
+    if limit.is_zero() { limit } else { stored.head().time_left(limit, now) }
+}
+
+/// The current rules decide, so that an operator can extend or end it during an outage.
+fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
+    let head = stored.head();
+    if !head.has_last_resort() || !stored.body().is_complete() || stored.is_withdrawn() {
+        return Duration::ZERO;
+    }
+    let mut headers = unpack_head(head).original_headers();
+    headers.extend(stored.surrogate());
+    let rules = site.rules.response_effects(matched, &site.policy, head.status, &headers);
+    rules.policy.overrides.last_resort.unwrap_or_default()
+}

@@ -1,0 +1,430 @@
+//! Applies purges of the control plane: translates their selectors, and applies each purge once.
+//!
+//! A selector names hosts and URLs as people write them. Only the edge knows which site has a host
+//! and how that site writes its keys, so selectors go through the same code as the keys of
+//! requests. A selector without an exact translation purges more, never less.
+//!
+//! # Invariants
+//! - A repeated purge is ignored as long as its id is remembered (`purge.max_operations`). After
+//!   that it is applied again, which only costs fetches.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use http::Uri;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tracing::warn;
+use meridian_config::loopback::is_address;
+use meridian_config::signed_path::strip_token;
+use meridian_control_wire::operation::Operation;
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::selector::Selector as WireSelector;
+use meridian_edge_base::message::host;
+use meridian_edge_cache::purge::epochs::Epochs;
+use meridian_edge_cache::purge::selector::{Selector, PurgeStrength};
+use meridian_edge_cache::store::key;
+use meridian_edge_upstream::s3::object_path::fold_prefix;
+
+use crate::site::{Sites, evaluate};
+use crate::site::cache_key::list_purge_keys;
+use crate::site::signatures::without_signature;
+
+/// The purge state of this edge.
+pub struct Purger {
+    epochs: Arc<Epochs>,
+    recent: Mutex<RecentOperations>,
+    max_operations: usize,
+    pub counters: PurgeCounters,
+    /// Held during a sweep: concurrent sweeps would count the same responses.
+    pub(crate) sweeping: Arc<AsyncMutex<()>>,
+    /// Notified after purges and changes of sites, which may have removed an error page.
+    pub changed: Notify,
+}
+
+/// Counters of purges.
+#[derive(Debug, Default)]
+pub struct PurgeCounters {
+    pub applied: AtomicU64,
+    pub repeated: AtomicU64,
+    pub invalid: AtomicU64,
+    pub dropped_all: AtomicU64,
+    pub snapshots: AtomicU64,
+    pub swept: AtomicU64,
+}
+
+/// The last applied operations, oldest first.
+#[derive(Debug, Default)]
+struct RecentOperations {
+    ids: HashSet<Arc<str>>,
+    order: VecDeque<(u64, Arc<str>)>,
+}
+
+/// A selector in terms of cache keys.
+#[derive(Debug, PartialEq, Eq)]
+enum KeySelector {
+    All,
+    Site(String),
+    Url(Vec<String>),
+    Prefix(Option<String>, String),
+    Tag(String),
+    SiteTag(String, String),
+}
+
+impl KeySelector {
+    fn list_selectors(&self) -> Vec<Selector<'_>> {
+        let selector = match self {
+            Self::All => Selector::All,
+            Self::Site(site) => Selector::Site(site),
+            Self::Url(keys) => {
+                return keys.iter().map(|key| Selector::Url(key::resource(key))).collect();
+            }
+            Self::Prefix(site, path) => Selector::Prefix { site: site.as_deref(), path },
+            Self::Tag(tag) => Selector::Tag(tag),
+            Self::SiteTag(site, tag) => Selector::SiteTag { site, tag },
+        };
+        vec![selector]
+    }
+
+    /// The prefix in the encoding of bucket cache keys, if that differs.
+    fn fold_for_buckets(&self, sites: &Sites) -> Option<Self> {
+        let Self::Prefix(name, path) = self else { return None };
+        let folded = Some(fold_prefix(path)).filter(|folded| folded != path)?;
+        let mut purged =
+            sites.all().iter().filter(|site| name.as_ref().is_none_or(|name| *name == site.name));
+        purged.any(|site| evaluate::has_bucket(site)).then(|| Self::Prefix(name.clone(), folded))
+    }
+}
+
+impl Purger {
+    pub fn new(epochs: Arc<Epochs>, max_operations: usize) -> Self {
+        let (recent, counters) = (Mutex::default(), PurgeCounters::default());
+        Self {
+            epochs,
+            recent,
+            max_operations,
+            counters,
+            sweeping: Arc::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    fn lock_recent(&self) -> MutexGuard<'_, RecentOperations> {
+        self.recent.lock()
+    }
+
+    /// Applies `operation`, unless it was applied before.
+    pub fn apply(&self, sites: &Sites, operation: &Operation) {
+        let mut recent = self.lock_recent();
+        if recent.ids.contains(operation.id.as_str()) {
+            self.counters.repeated.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        let Operation { selectors, soft, site, .. } = operation;
+        let epoch = self.purge_within(sites, site.as_deref(), selectors, *soft);
+        self.counters.applied.fetch_add(1, Ordering::Relaxed);
+        let id: Arc<str> = operation.id.as_str().into();
+        recent.ids.insert(Arc::clone(&id));
+        recent.order.push_back((epoch, id));
+        if recent.order.len() > self.max_operations
+            && let Some((_, oldest)) = recent.order.pop_front()
+        {
+            recent.ids.remove(&oldest);
+        }
+    }
+
+    /// Applies a purge that only this edge receives, and returns its number.
+    pub fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
+        self.counters.applied.fetch_add(1, Ordering::Relaxed);
+        self.purge_within(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
+    }
+
+    /// Applies the selectors of a snapshot, and returns the purge number.
+    pub fn purge(&self, sites: &Sites, selectors: &[WireSelector], soft: bool) -> u64 {
+        self.purge_within(sites, None, selectors, soft)
+    }
+
+    /// Limits tags to `site`. An unknown name may be mistyped, so it limits nothing.
+    fn purge_within(
+        &self,
+        sites: &Sites,
+        site: Option<&str>,
+        selectors: &[WireSelector],
+        soft: bool,
+    ) -> u64 {
+        let site = site.filter(|name| sites.by_name(name).is_some());
+        let translated = selectors.iter().filter_map(|selector| match (selector, site) {
+            (WireSelector::Tag(tag), Some(site)) => {
+                Some(KeySelector::SiteTag(site.to_owned(), tag.clone()))
+            }
+            _ => self.translate_or_warn(sites, selector),
+        });
+        // Sites without a `signed` rule cache a signed link under its whole path.
+        let literal = selectors.iter().filter_map(|selector| match selector {
+            WireSelector::Prefix { host: None, path } if strip_token(path) != path => {
+                Some(KeySelector::Prefix(None, key::normalize_prefix(path)))
+            }
+            _ => None,
+        });
+        let translated: Vec<KeySelector> = translated.chain(literal).collect();
+        let folded: Vec<KeySelector> =
+            translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
+        let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
+        let epoch = self
+            .epochs
+            .apply(translated.iter().chain(&folded).flat_map(KeySelector::list_selectors), strength);
+        self.changed.notify_one();
+        epoch
+    }
+
+    /// Purges everything: no stored response can be trusted.
+    pub fn purge_all(&self) {
+        self.counters.dropped_all.fetch_add(1, Ordering::Relaxed);
+        self.epochs.apply([Selector::All], PurgeStrength::Hard);
+        self.changed.notify_one();
+    }
+
+    /// Purges a site whose keys have changed: its stored responses are under the old keys.
+    pub fn purge_site(&self, site: &str) {
+        self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
+        self.changed.notify_one();
+    }
+
+    /// Operations applied since the start.
+    pub fn applied_count(&self) -> u64 {
+        self.counters.applied.load(Ordering::Relaxed)
+    }
+
+    /// The id of the operation with the number `epoch`, if it is still remembered.
+    pub fn operation_id(&self, epoch: u64) -> Option<String> {
+        let recent = self.lock_recent();
+        let index = recent.order.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
+        recent.order.get(index).map(|(_, id)| id.to_string())
+    }
+
+    fn translate_or_warn(&self, sites: &Sites, selector: &WireSelector) -> Option<KeySelector> {
+        match translate_selector(sites, selector) {
+            Ok(translated) => translated,
+            Err(error) => {
+                self.counters.invalid.fetch_add(1, Ordering::Relaxed);
+                warn!(kind = selector.kind(), why = %error, "ignored a selector that cannot match any request");
+                None
+            }
+        }
+    }
+}
+
+/// Whether `selector` can match a request for one of `sites`.
+pub fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
+    matches!(translate_selector(sites, selector), Ok(Some(_)))
+}
+
+/// Translates `selector`; `None`: no site has its host.
+fn translate_selector(sites: &Sites, selector: &WireSelector) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
+    let find_site = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
+    let read_prefix = |path: &str, may_be_signed: bool| {
+        key::normalize_prefix(if may_be_signed { strip_token(path) } else { path })
+    };
+    Ok(match selector {
+        WireSelector::All => Some(KeySelector::All),
+        WireSelector::Host(host) => find_site(Some(host)).map(|site| KeySelector::Site(site.name.clone())),
+        WireSelector::Tag(tag) => Some(KeySelector::Tag(tag.clone())),
+        WireSelector::Prefix { host: None, path } => {
+            let may_be_signed =
+                strip_token(path) != path && sites.all().iter().any(|site| site.rules.has_signed());
+            Some(KeySelector::Prefix(None, read_prefix(path, may_be_signed)))
+        }
+        WireSelector::Prefix { host: Some(host), path } => find_site(Some(host)).map(|site| {
+            KeySelector::Prefix(Some(site.name.clone()), read_prefix(path, site.rules.has_signed()))
+        }),
+        WireSelector::Url(url) => {
+            let is_absolute = url.starts_with('/') || url.contains("://");
+            let uri: Uri = if is_absolute { url.parse()? } else { format!("http://{url}").parse()? };
+            let authority = uri.authority().map(http::uri::Authority::as_str);
+            find_site(authority).map(|site| {
+                // An IP address is only one of several that reach a site, so the purge covers the
+                // URL at all of them.
+                let authority = authority.filter(|host| !is_address(host));
+                let uri = &without_signature(site, &uri).unwrap_or_else(|| uri.clone());
+                KeySelector::Url(list_purge_keys(site, authority, uri))
+            })
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_config::edge::Site as SiteConfig;
+    use meridian_config::query::Query;
+    use meridian_edge_cache::purge::epochs::EpochLimits;
+    use meridian_edge_cache::purge::selector::Resource;
+    use meridian_edge_cache::purge::selector_table::NewestEpochs;
+    use meridian_edge_cache::store::key::{KeyParts, write_key};
+
+    use super::*;
+    use crate::site::languages::SiteLanguages;
+    use crate::site::resilience::SiteResilience;
+    use crate::site::rules::SiteRules;
+    use crate::site::{RangeRules, Site, build_policy};
+
+    fn site(text: &str) -> Arc<Site> {
+        let config: SiteConfig = toml::from_str(text).unwrap();
+        let site = Site {
+            name: config.name.to_string(),
+            config: Box::new(config.clone()),
+            policy: build_policy(&config),
+            https: config.https,
+            hsts: None,
+            stage: None,
+            retired: std::sync::OnceLock::new(),
+            client_roots: None,
+            preserve_host: config.preserve_host,
+            default_host: None,
+            routes: Box::default(),
+            upgrade: Vec::new(),
+            forwards_interims: false,
+            auth: crate::site::forward_auth::SiteAuth::default(),
+            access_control_rules: crate::site::rules::RuleSet::NONE,
+            tag_headers: Box::default(),
+            expose_surrogate_headers: false,
+            query: config.query.clone(),
+            languages: SiteLanguages::default(),
+            ranges: RangeRules::from_config(&config, u64::MAX),
+            compression: None,
+            rules: SiteRules::new(&config.rule, &[], str::to_owned),
+            access_rules: Box::default(),
+            security_headers: Box::default(),
+            function: None,
+            external: Box::default(),
+            control: None,
+            shows_cache_status: true,
+            shows_key: false,
+            shielded: false,
+            origins: Vec::new(),
+            resilience: SiteResilience::from_config(&config),
+            counters: Arc::default(),
+            traffic: Arc::default(),
+        };
+        Arc::new(site)
+    }
+
+    fn sites() -> Sites {
+        Sites::new(vec![
+            site("name = \"default\"\ndefault = true\norigins = []"),
+            site(
+                "name = \"shop\"\nhosts = [\"shop.example\"]\norigins = []\n\
+                 query = { drop = [\"utm_*\"], sort = true }",
+            ),
+            site("name = \"many\"\nhosts = [\"many.example\"]\npreserve_host = true\norigins = []"),
+        ])
+    }
+
+    fn purges(max_operations: usize) -> Purger {
+        Purger::new(Epochs::new(EpochLimits { selectors: 1_000, shards: 4 }, 1), max_operations)
+    }
+
+    fn operation(id: &str, selector: &str) -> Operation {
+        let text = format!(r#"{{"id":"{id}","selectors":[{selector}],"soft":false,"at_ms":0}}"#);
+        serde_json::from_str(&text).unwrap()
+    }
+
+    #[test]
+    fn selectors_match_the_keys_of_requests() {
+        let site = |name: &str| Some(KeySelector::Site(name.to_owned()));
+        let url = |key: &str| Some(KeySelector::Url(vec![key.to_owned()]));
+        let prefix = |site: Option<&str>, path: &str| {
+            Some(KeySelector::Prefix(site.map(str::to_owned), path.to_owned()))
+        };
+        let rows = [
+            (r#"{"all":true}"#, Some(KeySelector::All)),
+            (r#"{"tag":"a"}"#, Some(KeySelector::Tag("a".to_owned()))),
+            (r#"{"host":"shop.example"}"#, site("shop")),
+            (r#"{"host":"SHOP.example.:8080"}"#, site("shop")),
+            (r#"{"host":"127.0.0.1:8080"}"#, site("default")),
+            (r#"{"host":"[::1]:8080"}"#, site("default")),
+            (r#"{"url":"/a?b=1"}"#, url("default http  /a?b=1")),
+            (r#"{"url":"http://127.0.0.1:8080/a"}"#, url("default http  /a")),
+            (
+                r#"{"url":"https://shop.example/%61?utm_x=1&b=2&a=1#top"}"#,
+                url("shop http  /a?a=1&b=2"),
+            ),
+            (r#"{"url":"shop.example/a"}"#, url("shop http  /a")),
+            (r#"{"url":"http://shop.example"}"#, url("shop http  /")),
+            (r#"{"url":"http://Many.example:81/a"}"#, url("many http many.example:81 /a")),
+            (r#"{"url":"/café?é"}"#, url("default http  /caf%C3%A9?%C3%A9")),
+            (r#"{"prefix":"/café"}"#, prefix(None, "/caf%C3%A9")),
+            (r#"{"prefix":"/im"}"#, prefix(None, "/im")),
+            (r#"{"prefix":"shop.example/%69m"}"#, prefix(Some("shop"), "/im")),
+            (r#"{"prefix":"http://many.example/"}"#, prefix(Some("many"), "/")),
+        ];
+        let sites = sites();
+        for (selector, want) in rows {
+            let selector: WireSelector = serde_json::from_str(selector).unwrap();
+            assert_eq!(translate_selector(&sites, &selector).unwrap(), want, "{selector:?}");
+        }
+    }
+
+    #[test]
+    fn a_url_without_a_name_means_every_host_of_a_site_that_tells_them_apart() {
+        let sites = Sites::new(vec![site(
+            "name = \"s\"\ndefault = true\norigins = []\npreserve_host = true",
+        )]);
+        for url in ["/a", "http://127.0.0.1:8080/a", "localhost:8081/a"] {
+            let (purges, selector) = (purges(10), format!(r#"{{"url":"{url}"}}"#));
+            purges.apply(&sites, &operation("x", &selector));
+            let newest = |host, target| {
+                let resource = Resource { site: "s", host, target };
+                purges.epochs.newest(&resource, &meridian_edge_cache::purge::epochs::Tags::default()).hard
+            };
+            for host in ["127.0.0.1:8080", "localhost:8080", "shop.example", ""] {
+                assert_eq!((newest(host, "/a"), newest(host, "/ab")), (1, 0), "{url} at {host}");
+            }
+        }
+    }
+
+    #[test]
+    fn selectors_without_a_site_match_nothing() {
+        let sites = Sites::new(Vec::new());
+        for selector in [r#"{"host":"a"}"#, r#"{"url":"/a"}"#, r#"{"prefix":"a/b"}"#] {
+            let selector: WireSelector = serde_json::from_str(selector).unwrap();
+            assert_eq!(translate_selector(&sites, &selector).unwrap(), None, "{selector:?}");
+        }
+    }
+
+    #[test]
+    fn ignores_repeated_operations_while_remembered() {
+        let (purges, sites) = (purges(2), sites());
+        let first = operation("first", r#"{"tag":"a"}"#);
+        purges.apply(&sites, &first);
+        purges.apply(&sites, &first);
+        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 1, soft: 0 });
+        assert_eq!((purges.applied_count(), purges.epochs.current()), (1, 1));
+        purges.apply(&sites, &operation("second", r#"{"url":"/b"}"#));
+        assert_eq!(purges.operation_id(1).as_deref(), Some("first"));
+        purges.apply(&sites, &operation("third", r#"{"tag":"c"}"#));
+        assert_eq!(purges.operation_id(1), None);
+        assert_eq!(purges.operation_id(3).as_deref(), Some("third"));
+        purges.apply(&sites, &first); // not remembered any more: applied again
+        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 4, soft: 0 });
+    }
+
+    #[test]
+    fn purges_a_url_by_its_key() {
+        let (purges, sites) = (purges(10), sites());
+        purges.apply(&sites, &operation("x", r#"{"url":"http://shop.example/a?b=2&a=1"}"#));
+        let shop = sites.route(|| Some("shop.example")).unwrap();
+        let newest = |query: &str| {
+            let mut key = String::new();
+            let query = Some(query);
+            let parts = KeyParts { site: &shop.name, scheme: "https", host: None, path: "/a", query };
+            write_key(&mut key, &parts, &shop.query);
+            purges.epochs.newest(&key::resource(&key), &meridian_edge_cache::purge::epochs::Tags::default()).hard
+        };
+        assert_eq!(newest("a=1&utm_id=7&b=2"), 1);
+        assert_eq!(newest("a=1"), 0);
+        let other = Resource { site: "default", host: "", target: "/a?a=1&b=2" };
+        assert_eq!(purges.epochs.newest(&other, &meridian_edge_cache::purge::epochs::Tags::default()).hard, 0);
+        assert!(!shop.preserve_host && shop.query != Query::default());
+    }
+}

@@ -1,0 +1,45 @@
+//! How a site handles failing origins, prepared once per site. A profile only sets defaults.
+
+use std::time::Duration;
+
+use meridian_config::edge::{Profile, Site};
+use meridian_config::units::HumanDuration;
+use meridian_edge_upstream::resilience::load_balancing::BalancingPolicy;
+
+/// Longer than most responses take, shorter than most users will wait.
+const DEFAULT_STALE_TIMEOUT: Duration = Duration::from_secs(1);
+/// One request per second for a failing URL; a repaired one is noticed within a second.
+const DEFAULT_FAILURE_TTL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct SiteResilience {
+    /// Number of primary origins; these come first.
+    pub(crate) primary_count: usize,
+    pub(crate) balancing: BalancingPolicy,
+    /// Whether retries and breakers are on for origins that do not set them.
+    pub is_enabled: bool,
+    /// Timeout for the response head, regardless of the origins' timeouts.
+    pub(crate) total_timeout: Duration,
+    /// How long a client waits if a stale response is available; `None`: without a limit of its
+    /// own.
+    pub(crate) serve_stale_after: Option<Duration>,
+    /// How long a failed fetch is cached for further requests for the same URL.
+    pub(crate) failure_ttl: Duration,
+}
+
+impl SiteResilience {
+    pub fn from_config(site: &Site) -> Self {
+        let (is_enabled, stale_timeout, failure_ttl) = match site.profile {
+            Profile::Cdn => (true, Some(DEFAULT_STALE_TIMEOUT), DEFAULT_FAILURE_TTL),
+            Profile::Rfc => (false, None, Duration::ZERO),
+        };
+        Self {
+            primary_count: site.primary_origins().count(),
+            balancing: BalancingPolicy { spreads: site.spread, panic_threshold: site.panic_threshold.get() },
+            is_enabled: site.resilience.unwrap_or(is_enabled),
+            total_timeout: site.total_timeout.map_or(Duration::MAX, HumanDuration::get),
+            serve_stale_after: site.serve_stale_after.map(HumanDuration::get).or(stale_timeout),
+            failure_ttl: site.failure_ttl.map_or(failure_ttl, HumanDuration::get),
+        }
+    }
+}

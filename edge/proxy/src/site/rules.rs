@@ -1,0 +1,334 @@
+//! The rules of a site (`[[site.rule]]`), compiled once: which requests they match, and their
+//! effect on requests and responses.
+//!
+//! All matching rules apply, in order; if two set the same key, the later one wins. Effects on the
+//! request (bypass, origin, cache key, request headers) are known before the lookup. Effects on the
+//! response are determined when it arrives, and are stored with it.
+//!
+//! # Invariants
+//! - A site without rules costs one comparison per request. Matching allocates nothing, and checks
+//!   only the rules that the [`index`] finds for the path and host.
+//! - If a rule depends on something that is not in the cache key (host, header, parameter, client),
+//!   its name is added to the key. So one client's headers never determine what others get.
+
+mod glob;
+pub(crate) mod access_matching;
+mod index;
+mod rule_set;
+mod response_effects;
+mod request_headers;
+mod rule;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod when;
+
+use std::collections::hash_map::DefaultHasher;
+use std::hash::{Hash, Hasher};
+
+use http::header::HeaderName;
+use http::{HeaderMap, Method, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use meridian_config::origin_url::OriginRef;
+use meridian_config::query::Query;
+use meridian_config::site_rule::SiteRule;
+use meridian_config::site_rule::condition::Condition;
+use meridian_edge_semantics::policy::Policy;
+use meridian_edge_base::message::cookies::find_cookies;
+use meridian_edge_base::message::header_edits::{HeaderAction, AccessEffects};
+use meridian_edge_cache::purge::control_lag::LagPolicy;
+use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
+
+use crate::site::rules::index::RuleIndex;
+use crate::site::rules::rule::CompiledRule;
+use crate::site::visitor::Visitor;
+
+pub use self::rule_set::RuleSet;
+pub(crate) use self::response_effects::ResponseEffects;
+pub use self::variables::VariableValues;
+pub(crate) use self::when::{RuleInput, When};
+
+/// Characters that need no encoding in the part of the key that rules add.
+const KEY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
+
+/// The rules of one site.
+#[derive(Debug, Default)]
+pub struct SiteRules {
+    rules: Box<[CompiledRule]>,
+    index: RuleIndex,
+    /// The rules that restrict clients or cancel such a rule, and their index for the
+    /// interpretations of a path.
+    access_rules: RuleSet,
+    access_index: RuleIndex,
+    /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
+    uses_visitor: bool,
+    filters_cookies: bool,
+    has_image_types: bool,
+    has_deltas: bool,
+    /// A hash of all rules.
+    fingerprint: u64,
+    /// Whether any rule sets the behaviour without the control plane.
+    has_control: bool,
+    rewrites_by_header: bool,
+    has_signed: bool,
+}
+
+impl SiteRules {
+    /// `normalize` normalizes text as in cache keys. `check` has already validated the rules.
+    pub fn new(
+        config: &[SiteRule],
+        origins: &[&OriginRef],
+        normalize: impl Fn(&str) -> String,
+    ) -> Self {
+        let rule = |config: &SiteRule| CompiledRule::new(config, origins, &normalize);
+        let mut hasher = DefaultHasher::new();
+        format!("{config:?}").hash(&mut hasher);
+        let has_control =
+            config.iter().any(|rule| rule.control_loss.is_some() || rule.max_control_lag.is_some());
+        let rewrites = config.iter().filter(|rule| rule.rewrite.is_some());
+        let rewrites_by_header = rewrites.flat_map(|rule| rule.conditions()).any(|condition| {
+            !matches!(
+                condition,
+                Condition::Path(_)
+                    | Condition::PathRegex(_)
+                    | Condition::Host(_)
+                    | Condition::Method(_)
+                    | Condition::Query(_)
+            )
+        });
+        let rules: Box<[CompiledRule]> = config.iter().map(rule).collect();
+        let all = || rules.iter().enumerate();
+        let access = || all().filter(|(_, rule)| rule.is_access_rule);
+        let needs_visitor = |condition| matches!(condition, Condition::Network(_) | Condition::Country(_));
+        Self {
+            index: RuleIndex::new(
+                all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
+            ),
+            access_rules: access().map(|(index, _)| index).collect(),
+            access_index: RuleIndex::new(
+                access()
+                    .map(|(index, rule)| (index, rule.when.list_decoded_anchors()))
+                    .collect(),
+            ),
+            uses_visitor: config
+                .iter()
+                .any(|rule| rule.variables == Some(true) || rule.conditions().any(needs_visitor)),
+            has_image_types: config.iter().any(|rule| rule.image_types.is_some()),
+            has_deltas: config.iter().any(|rule| rule.delta.is_some()),
+            filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
+            rules,
+            fingerprint: hasher.finish(),
+            has_control,
+            rewrites_by_header,
+            has_signed: config.iter().any(|rule| rule.signed.is_some()),
+        }
+    }
+
+    pub(crate) const fn uses_visitor(&self) -> bool {
+        self.uses_visitor
+    }
+
+    /// Whether a rule has `signed`, so that paths may start with a signature.
+    pub(crate) const fn has_signed(&self) -> bool {
+        self.has_signed
+    }
+
+    /// Whether a rewrite may depend on more than method and URL.
+    pub(crate) fn rewrites_by_header(&self) -> bool {
+        self.rewrites_by_header
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
+    /// A hash that changes with any of the rules.
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
+    /// The rules that match a request, before the response is known.
+    pub(crate) fn match_request(&self, input: &RuleInput<'_>) -> RuleSet {
+        let host = input.host.unwrap_or_default().trim_end_matches('.');
+        let candidates = self.index.find_candidates(input.path.as_bytes(), host.as_bytes());
+        let matching = self.enumerate(candidates).filter(|(_, rule)| rule.matches_request(input));
+        matching.map(|(index, _)| index).collect()
+    }
+
+    fn enumerate(&self, set: RuleSet) -> impl DoubleEndedIterator<Item = (usize, &CompiledRule)> + Clone {
+        set.indices().filter_map(|index| Some((index, self.rules.get(index)?)))
+    }
+
+    fn select(&self, matched: RuleSet) -> impl DoubleEndedIterator<Item = &CompiledRule> {
+        self.enumerate(matched).map(|(_, rule)| rule)
+    }
+
+    /// The rules in `matched` that do not depend on the response.
+    fn request_rules(&self, matched: RuleSet) -> impl DoubleEndedIterator<Item = &CompiledRule> {
+        self.select(matched).filter(|rule| !rule.needs_response)
+    }
+
+    /// Whether the request bypasses the store.
+    pub fn bypasses(&self, matched: RuleSet) -> bool {
+        !matched.is_empty()
+            && self.request_rules(matched).rev().find_map(|rule| rule.bypass) == Some(true)
+    }
+
+    /// Whether a response to the request may get a `last_resort`.
+    pub fn has_last_resort(&self, matched: RuleSet) -> bool {
+        self.select(matched).any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
+    }
+
+    /// The `delta` pattern, split at its stars, for the last URL in `targets`, which is the
+    /// client's.
+    pub(crate) fn find_delta_pattern(&self, targets: &str) -> Option<Vec<String>> {
+        if !self.has_deltas {
+            return None;
+        }
+        let path = targets.rsplit(TARGET_SEPARATOR).next()?.split('?').next()?;
+        let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
+        let matched =
+            self.match_request(&RuleInput { method, host: None, path, query: None, headers, visitor });
+        let last = self.select(matched).rev().find_map(|rule| rule.delta.as_ref())?;
+        Some(last.as_ref()?.expand_pattern(path))
+    }
+
+    /// The query parameters in the key, if a rule sets them.
+    pub(crate) fn query(&self, matched: RuleSet) -> Option<&Query> {
+        self.request_rules(matched).rev().find_map(|rule| rule.query.as_ref())
+    }
+
+    /// The behaviour without the control plane; `default` is the site's default.
+    pub(crate) fn lag_policy(&self, matched: RuleSet, default: LagPolicy) -> LagPolicy {
+        if !self.has_control || matched.is_empty() {
+            return default;
+        }
+        let loss = self.request_rules(matched).rev().find_map(|rule| rule.control_loss);
+        let limit = self.request_rules(matched).rev().find_map(|rule| rule.max_control_lag);
+        LagPolicy { loss: loss.unwrap_or(default.loss), limit: limit.unwrap_or(default.limit) }
+    }
+
+    /// Index of the only origin to use, if a rule sets one.
+    pub(crate) fn origin(&self, matched: RuleSet) -> Option<usize> {
+        self.request_rules(matched).rev().find_map(|rule| rule.origin)
+    }
+
+    /// Adds the effects of rules to the key. Writes no spaces, which separate the parts of a key.
+    pub(crate) fn write_key(&self, out: &mut String, matched: RuleSet, headers: &HeaderMap) {
+        for rule in self.select(matched) {
+            if rule.in_key {
+                out.push_str(";rule=");
+                out.push_str(&rule.name);
+            }
+            for name in &rule.key_headers {
+                out.push_str(";field=");
+                out.push_str(name.as_str());
+                for line in headers.get_all(name) {
+                    out.push('=');
+                    out.extend(percent_encode(line.as_bytes(), KEY_ENCODE_SET));
+                }
+            }
+            for name in &rule.key_cookies {
+                out.push_str(";cookie=");
+                out.extend(percent_encode(name.as_bytes(), KEY_ENCODE_SET));
+                for value in find_cookies(headers, name) {
+                    out.push('=');
+                    out.extend(percent_encode(value, KEY_ENCODE_SET));
+                }
+            }
+        }
+    }
+
+    /// The max request body size, if a rule sets it.
+    pub(crate) fn body_size(&self, matched: RuleSet) -> Option<u64> {
+        self.request_rules(matched).rev().find_map(|rule| rule.body_size)
+    }
+
+    /// Adds the headers of `response_set` that have variables, unless a later rule changes them again.
+    pub(crate) fn add_variable_headers(
+        &self,
+        matched: RuleSet,
+        values: &VariableValues<'_>,
+        effects: &mut AccessEffects,
+    ) {
+        for (index, rule) in self.enumerate(matched) {
+            let is_final = |name: &HeaderName| {
+                let later = self
+                    .enumerate(matched)
+                    .filter(|(other, rule)| *other > index && !rule.needs_response);
+                !later.flat_map(|(_, rule)| &rule.response).any(|(other, _)| other == name)
+            };
+            for (name, template) in
+                rule.response_templates.iter().filter(|(name, _)| is_final(name))
+            {
+                effects
+                    .push(name.clone(), template.render(values).map_or(HeaderAction::Remove, HeaderAction::SetTemplate));
+            }
+        }
+    }
+
+    /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
+    pub(crate) fn have_same_request_effects(&self, first: RuleSet, second: RuleSet) -> bool {
+        !self.select(first.without(second).union(second.without(first))).any(CompiledRule::affects_request)
+    }
+
+    /// Whether the origin, headers or sharing of a request depend on anything but its path and
+    /// method.
+    pub(crate) fn has_conditional_request_effects(&self) -> bool {
+        self.rules.iter().any(|rule| rule.affects_key && rule.affects_request())
+    }
+
+    /// Whether the cache key has the value of this header.
+    pub(crate) fn is_key_header(&self, matched: RuleSet, name: &HeaderName) -> bool {
+        self.select(matched).any(|rule| rule.key_headers.contains(name))
+    }
+
+    /// Whether the cache key has the value of this cookie.
+    pub(super) fn is_key_cookie(&self, matched: RuleSet, name: &[u8]) -> bool {
+        self.select(matched).flat_map(|rule| &rule.key_cookies).any(|keyed| keyed.as_bytes() == name)
+    }
+
+    /// Whether a rule fills this request header from variables.
+    pub(super) fn sets_header(&self, matched: RuleSet, name: &HeaderName) -> bool {
+        self.request_rules(matched)
+            .flat_map(|rule| &rule.request_templates)
+            .any(|(header, _)| header == name)
+    }
+
+    /// Removes the response headers that any rule fills from variables: their values are for one request.
+    pub(crate) fn remove_variable_headers(&self, headers: &mut HeaderMap) {
+        for (name, _) in self.rules.iter().flat_map(|rule| &rule.response_templates) {
+            headers.remove(name);
+        }
+    }
+
+    /// The effects on a response to a request that matched these rules.
+    pub(crate) fn response_effects(
+        &self,
+        matched: RuleSet,
+        policy: &Policy,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) -> ResponseEffects {
+        let mut effects = ResponseEffects::none(policy);
+        if matched.is_empty() {
+            return effects;
+        }
+        effects.edits.rule_set = self.fingerprint;
+        let cache_rules = self.select(matched).filter(|rule| !rule.is_access_only);
+        for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
+            rule.apply_to_response(&mut effects, status);
+        }
+        effects
+    }
+
+    /// The names of the matching rules, and whether each also depends on the response.
+    pub fn names(&self, matched: RuleSet) -> impl Iterator<Item = (&str, bool)> {
+        self.select(matched).map(|rule| (&*rule.name, rule.needs_response))
+    }
+
+    /// Describes the effects of a rule.
+    pub fn describe_effects(&self, name: &str) -> Vec<String> {
+        self.rules.iter().find(|rule| &*rule.name == name).map(CompiledRule::describe_effects).unwrap_or_default()
+    }
+}

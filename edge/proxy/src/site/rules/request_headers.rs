@@ -1,0 +1,111 @@
+//! What rules do to the headers of a request: `request_set`, `request_remove`, `cookies` and `image_types`.
+
+use http::header::{ACCEPT, COOKIE};
+use http::{HeaderMap, HeaderValue};
+use meridian_config::pattern::glob_match;
+use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::signed::is_signed;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_upstream::request_headers::RequestHeaderLines;
+
+use crate::site::rules::variables::{KEYED_VALUES, VariableValues};
+use crate::site::rules::{RuleSet, SiteRules};
+
+impl SiteRules {
+    /// Turns `headers` into those of the effective request, and returns the ones that it removed.
+    ///
+    /// Fixed values of rules are the same for all requests with one key, so
+    /// [`Self::edit_upstream_headers`] adds them last. An `Authorization` for the origin then does
+    /// not count as a client's. Values with variables differ, so `Vary` and `key_headers` have to
+    /// see them. `values` may be `None` unless the rules [use them](Self::uses_visitor).
+    pub fn withhold_headers(
+        &self,
+        matched: RuleSet,
+        headers: &mut HeaderMap,
+        values: Option<&VariableValues<'_>>,
+    ) -> WithheldHeaders {
+        let mut withheld = WithheldHeaders::default();
+        if matched.is_empty() {
+            return withheld;
+        }
+        if self.has_image_types {
+            self.reduce_accept(matched, headers, &mut withheld);
+        }
+        for rule in self.request_rules(matched) {
+            let templates = rule.request_templates.iter().map(|(name, _)| name);
+            for name in rule.request.iter().map(|(name, _)| name).chain(templates) {
+                withheld.withhold(headers, name);
+                withheld.withhold_aliases(headers, name);
+            }
+            rule.key_headers.iter().for_each(|name| withheld.withhold_aliases(headers, name));
+            for (name, template) in &rule.request_templates {
+                withheld.replace(headers, name, values.and_then(|values| template.render(values)));
+            }
+        }
+        if self.filters_cookies && headers.contains_key(COOKIE) {
+            self.filter_cookies(matched, headers, &mut withheld);
+        }
+        if let Some(values) = values {
+            let variables = self.select(matched).flat_map(|rule| &rule.keyed_variables);
+            let keyed: Vec<_> = variables.map(|variable| values.read(*variable)).collect();
+            if !keyed.is_empty() {
+                withheld.replace(
+                    headers,
+                    &KEYED_VALUES,
+                    HeaderValue::try_from(keyed.join("/")).ok(),
+                );
+            }
+        }
+        withheld
+    }
+
+    /// A request that may be signed stays unchanged.
+    fn reduce_accept(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+        let types = self.request_rules(matched).rev().find_map(|rule| rule.image_types.as_ref());
+        if let Some(value) = types.and_then(|types| types.reduce_accept(headers))
+            && !is_signed(headers)
+        {
+            withheld.replace(headers, &ACCEPT, Some(value.clone()));
+        }
+    }
+
+    fn filter_cookies(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+        let lists = || self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref());
+        let is_allowed = |name: &[u8]| {
+            let name = String::from_utf8_lossy(name);
+            let matches = |pattern: &String| glob_match(pattern, &name);
+            let mut keep = lists().flat_map(|cookies| &cookies.keep).peekable();
+            (keep.peek().is_none() || keep.any(matches))
+                && !lists().flat_map(|cookies| &cookies.remove).any(matches)
+        };
+        if list_cookies(headers).all(|cookie| is_allowed(cookie.name)) {
+            return;
+        }
+        let allowed = list_cookies(headers).filter(|cookie| is_allowed(cookie.name));
+        let line = allowed.map(|cookie| cookie.text).collect::<Vec<_>>().join(&b"; "[..]);
+        let line = HeaderValue::from_bytes(&line).ok().filter(|line| !line.is_empty());
+        withheld.replace(headers, &COOKIE, line);
+    }
+
+    /// Changes the headers of a request to an origin.
+    pub(crate) fn edit_upstream_headers(
+        &self,
+        matched: RuleSet,
+        headers: &mut RequestHeaderLines,
+        values: &VariableValues<'_>,
+    ) {
+        if matched.is_empty() {
+            return;
+        }
+        for rule in self.request_rules(matched) {
+            let fixed = rule.request.iter().map(|(name, value)| (name, value.clone()));
+            let filled = rule.request_templates.iter().map(|(name, template)| (name, template.render(values)));
+            for (name, value) in fixed.chain(filled) {
+                match value {
+                    Some(value) => headers.set(name, &value),
+                    None => headers.remove(name),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The effects of the matching rules on one response.
+
+use std::borrow::Cow;
+
+use http::HeaderMap;
+use http::header::SET_COOKIE;
+use meridian_edge_semantics::header_edits::RuleEdits;
+use meridian_edge_semantics::policy::Policy;
+
+#[derive(Debug, Clone)]
+pub(crate) struct ResponseEffects {
+    /// The site's policy with the changes by rules.
+    pub(crate) policy: Policy,
+    /// Changes for clients only.
+    pub(crate) edits: RuleEdits,
+    /// Whether `Set-Cookie` is removed.
+    pub(crate) strips_cookie: bool,
+}
+
+impl ResponseEffects {
+    /// Without a matching rule.
+    pub(crate) fn none(policy: &Policy) -> Self {
+        let (policy, edits) = (policy.clone(), RuleEdits::default());
+        Self { policy, edits, strips_cookie: false }
+    }
+
+    /// A view of `headers` without the headers that no client may get.
+    pub(crate) fn filter_headers<'f>(&self, headers: &'f HeaderMap) -> Cow<'f, HeaderMap> {
+        let mut filtered = Cow::Borrowed(headers);
+        if self.strips_cookie && headers.contains_key(SET_COOKIE) {
+            self.strip_headers(filtered.to_mut());
+        }
+        filtered
+    }
+
+    /// Removes the headers that no client may get.
+    pub(crate) fn strip_headers(&self, headers: &mut HeaderMap) {
+        if self.strips_cookie {
+            headers.remove(SET_COOKIE);
+        }
+    }
+}

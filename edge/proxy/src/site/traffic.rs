@@ -1,0 +1,129 @@
+//! Traffic analytics, for `meridian traffic`, `site try` and the console.
+//!
+//! - [`site_traffic`], [`findings`], [`history`]: the details of a site's misses, and its counts by
+//!   minute
+//! - [`inputs`], [`recent_paths`]: how two requests for one path differ
+//! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
+//! - [`trials`], [`shadow`], [`simulation`]: a proposed site, evaluated on mirrored live traffic
+//!
+//! # Invariants
+//! - Nothing here affects a response.
+//! - Memory is bounded. Values of parameters and cookies are kept only as hashes, except while a
+//!   request waits for a trial.
+
+pub(crate) mod findings;
+pub mod history;
+pub(crate) mod inputs;
+pub mod site_traffic;
+pub(crate) mod recent_paths;
+pub(crate) mod shadow;
+mod simulation;
+pub(crate) mod tails;
+pub(crate) mod top_lists;
+pub mod trials;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use meridian_config::edge::traffic::Traffic as Config;
+
+use crate::site::traffic::recent_paths::RecentPaths;
+use crate::site::traffic::tails::Tails;
+use crate::site::traffic::top_lists::TopLists;
+use crate::site::traffic::trials::Trials;
+
+/// Requests per core and second that the top lists count without sampling, so that those of a quiet
+/// edge are exact.
+const EXACT_PER_SECOND: u32 = 64;
+/// Further requests are sampled at one in this many.
+const SAMPLE_RATE: u32 = 32;
+
+/// The part that all sites of an edge share.
+#[derive(Debug)]
+pub struct TrafficAnalytics {
+    pub(crate) recent_paths: RecentPaths,
+    pub top_lists: TopLists,
+    pub tails: Tails,
+    pub trials: Trials,
+    /// For each core, one for all requests and one for misses.
+    samplers: Box<[[Sampler; 2]]>,
+}
+
+/// Only its own core decrements it.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Sampler {
+    unsampled: AtomicU32,
+    to_skip: AtomicU32,
+}
+
+/// A request that is selected for the top lists or a tail.
+#[derive(Debug)]
+pub(crate) struct TrafficSample {
+    pub(crate) traffic: Arc<TrafficAnalytics>,
+    /// The number of requests that it represents in the top lists; may be 0.
+    pub(crate) weight: u32,
+}
+
+impl TrafficAnalytics {
+    pub fn new(config: &Config, cores: usize) -> Arc<Self> {
+        let sampler = |()| Sampler { unsampled: EXACT_PER_SECOND.into(), to_skip: 0.into() };
+        Arc::new(Self {
+            recent_paths: RecentPaths::new(config.remembered),
+            top_lists: TopLists::new(config.top),
+            tails: Tails::new(config.max_tails),
+            trials: Trials::new(config.max_trial.get()),
+            samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
+        })
+    }
+
+    /// Decides whether the next request of `core` is recorded.
+    pub(crate) fn sample_request(self: &Arc<Self>, core: usize) -> Option<TrafficSample> {
+        let weight = self.samplers.get(core).map_or(0, |[all, _]| all.draw_weight());
+        (weight > 0 || self.tails.is_active()).then(|| TrafficSample { traffic: Arc::clone(self), weight })
+    }
+
+    /// The number of misses that the next one of `core` represents in the top lists; may be 0.
+    pub(crate) fn sample_miss(&self, core: usize) -> u32 {
+        self.samplers.get(core).map_or(0, |[_, misses]| misses.draw_weight())
+    }
+
+    /// Call it once a second.
+    pub fn refill_samplers(&self) {
+        self.samplers
+            .iter()
+            .flatten()
+            .for_each(|sampler| sampler.unsampled.store(EXACT_PER_SECOND, Ordering::Relaxed));
+    }
+}
+
+impl Sampler {
+    fn draw_weight(&self) -> u32 {
+        let count_down = |remaining: &AtomicU32| {
+            let next = remaining.load(Ordering::Relaxed).checked_sub(1);
+            next.inspect(|next| remaining.store(*next, Ordering::Relaxed)).is_some()
+        };
+        if count_down(&self.unsampled) {
+            return 1;
+        } else if count_down(&self.to_skip) {
+            return 0;
+        }
+        // Random, because a fixed interval would always pick the same file of a page.
+        self.to_skip.store(rand::random_range(0..2 * SAMPLE_RATE - 1), Ordering::Relaxed);
+        SAMPLE_RATE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn weights_add_up_to_the_requests() {
+        let traffic = TrafficAnalytics::new(&Config::default(), 1);
+        let add = |count| (0..count).filter_map(|_| traffic.sample_request(0)).map(|one| one.weight).sum();
+        let (exact, sampled): (u32, u32) = (add(EXACT_PER_SECOND), add(1_000_000));
+        assert_eq!(exact, EXACT_PER_SECOND);
+        assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations
+    }
+}

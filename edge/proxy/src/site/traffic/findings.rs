@@ -1,0 +1,156 @@
+//! The details of a site's misses, and the results of comparing its responses.
+
+use std::borrow::Cow;
+
+use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME};
+
+const MAX_DETAILS: usize = 64;
+const MAX_EVIDENCE: usize = 64;
+const MAX_DIFFERING: usize = 128;
+const MAX_PREFIX: usize = 128;
+
+/// The cause of one miss.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MissDetail {
+    pub(crate) cause: Cause,
+    /// Empty if nothing more is known.
+    pub(crate) detail: Cow<'static, str>,
+}
+
+impl MissDetail {
+    pub(crate) fn new(cause: Cause, detail: impl Into<Cow<'static, str>>) -> Self {
+        Self { cause, detail: detail.into() }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Findings {
+    details: Vec<Detail>,
+    evidence: Vec<Evidence>,
+    /// Inputs separated by spaces. No set contains an earlier one.
+    differing: Vec<String>,
+    differing_is_full: bool,
+}
+
+impl Findings {
+    pub(crate) fn add_miss(&mut self, miss: &MissDetail, path: &str) {
+        let is_same = |row: &&mut Detail| row.cause == miss.cause && row.detail == miss.detail;
+        if let Some(row) = self.details.iter_mut().find(is_same) {
+            row.requests += 1;
+            return shorten_prefix(&mut row.prefix, path);
+        }
+        if self.details.len() == MAX_DETAILS {
+            // Clients choose the names in these details, so they are evicted first. The others
+            // restrict advice.
+            let is_evictable = |cause| [Cause::Query, Cause::Variant].contains(&cause);
+            let rows = self.details.iter().enumerate();
+            let victim = rows.min_by_key(|(_, row)| (!is_evictable(row.cause), row.requests));
+            self.details.swap_remove(victim.map_or(0, |(index, _)| index));
+        }
+        let (detail, prefix) = (miss.detail.to_string(), start_prefix(path));
+        self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
+    }
+
+    /// Two fetches of `path` differed in these inputs, which are separated by spaces.
+    pub(crate) fn add_pair(&mut self, inputs: &str, is_equal: bool, path: &str) {
+        if is_equal {
+            return inputs.split(' ').for_each(|input| self.add_evidence(input, path));
+        }
+        let contains = |input| inputs.split(' ').any(|other| other == input);
+        // A set with an unnamed input can never be among the advised names.
+        if contains(OTHER_NAME) || self.differing.iter().any(|set| set.split(' ').all(contains)) {
+            return;
+        }
+        if self.differing.len() == MAX_DIFFERING {
+            self.differing_is_full = true;
+        } else {
+            self.differing.push(inputs.to_owned());
+        }
+    }
+
+    fn add_evidence(&mut self, input: &str, path: &str) {
+        if let Some(row) = self.evidence.iter_mut().find(|row| row.input == input) {
+            row.equal += 1;
+            return shorten_prefix(&mut row.prefix, path);
+        }
+        if self.evidence.len() == MAX_EVIDENCE {
+            let victim = self.evidence.iter().enumerate().min_by_key(|(_, row)| row.equal);
+            self.evidence.swap_remove(victim.map_or(0, |(index, _)| index));
+        }
+        let (input, prefix) = (input.to_owned(), start_prefix(path));
+        self.evidence.push(Evidence { input, equal: 1, prefix });
+    }
+
+    /// Adds the details to those of other sites.
+    pub fn add_details_to(&self, all: &mut Vec<Detail>) {
+        for row in &self.details {
+            match all.iter().position(|existing| existing.cause == row.cause && existing.detail == row.detail) {
+                Some(index) => all.iter_mut().skip(index).take(1).for_each(|sum| {
+                    sum.requests += row.requests;
+                    shorten_prefix(&mut sum.prefix, &row.prefix);
+                }),
+                None if all.len() < 4 * MAX_DETAILS => all.push(row.clone()),
+                None => {}
+            }
+        }
+    }
+
+    pub fn copy_evidence_to(&self, report: &mut EdgeTraffic) {
+        report.evidence.clone_from(&self.evidence);
+        let split = |set: &String| set.split(' ').map(str::to_owned).collect();
+        report.differing = self.differing.iter().map(split).collect();
+        report.differing_is_full = self.differing_is_full;
+    }
+}
+
+fn start_prefix(path: &str) -> String {
+    path.get(..path.floor_char_boundary(MAX_PREFIX)).unwrap_or_default().to_owned()
+}
+
+fn shorten_prefix(prefix: &mut String, path: &str) {
+    if !path.starts_with(prefix.as_str()) {
+        let common = prefix.bytes().zip(path.bytes()).take_while(|(a, b)| a == b).count();
+        prefix.truncate(prefix.floor_char_boundary(common));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(findings: &Findings) -> EdgeTraffic {
+        let mut report = EdgeTraffic::default();
+        findings.add_details_to(&mut report.details);
+        findings.copy_evidence_to(&mut report);
+        report
+    }
+
+    #[test]
+    fn a_flood_of_names_neither_grows_the_tables_nor_hides_the_real_one() {
+        let mut findings = Findings::default();
+        findings.add_miss(&MissDetail::new(Cause::NotStored, "private"), "/account");
+        for index in 0..100_000 {
+            let name = if index % 10 == 0 { "?fbclid".to_owned() } else { format!("?p{index}") };
+            let path = format!("/blog/{index}");
+            findings.add_pair(&name, true, &path);
+            findings.add_miss(&MissDetail::new(Cause::Query, name), &path);
+        }
+        let report = read(&findings);
+        assert_eq!((report.details.len(), report.evidence.len()), (MAX_DETAILS, MAX_EVIDENCE));
+        let real = report.evidence.iter().find(|row| row.input == "?fbclid").unwrap();
+        assert_eq!((real.equal, real.prefix.as_str()), (10_000, "/blog/"));
+        assert!(report.details.iter().any(|row| row.detail == "private"));
+    }
+
+    #[test]
+    fn a_difference_is_never_forgotten_silently() {
+        let mut findings = Findings::default();
+        for inputs in ["?id", "?fbclid ?id", "* ?page", "?a ?b"] {
+            findings.add_pair(inputs, false, "/");
+        }
+        assert_eq!(read(&findings).differing, [vec!["?id"], vec!["?a", "?b"]]);
+        assert!(!read(&findings).differing_is_full);
+        (0..MAX_DIFFERING).for_each(|index| findings.add_pair(&format!("?p{index}"), false, "/"));
+        assert!(read(&findings).differing_is_full);
+    }
+}

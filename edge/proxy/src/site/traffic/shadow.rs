@@ -1,0 +1,149 @@
+//! A copy of one request and of the origin's response, queued for a trial.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+use http::{HeaderMap, Method, StatusCode, Uri};
+use parking_lot::Mutex;
+use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_base::message::digest::{Digest, HeadDigest};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_upstream::body::UpstreamBody;
+
+use crate::site::visitor::Visitor;
+
+/// Memory for requests that wait for a trial. Further ones are counted as skipped.
+const MAX_QUEUED_BYTES: usize = 16 << 20;
+/// The assumed size of a copy without its target and request headers.
+const OVERHEAD: usize = 1_500;
+
+/// A request as it reached its site, before any rule.
+#[derive(Debug)]
+pub(crate) struct ShadowRequest {
+    pub(crate) method: Method,
+    pub(crate) target: Uri,
+    pub(crate) headers: HeaderMap,
+    pub(crate) scheme: &'static str,
+    pub(crate) visitor: Visitor,
+    pub(crate) at: Now,
+}
+
+/// A response as the origin sent it.
+#[derive(Debug)]
+pub(crate) struct ShadowResponse {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) digest: Option<Digest>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ResponseSource {
+    Cache(CacheObject),
+    Origin(ShadowResponse),
+}
+
+impl ResponseSource {
+    /// Hashes a cached body, so it must not run on a thread that serves clients.
+    pub(crate) fn into_response(self) -> ShadowResponse {
+        match self {
+            Self::Origin(response) => response,
+            Self::Cache(stored) => {
+                let (head, body) = (unpack_head(stored.head()), stored.body());
+                let mut response = restore_response(&head, stored.surrogate());
+                let head = HeadDigest::new(response.status, &response.headers);
+                response.digest = head.add_body(body.chunks(), body.len());
+                response
+            }
+        }
+    }
+}
+
+fn restore_response(head: &StoredHead, surrogate: HeaderMap) -> ShadowResponse {
+    let mut headers = head.original_headers();
+    headers.extend(surrogate);
+    ShadowResponse { status: head.status, headers, digest: None }
+}
+
+/// The finished requests of one trial.
+#[derive(Debug, Default)]
+pub(crate) struct ShadowQueue {
+    pub(crate) requests: VecDeque<(ShadowRequest, Option<ResponseSource>)>,
+    pub(crate) skipped: u64,
+    bytes: usize,
+}
+
+/// Shared by all tasks that work on the request. It is queued when the last of them drops it.
+#[derive(Debug)]
+pub(crate) struct Shadow {
+    request: Option<ShadowRequest>,
+    source: Mutex<Option<ResponseSource>>,
+    digest: OnceLock<Digest>,
+    queue: Arc<Mutex<ShadowQueue>>,
+}
+
+impl Shadow {
+    pub(crate) fn new(request: ShadowRequest, queue: Arc<Mutex<ShadowQueue>>) -> Arc<Self> {
+        let (source, digest) = (Mutex::default(), OnceLock::new());
+        Arc::new(Self { request: Some(request), source, digest, queue })
+    }
+
+    pub(crate) fn set_stored(&self, stored: &CacheObject) {
+        *self.source.lock() = Some(ResponseSource::Cache(stored.clone()));
+    }
+
+    /// The request has joined the fetch of another one.
+    pub(crate) fn set_shared(&self, head: &StoredHead, surrogate: &HeaderMap) {
+        let restore = || ResponseSource::Origin(restore_response(head, surrogate.clone()));
+        self.source.lock().get_or_insert_with(restore);
+    }
+
+    /// Keeps the cached response that the decision serves or validates.
+    pub(crate) fn set_decision(&self, decision: &Decision<CacheObject>) {
+        match decision {
+            Decision::Serve { stored, .. }
+            | Decision::Forward(Forward { validate: Some(stored), .. }) => self.set_stored(stored),
+            Decision::Forward(_) | Decision::Unsatisfiable => {}
+        }
+    }
+
+    pub(crate) fn set_fetched(self: &Arc<Self>, response: &mut http::Response<UpstreamBody>) {
+        let status = response.status();
+        if [StatusCode::NOT_MODIFIED, StatusCode::PARTIAL_CONTENT].contains(&status) {
+            return; // not a complete response
+        }
+        let headers = response.headers().clone();
+        let (head, shadow) = (HeadDigest::new(status, &headers), Arc::clone(self));
+        *self.source.lock() = Some(ResponseSource::Origin(ShadowResponse { status, headers, digest: None }));
+        // A transient failure does not represent the content of the URL.
+        let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        if is_failure || self.request.as_ref().is_none_or(|request| request.method != Method::GET) {
+            return;
+        }
+        response.body_mut().on_digest(head, move |digest| {
+            shadow.digest.get_or_init(|| digest);
+        });
+    }
+}
+
+impl Drop for Shadow {
+    fn drop(&mut self) {
+        let Some(request) = self.request.take() else { return };
+        let mut source = self.source.get_mut().take();
+        if let Some(ResponseSource::Origin(response)) = &mut source {
+            response.digest = self.digest.get().copied();
+        }
+        let headers = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let target = request.target.path_and_query().map_or(0, |target| target.as_str().len());
+        let size = OVERHEAD + target + headers.sum::<usize>();
+        let mut queue = self.queue.lock();
+        if queue.bytes + size > MAX_QUEUED_BYTES {
+            queue.skipped += 1;
+        } else {
+            queue.bytes += size;
+            queue.requests.push_back((request, source));
+        }
+    }
+}

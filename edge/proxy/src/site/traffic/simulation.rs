@@ -1,0 +1,279 @@
+//! Replays requests against one version of a site, with a cache that holds no bodies.
+//!
+//! It calls the functions that real requests use. It does not model evictions, purges, rate limits or
+//! functions.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use http::{HeaderMap, Method, Uri, header};
+use meridian_edge_access::layers::Layers;
+use meridian_edge_semantics::decide::{Decision, Lookup, decide};
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::reusable;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::validate::Validators;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::digest::Digest;
+use meridian_edge_base::message::host;
+use meridian_edge_cache::store::key::CacheKey;
+
+use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::rewrite::rewrite_target;
+use crate::site::rules::{RuleSet, VariableValues};
+use crate::site::signatures::without_signature;
+use crate::site::traffic::inputs::RequestInputs;
+use crate::site::traffic::shadow::{ShadowRequest, ShadowResponse};
+use crate::site::verdict::predict_head;
+use crate::site::{Site, evaluate};
+
+/// Responses that a simulated cache holds. Beyond that it drops half of them.
+const MAX_RESPONSES: usize = 50_000;
+const MAX_VARIANTS: usize = 16;
+
+/// A cached response.
+#[derive(Debug)]
+pub(super) struct SimulatedEntry {
+    head: StoredHead<()>,
+    pub(super) digest: Option<Digest>,
+    pub(super) inputs: RequestInputs,
+    /// [`Cached::id`] of its request under the current site.
+    pub(super) current_id: Option<u64>,
+}
+
+#[derive(Debug, Clone)]
+struct SharedEntry(Arc<SimulatedEntry>);
+
+impl AsRef<StoredHead<()>> for SharedEntry {
+    fn as_ref(&self) -> &StoredHead<()> {
+        &self.0.head
+    }
+}
+
+/// What a site does with a request.
+#[derive(Debug)]
+pub(super) enum SimulatedOutcome {
+    Rejected,
+    Redirected,
+    /// A rule answers it, or it bypasses the cache.
+    Uncached,
+    Cached(CacheResult),
+}
+
+#[derive(Debug)]
+pub(super) struct CacheResult {
+    /// The response that it would get from the cache.
+    pub(super) hit: Option<Arc<SimulatedEntry>>,
+    /// Equal for requests that share a response; `None`: its response is not stored.
+    pub(super) id: Option<u64>,
+    pub(super) inputs: RequestInputs,
+}
+
+/// A request after rewrites and header rules.
+struct EffectiveRequest {
+    key: CacheKey,
+    headers: HeaderMap,
+    matched: RuleSet,
+}
+
+pub(super) struct Simulation {
+    pub(super) site: Arc<Site>,
+    cache: HashMap<u64, Vec<SharedEntry>>,
+    responses: usize,
+}
+
+impl Simulation {
+    pub(super) fn new(site: Arc<Site>) -> Self {
+        Self { site, cache: HashMap::new(), responses: 0 }
+    }
+
+    /// `current`: for the proposed site, the current one and its [`Cached::id`] for this request.
+    pub(super) fn replay(
+        &mut self,
+        request: &ShadowRequest,
+        response: Option<&ShadowResponse>,
+        current: Option<(&Site, Option<u64>)>,
+    ) -> SimulatedOutcome {
+        let site = Arc::clone(&self.site);
+        let mut headers = request.headers.clone();
+        site.auth.remove_identity(&mut headers);
+        site.languages.negotiate(&mut headers);
+        let matched = match_rules(&site, request, &request.target, &headers);
+        let current_site = current.map(|(site, _)| site);
+        if let Some(outcome) = apply_access_rules(&site, matched, request, current_site) {
+            return outcome;
+        }
+        let effective = make_effective(&site, request, headers, matched);
+        match response.filter(|_| !site.rules.bypasses(effective.matched)) {
+            Some(response) => {
+                let current_id = current.and_then(|(_, id)| id);
+                SimulatedOutcome::Cached(self.use_cache(request, &effective, response, current_id))
+            }
+            None => SimulatedOutcome::Uncached,
+        }
+    }
+
+    fn use_cache(
+        &mut self,
+        request: &ShadowRequest,
+        effective: &EffectiveRequest,
+        response: &ShadowResponse,
+        current_id: Option<u64>,
+    ) -> CacheResult {
+        let EffectiveRequest { key, headers, matched } = effective;
+        let (view, hash) =
+            (RequestView { method: &request.method, headers }, self.cache.hasher().hash_one(key));
+        let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
+        let found = reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
+        let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
+        let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
+            Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
+            Decision::Forward(forward) => (None, forward.store),
+            Decision::Unsatisfiable => (None, false),
+        };
+        let head = build_head(&self.site, *matched, headers, response, request.at);
+        let id = head.as_ref().map(|head| {
+            let values = head.vary.names().filter(|name| **name != header::ACCEPT_ENCODING);
+            let values: Vec<_> = values.flat_map(|name| headers.get_all(name)).collect();
+            self.cache.hasher().hash_one((hash, values))
+        });
+        let inputs = collect_inputs(request, response);
+        if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
+            self.insert(hash, SimulatedEntry { head, digest: response.digest, inputs, current_id }, headers);
+        }
+        CacheResult { hit, id, inputs }
+    }
+
+    fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
+        if self.responses >= MAX_RESPONSES {
+            let bit = 1 << rand::random_range(0..u64::BITS);
+            self.cache.retain(|hash, _| hash & bit == 0);
+            self.responses = self.cache.values().map(Vec::len).sum();
+        }
+        let variants = self.cache.entry(hash).or_default();
+        self.responses -= variants.len();
+        variants.retain(|old| !old.0.head.vary.matches(headers));
+        if variants.len() == MAX_VARIANTS {
+            variants.remove(0);
+        }
+        variants.push(SharedEntry(Arc::new(entry)));
+        self.responses += variants.len();
+    }
+}
+
+fn match_rules(site: &Site, request: &ShadowRequest, target: &Uri, headers: &HeaderMap) -> RuleSet {
+    evaluate::match_rules(
+        site,
+        &request.method,
+        &Destination::resolve(target),
+        headers,
+        &request.visitor,
+    )
+}
+
+/// The setting of the last matching rule that has one.
+fn find_layer<T>(
+    site: &Site,
+    matched: RuleSet,
+    select: fn(&Layers) -> &Option<Option<T>>,
+) -> Option<&T> {
+    matched
+        .indices()
+        .rev()
+        .find_map(|index| select(site.access_rules.get(index)?).as_ref())?
+        .as_ref()
+}
+
+fn list_required_credentials(site: &Site, matched: RuleSet) -> [bool; 3] {
+    [
+        find_layer(site, matched, |layers| &layers.signed).is_some(),
+        find_layer(site, matched, |layers| &layers.passwords).is_some(),
+        find_layer(site, matched, |layers| &layers.auth).is_some(),
+    ]
+}
+
+/// Credentials are not checked. A request counts as rejected if it needs a kind of credential that
+/// the `current` site does not require.
+fn apply_access_rules(
+    site: &Site,
+    matched: RuleSet,
+    request: &ShadowRequest,
+    current: Option<&Site>,
+) -> Option<SimulatedOutcome> {
+    let ShadowRequest { target, headers, scheme, visitor, .. } = request;
+    let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
+    let is_denied =
+        networks.is_some_and(|(rule, address)| rule.find_denial(address, || visitor.country).is_some());
+    let needs_more = current.is_some_and(|current| {
+        let before =
+            list_required_credentials(current, match_rules(current, request, target, headers));
+        list_required_credentials(site, matched)
+            .into_iter()
+            .zip(before)
+            .any(|(now, was)| now && !was)
+    });
+    if is_denied || needs_more || find_layer(site, matched, |layers| &layers.block).is_some() {
+        return Some(SimulatedOutcome::Rejected);
+    }
+    let target = &Destination::resolve(target);
+    if site.find_redirect(matched, &evaluate::request_url(scheme, target, headers)).is_some() {
+        return Some(SimulatedOutcome::Redirected);
+    }
+    find_layer(site, matched, |layers| &layers.respond).map(|_| SimulatedOutcome::Uncached)
+}
+
+fn make_effective(
+    site: &Site,
+    request: &ShadowRequest,
+    mut headers: HeaderMap,
+    matched: RuleSet,
+) -> EffectiveRequest {
+    let ShadowRequest { scheme, visitor, .. } = request;
+    let unsigned = without_signature(site, &request.target);
+    let target = unsigned.as_ref().unwrap_or(&request.target);
+    let rewritten =
+        rewrite_target(site, matched, scheme, &Destination::resolve(target), &headers, None);
+    let (target, matched) = match &rewritten {
+        Some((target, _)) => (target, match_rules(site, request, target, &headers)),
+        None => (target, matched),
+    };
+    let values = VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
+    site.rules.withhold_headers(matched, &mut headers, Some(&values));
+    let destination = Destination::resolve(target);
+    let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
+    let key = build_key(
+        site,
+        &KeyInput { client_targets, ..KeyInput::new(site, scheme, &destination, &headers, matched) },
+    );
+    EffectiveRequest { key, headers, matched }
+}
+
+/// What the site would store if it fetched `response` at this time.
+fn build_head(
+    site: &Site,
+    matched: RuleSet,
+    request: &HeaderMap,
+    response: &ShadowResponse,
+    at: Now,
+) -> Option<StoredHead<()>> {
+    // A copy from the real cache has an old `Date`, which a new fetch would not have.
+    let date = Validators::from_headers(&response.headers).date;
+    let now = Now { wall: date.map_or(at.wall, |date| date.get()), mono: at.mono };
+    let times = ExchangeTimes { sent: now, received: now, is_age_reliable: true };
+    let view = ResponseView { status: response.status, headers: &response.headers };
+    let head = predict_head(site, matched, request, &view, &times).ok()?;
+    Some(head.clone_with_headers(|_| ()))
+}
+
+/// The request inputs that may have made the origin respond differently.
+fn collect_inputs(request: &ShadowRequest, response: &ShadowResponse) -> RequestInputs {
+    let mut inputs = RequestInputs::NONE;
+    inputs.add_query(request.target.query().unwrap_or_default());
+    let lines = response.headers.get_all(header::VARY).iter().filter_map(|line| line.to_str().ok());
+    let varied = lines.flat_map(|line| line.split(',')).filter_map(|name| name.trim().parse().ok());
+    let names: Vec<_> = varied.chain([header::AUTHORIZATION, header::COOKIE]).collect();
+    inputs.add_headers(names.iter(), &request.headers);
+    inputs
+}

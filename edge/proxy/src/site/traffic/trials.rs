@@ -1,0 +1,178 @@
+//! Trials: the current and a proposed version of a site, replayed side by side on live requests.
+//!
+//! Requests only queue a copy of themselves. The replay runs on a thread that serves no clients.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
+use meridian_edge_base::message::host;
+
+use crate::site::Site;
+use crate::site::traffic::shadow::{ShadowQueue, ShadowRequest, ShadowResponse, ResponseSource};
+use crate::site::traffic::simulation::{CacheResult, SimulatedOutcome, Simulation};
+
+/// Max concurrent trials, for different sites. Each may take about 70 MB.
+const MAX_TRIALS: usize = 4;
+const MAX_EXAMPLES: usize = 10;
+/// How long the report of an ended trial waits for its reader.
+const REPORT_RETENTION: Duration = Duration::from_secs(60);
+
+/// Why a trial does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum TrialError {
+    #[error("a trial lasts from one second to traffic.max_trial = {}", humantime::format_duration(*.0))]
+    InvalidDuration(Duration),
+    #[error("another trial of this site is running")]
+    Running,
+    #[error("{MAX_TRIALS} trials of other sites are running")]
+    TooMany,
+}
+
+#[derive(Debug)]
+pub struct Trials {
+    is_active: AtomicBool,
+    by_site: RwLock<HashMap<String, Arc<Trial>>>,
+    max_duration: Duration,
+}
+
+pub struct Trial {
+    id: String,
+    ends_at: Instant,
+    queue: Arc<Mutex<ShadowQueue>>,
+    replay: Mutex<Replay>,
+}
+
+struct Replay {
+    current: Simulation,
+    proposed: Simulation,
+    report: TrialReport,
+}
+
+impl fmt::Debug for Trial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trial").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Trials {
+    pub(crate) fn new(max_duration: Duration) -> Self {
+        Self { is_active: AtomicBool::new(false), by_site: RwLock::default(), max_duration }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Starts a trial, or returns the one with the same id.
+    pub fn start(
+        &self,
+        request: &TrialRequest,
+        [current, proposed]: [Arc<Site>; 2],
+        now: Instant,
+    ) -> Result<Arc<Trial>, TrialError> {
+        let duration = Duration::from_secs(request.seconds);
+        if duration.is_zero() || duration > self.max_duration {
+            return Err(TrialError::InvalidDuration(self.max_duration));
+        }
+        let mut trials = self.by_site.write();
+        match trials.get(&current.name) {
+            Some(trial) if trial.id == request.id => return Ok(Arc::clone(trial)),
+            Some(trial) if now < trial.ends_at => return Err(TrialError::Running),
+            None if trials.len() >= MAX_TRIALS => return Err(TrialError::TooMany),
+            Some(_) | None => {}
+        }
+        let (name, id) = (current.name.clone(), request.id.clone());
+        let replay = Mutex::new(Replay {
+            current: Simulation::new(current),
+            proposed: Simulation::new(proposed),
+            report: TrialReport { id: id.clone(), ..TrialReport::default() },
+        });
+        let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
+        trials.insert(name, Arc::clone(&trial));
+        self.is_active.store(true, Ordering::Relaxed);
+        Ok(trial)
+    }
+
+    pub fn find(&self, site: &str) -> Option<Arc<Trial>> {
+        self.by_site.read().get(site).cloned()
+    }
+
+    /// The queue for a request of `site`, if a trial of it is running.
+    pub(crate) fn find_queue(&self, site: &str, now: Instant) -> Option<Arc<Mutex<ShadowQueue>>> {
+        self.find(site).filter(|trial| now < trial.ends_at).map(|trial| Arc::clone(&trial.queue))
+    }
+
+    pub fn remove(&self, site: &str) -> Option<Arc<Trial>> {
+        self.by_site.write().remove(site)
+    }
+
+    /// Replays the queued requests, and drops abandoned trials. Blocks.
+    pub fn replay_queued(&self, now: Instant) {
+        let mut trials = self.by_site.write();
+        let running: Vec<_> = trials.values().cloned().collect();
+        trials.retain(|_, trial| now < trial.ends_at + REPORT_RETENTION);
+        self.is_active.store(!trials.is_empty(), Ordering::Relaxed);
+        drop(trials);
+        running.iter().for_each(|trial| drop(trial.report(now)));
+    }
+}
+
+impl Trial {
+    /// The report, including all requests that have ended. Blocks.
+    pub fn report(&self, now: Instant) -> TrialReport {
+        let mut replay = self.replay.lock();
+        let queue = std::mem::take(&mut *self.queue.lock());
+        replay.report.skipped += queue.skipped;
+        for (request, source) in queue.requests {
+            replay.add_request(&request, source.map(ResponseSource::into_response).as_ref());
+        }
+        TrialReport { running: now < self.ends_at, ..replay.report.clone() }
+    }
+}
+
+impl Replay {
+    fn add_request(&mut self, request: &ShadowRequest, response: Option<&ShadowResponse>) {
+        let current = self.current.replay(request, response, None);
+        let current_id = match &current {
+            SimulatedOutcome::Cached(cached) => cached.id,
+            SimulatedOutcome::Rejected | SimulatedOutcome::Redirected | SimulatedOutcome::Uncached => None,
+        };
+        let proposed =
+            self.proposed.replay(request, response, Some((&self.current.site, current_id)));
+        self.report.requests += 1;
+        count_outcome(&mut self.report.current, &current);
+        count_outcome(&mut self.report.proposed, &proposed);
+        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), inputs, .. }) = &proposed else { return };
+        let digests = entry.digest.zip(response.and_then(|response| response.digest));
+        let differs = digests.is_some_and(|(cached, real)| cached.is_equal(real) == Some(false));
+        // If the two requests share a response today, the content has only changed over time.
+        if differs && (current_id.is_none() || current_id != entry.current_id) {
+            self.add_conflict(request, &inputs.describe_difference(&entry.inputs));
+        }
+    }
+
+    fn add_conflict(&mut self, request: &ShadowRequest, inputs: &str) {
+        let TrialReport { conflicts, examples, .. } = &mut self.report;
+        *conflicts += 1;
+        let host = host::host(&request.target, &request.headers).unwrap_or_default();
+        let url = format!("{host}{}", request.target.path());
+        if examples.len() < MAX_EXAMPLES && examples.iter().all(|example| example.url != url) {
+            let inputs = inputs.split_whitespace().map(str::to_owned).collect();
+            examples.push(Conflict { url, inputs });
+        }
+    }
+}
+
+fn count_outcome(counts: &mut TrialCounts, outcome: &SimulatedOutcome) {
+    match outcome {
+        SimulatedOutcome::Rejected => counts.refused += 1,
+        SimulatedOutcome::Redirected => counts.redirected += 1,
+        SimulatedOutcome::Cached(cached) => counts.hits += u64::from(cached.hit.is_some()),
+        SimulatedOutcome::Uncached => {}
+    }
+}

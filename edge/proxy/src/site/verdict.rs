@@ -1,0 +1,117 @@
+//! Calls [`meridian_edge_semantics::verdict::judge`] with the policy that a site's rules and function
+//! set for one response.
+
+use http::HeaderMap;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::identity::Identity;
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::verdict::{self, Request, Source, Verdict};
+use meridian_edge_base::message::signed::must_keep_accept_encoding;
+use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
+
+use crate::functions::cache_entry::build_entry_policy;
+use crate::functions::cache_options::CacheOptions;
+use crate::site::Site;
+use crate::site::identity::identify;
+use crate::site::rules::{RuleSet, ResponseEffects};
+
+/// The request that a response answers, at its site.
+#[derive(Clone, Copy)]
+pub(crate) struct SiteRequest<'a> {
+    pub(crate) site: &'a Site,
+    pub(crate) matched: RuleSet,
+    /// After the site's rules.
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) identity: &'a Identity,
+    /// The options of a function's `fetch()`.
+    pub(crate) options: Option<&'a CacheOptions>,
+}
+
+impl SiteRequest<'_> {
+    /// Whether `response` may be cached, and its effect on older ones. The heads in the verdict
+    /// include the rules' header edits.
+    pub(crate) fn judge(
+        &self,
+        source: Source<'_>,
+        response: &ResponseView<'_>,
+        times: &ExchangeTimes,
+    ) -> Verdict {
+        let request = Request {
+            headers: self.headers,
+            identity: self.identity,
+            keeps_codings: must_keep_accept_encoding(self.headers),
+            has_site_authorization: self.options.is_some_and(|options| options.has_own_credentials),
+        };
+        if self.matched.is_empty() && self.options.is_none() && !matches!(source, Source::CacheApi)
+        {
+            return verdict::judge(&request, source, response, &self.site.policy, times);
+        }
+        let mut rules = self.apply_rules(response);
+        if let Source::ErrorPage = source {
+            rules.policy.overrides.bypass = false;
+        } else if let Source::CacheApi = source {
+            rules =
+                ResponseEffects::none(&build_entry_policy(&self.site.policy, rules.policy.overrides.bypass));
+        }
+        let headers = rules.filter_headers(response.headers);
+        let response = ResponseView { status: response.status, headers: &headers };
+        let mut verdict = verdict::judge(&request, source, &response, &rules.policy, times);
+        verdict.new = verdict.new.map(|draft| {
+            let mut head = draft.finish(|| response.headers.clone());
+            apply_header_edits(&mut head, &rules);
+            head.map_headers(Some)
+        });
+        if let Some(copy) = &mut verdict.last_resort {
+            apply_header_edits(copy, &rules);
+        }
+        if let Some(personal) = &mut verdict.personal_headers {
+            rules.edits.changes.iter().for_each(|(name, _)| drop(personal.remove(name)));
+        }
+        verdict
+    }
+
+    /// The head for this client alone, from a merged response that may not be cached.
+    pub(crate) fn build_personal_head(
+        &self,
+        response: &ResponseView<'_>,
+        times: &ExchangeTimes,
+    ) -> StoredHead {
+        let rules = self.apply_rules(response);
+        let response =
+            ResponseView { status: response.status, headers: &rules.filter_headers(response.headers) };
+        let mut head = StoredHead::for_one_client(&response, &rules.policy, times);
+        apply_header_edits(&mut head, &rules);
+        head
+    }
+
+    fn apply_rules(&self, response: &ResponseView<'_>) -> ResponseEffects {
+        let Self { site, matched, options, .. } = *self;
+        let mut rules =
+            site.rules.response_effects(matched, &site.policy, response.status, response.headers);
+        options.inspect(|options| options.apply(response.status, &mut rules.policy.overrides));
+        rules
+    }
+}
+
+/// The head that the site would cache for a GET with these `headers`. For reports, which cache nothing.
+pub fn predict_head(
+    site: &Site,
+    matched: RuleSet,
+    headers: &HeaderMap,
+    response: &ResponseView<'_>,
+    times: &ExchangeTimes,
+) -> Result<StoredHead, NotStorable> {
+    let identity = &identify(site, matched, headers, &[]);
+    let request = SiteRequest { site, matched, headers, identity, options: None };
+    let draft = request.judge(Source::Get, response, times).new?;
+    Ok(draft.finish(|| response.headers.clone()).into_head())
+}
+
+fn apply_header_edits(head: &mut StoredHead, rules: &ResponseEffects) {
+    if !rules.edits.rules.is_empty() {
+        // The originals are kept, and must not hold on to the buffer that they arrived in.
+        head.headers = HeaderLines::from_map(&head.headers).to_map();
+        head.apply_edits(&rules.edits);
+    }
+}

@@ -1,0 +1,437 @@
+//! The state that all cores share ([`Edge`]) and the state of each core ([`Core`]).
+
+pub mod limit_log;
+pub mod miss_count;
+pub mod password_checks;
+pub mod problems;
+pub mod purge_relay;
+pub(crate) mod request_context;
+pub mod seed_queue;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::time::{Duration, Instant};
+
+use arc_swap::{ArcSwap, Guard};
+use http::{Response, StatusCode, Uri};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use meridian_config::tls::{CertificateSource, ClearText};
+use meridian_control_node::identity::Identity;
+use meridian_control_node::sys;
+use meridian_control_tls::shared_secrets::{TlsUpdate, SharedSecrets};
+use meridian_control_wire::edge_admin::EdgePurgeReceipt;
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_cache::disk::Disk;
+use meridian_edge_base::error::RunError;
+use meridian_edge_base::message::host::{normalize_authority, without_port};
+use meridian_edge_base::message::request_body_memory::BodyMemory;
+use meridian_edge_base::message::via::{CdnLoop, Via};
+use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_cache::purge::cursors::Cursors;
+use meridian_edge_cache::purge::disk_validity::DiskValidity;
+use meridian_edge_cache::purge::epochs::Epochs;
+use meridian_edge_cache::purge::journal::{Timestamp, PurgeJournal};
+use meridian_edge_cache::purge::staleness::Staleness;
+use meridian_edge_cache::store::Store;
+use meridian_edge_cache::store::compressor::Compressor;
+use meridian_edge_cache::store::hit_estimate::HitEstimator;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::memory::MemoryTracker;
+use meridian_edge_cache::store::not_stored::NotStoredLog;
+use meridian_edge_cache::store::ticket::Ticket;
+use meridian_edge_base::sys::clock::{self, SharedClock};
+use meridian_edge_base::sys::memory_file::MemoryFiles;
+use meridian_edge_base::sys::meter::Meter;
+use meridian_edge_base::sys::process_metrics::Runtimes;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::ShieldProtocol;
+
+use crate::collapse::Collapser;
+use crate::downstream::access_log::AccessLog;
+use crate::downstream::body::Body;
+use crate::downstream::connection::CoreLoad;
+use crate::downstream::counters::EdgeCounters;
+use crate::downstream::record::RequestRecord;
+use crate::downstream::tunnel::Tunnels;
+use crate::functions::edge_functions::EdgeFunctions;
+use crate::site::counters::{LagAction, SiteCounters};
+use crate::site::outcome::Outcome;
+use crate::site::purge_selectors::Purger;
+use crate::site::settings::{EdgeSettings, SharedSettings};
+use crate::site::traffic::TrafficAnalytics;
+use crate::site::{Site, Sites};
+use crate::state::limit_log::LimitLog;
+use crate::state::password_checks::PasswordChecks;
+use crate::state::purge_relay::PurgeRelay;
+use crate::state::seed_queue::SeedQueue;
+use crate::tls::Tls;
+
+/// The shared state of an edge.
+pub struct Edge {
+    pub name: String,
+    /// The identity that it presents to other nodes.
+    pub certificate: Identity,
+    /// Its name in `Via`.
+    pub via: Via,
+    /// Its name in `CDN-Loop`.
+    pub cdn_loop: CdnLoop,
+    pub clock: SharedClock,
+    /// Addresses for clients, `host:port`: the listener and the public URL.
+    pub authorities: Vec<String>,
+    /// The host and port of `site_url`.
+    pub site_host: Option<String>,
+    /// Whether clients use HTTPS, which a proxy in front of the edge terminates.
+    pub is_https: bool,
+    /// The edge's own TLS termination.
+    pub tls: Option<Arc<Tls>>,
+    /// The port at which clients reach its sites over HTTPS.
+    pub https_port: u16,
+    /// Replaced as a whole; running requests keep their site.
+    pub sites: ArcSwap<Sites>,
+    /// Origins, limits and tokens. Also replaced as a whole.
+    pub settings: SharedSettings,
+    /// Set if it can be or use a shield.
+    pub shield_protocol: Option<ShieldProtocol>,
+    /// Its position in the change stream.
+    pub cursors: Cursors,
+    pub epochs: Arc<Epochs>,
+    /// The runtime and code of the sites' functions.
+    pub functions: EdgeFunctions,
+    /// Persists purges across restarts.
+    pub journal: PurgeJournal,
+    /// Whether responses from before the start may be used.
+    pub disk_validity: Arc<DiskValidity>,
+    pub purger: Purger,
+    /// Set if there is a control plane.
+    pub purge_relay: OnceLock<PurgeRelay>,
+    /// Certificates and ACME challenges from the control plane.
+    pub secrets: SharedSecrets,
+    /// The state of basic auth checks.
+    pub password_checks: PasswordChecks,
+    pub store: Store,
+    /// The disk behind the store, if there is one.
+    pub disk: Option<Arc<Disk>>,
+    /// Estimates the hit ratio for other memory sizes.
+    pub hit_estimator: HitEstimator,
+    pub collapse: Arc<Collapser>,
+    /// Recent reasons why responses were not stored.
+    pub not_stored: NotStoredLog,
+    pub traffic: Arc<TrafficAnalytics>,
+    /// URLs to fetch before clients request them.
+    pub seed_queue: SeedQueue,
+    pub memory: Arc<MemoryTracker>,
+    pub memory_files: MemoryFiles,
+    pub body_memory: BodyMemory,
+    pub background: Arc<Semaphore>,
+    pub tunnels: Arc<Tunnels>,
+    pub compressor: Compressor,
+    pub counters: EdgeCounters,
+    pub limit_log: LimitLog,
+    pub staleness: Mutex<Staleness>,
+    /// The consequence of the staleness, for the hit path.
+    pub lag: Arc<ControlLag>,
+    /// Start time on the monotonic clock.
+    pub started_at: Instant,
+    /// How long readiness waits for the control plane; `None`: there is none.
+    pub ready_after: Option<Duration>,
+    /// The logs with a line for each request.
+    pub access_log: AccessLog,
+    /// One per core.
+    pub loads: Vec<Arc<CoreLoad>>,
+    /// One per core, after its start.
+    pub runtimes: Arc<Runtimes>,
+}
+
+impl Edge {
+    /// The current settings, which a reload replaces. A hit loads them once.
+    pub fn settings(&self) -> Guard<Arc<EdgeSettings>> {
+        self.settings.load()
+    }
+
+    /// Logs that `key` has rejected a request, or made the edge ignore a part of it.
+    pub fn log_limit(&self, key: &'static str, site: Option<&Site>, detail: &str) {
+        let site = site.map(|site| site.name.as_str());
+        self.limit_log.report(key, site, detail, self.clock.mono());
+    }
+
+    /// The age of its purge state.
+    pub fn staleness(&self) -> MutexGuard<'_, Staleness> {
+        self.staleness.lock()
+    }
+
+    /// Whether it has received the purges, or has waited long enough: an edge also serves without
+    /// the control plane.
+    pub fn is_attached(&self) -> bool {
+        let waited = self.clock.mono().saturating_duration_since(self.started_at);
+        self.ready_after.is_none_or(|max_wait| {
+            self.counters.caught_up.load(Ordering::Relaxed) == 1
+                || waited > max_wait + self.counters.ready_delay()
+        })
+    }
+
+    /// The time on all clocks.
+    pub fn timestamp(&self) -> Timestamp {
+        Timestamp { now: self.clock.now(), since_boot: clock::since_boot() }
+    }
+
+    /// Every purge that was acknowledged longer ago than this is applied; `None`: not known.
+    pub fn control_staleness(&self) -> Option<Duration> {
+        self.lag.upper_bound(self.clock.mono())
+    }
+
+    /// Whether [`Self::install_certificates`] has something to do.
+    pub fn has_new_certificates(&self) -> bool {
+        self.tls.is_some() && self.secrets.has_update()
+    }
+
+    /// Starts to serve the certificates that the control plane has ordered for its sites. Blocks if
+    /// there are new ones.
+    pub fn install_certificates(&self) {
+        let Some(tls) = &self.tls else { return };
+        self.secrets.take_update(|TlsUpdate { certificates, tickets }| {
+            let sites = self.sites.load();
+            let is_wanted = |name: &str| {
+                let site = sites.by_name(name);
+                site.is_some_and(|site| site.config.certificate == CertificateSource::Acme)
+            };
+            let wanted = certificates.into_iter().filter(|(site, _)| is_wanted(site));
+            tls.client_tls.install_shared(wanted.map(|(_, certificate)| certificate).collect(), tickets);
+        });
+    }
+
+    /// Call it when the sites have changed: they configure the source of their certificates.
+    pub fn refresh_certificates(&self) {
+        self.secrets.mark_changed();
+        let Some(tls) = &self.tls else { return };
+        tls.names.set_challenges(self.secrets.challenges());
+        let (sites, mut hosts) = (self.sites.load(), BTreeSet::new());
+        for site in sites.all() {
+            if site.config.certificate == CertificateSource::Local {
+                hosts.extend(site.config.hosts.iter().map(ToString::to_string));
+            }
+        }
+        tls.client_tls.set_local_hosts(hosts);
+    }
+
+    /// The key of rehearsal marks: the same for all edges with one secret, or else that of this process.
+    pub fn rehearsal_key(&self) -> &[u8] {
+        static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
+        self.shield_protocol.as_ref().map_or_else(|| &*PROCESS_KEY, |shield_protocol| &shield_protocol.digest)
+    }
+
+    /// Applies a purge that only this edge receives.
+    ///
+    /// # Errors
+    /// If there is a control plane: the other edges would keep what this one has purged.
+    pub fn purge_locally(&self, purge: &PurgeSpec) -> Result<EdgePurgeReceipt, &'static str> {
+        if self.ready_after.is_some() {
+            return Err("this edge has a control plane: send purges to POST /v1/purges of a \
+                        control replica, which reaches every edge");
+        }
+        let epoch = self.purger.apply_local(&self.sites.load(), purge);
+        Ok(EdgePurgeReceipt { edge: self.name.clone(), epoch })
+    }
+
+    /// Removes all purged responses from the store, and returns their number.
+    ///
+    /// # Errors
+    /// If the sweep panics.
+    pub async fn sweep(
+        self: &Arc<Self>,
+        stop: CancellationToken,
+    ) -> Result<usize, RunError> {
+        let lock = Arc::clone(&self.purger.sweeping).lock_owned().await;
+        let edge = Arc::clone(self);
+        let run_sweep = move || {
+            let dropped = edge.store.sweep(|| !stop.is_cancelled());
+            edge.purger.counters.swept.fetch_add(dropped as u64, Ordering::Relaxed);
+            drop(lock);
+            dropped
+        };
+        sys::blocking(run_sweep).await.map_err(|error| RunError::Panicked(error.to_string()))
+    }
+
+    /// Whether `authority` is configured, for this edge or as a host of `site`. Only then may an
+    /// origin see it in a request whose response is shared.
+    pub fn is_configured_host(&self, site: &Site, authority: &str) -> bool {
+        let folded = normalize_authority(authority);
+        let host = without_port(&folded).unwrap_or_default();
+        self.authorities.iter().any(|configured| *configured == folded)
+            || site.has_host(host)
+            || site.has_host(&folded)
+    }
+
+    /// The scheme of the clients that an operator means by `url`, which may be a path. Clients of a site that
+    /// demands HTTPS use nothing else.
+    pub fn client_scheme(&self, site: &Site, url: &Uri) -> &'static str {
+        let is_explicit = self.tls.is_some() && url.scheme_str() == Some("https");
+        if is_explicit || self.is_https || site.https != ClearText::Allow { "https" } else { "http" }
+    }
+
+    pub fn replace_sites(&self, sites: Sites) {
+        self.access_log.set_masked_parameters(sites.all().iter().map(|site| &*site.config));
+        self.extend_timeouts(&sites);
+        for old in self.sites.load().all() {
+            if sites.by_name(&old.name).is_none_or(|new| !Arc::ptr_eq(old, new)) {
+                self.retire_site(old);
+            }
+        }
+        self.sites.store(Arc::new(sites));
+        self.purger.changed.notify_one();
+    }
+
+    /// Makes every later purge cover what requests of this version of a site will cache.
+    pub fn retire_site(&self, site: &Site) {
+        site.retired.get_or_init(|| Arc::new(self.epochs.hold_stamp(self.epochs.current())));
+        site.external.iter().for_each(|external| self.retire_site(external));
+    }
+
+    /// Extends client timeouts to the time that the origins of `sites` may take.
+    pub fn extend_timeouts(&self, sites: &Sites) {
+        if let Some(settings) = self.settings().extend_stall_timeouts(sites.site_upstreams()) {
+            self.settings.store(Arc::new(settings));
+        }
+    }
+
+    /// Its shields and origins, and the origins of its sites.
+    pub fn list_upstreams(&self) -> Vec<Arc<Upstream>> {
+        [&self.settings().upstreams, self.sites.load().site_upstreams()].concat()
+    }
+
+    /// Whether `peer` is one of `accept.trusted_proxies`.
+    pub(crate) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
+        self.settings().is_trusted_proxy(peer)
+    }
+}
+
+/// Who sends a request, which decides the metrics that count it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestSource {
+    /// A client: counted in all metrics.
+    Client,
+    /// A seed order: omitted from site metrics.
+    Seeding,
+    /// The console: omitted from site and origin metrics, which it displays.
+    Console,
+    /// A client that rehearses an outage: no origin and no metric sees it.
+    Rehearsal,
+}
+
+/// Which metrics count the requests of an [`RequestSource`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Meters {
+    /// Site metrics.
+    site: Meter,
+    /// Metrics of origins, functions and the cache, and the traffic lists.
+    pub(crate) edge: Meter,
+    /// Metrics of the traffic between edges and their shields.
+    pub(crate) shield: Meter,
+}
+
+impl Meters {
+    const fn for_source(source: RequestSource) -> Self {
+        use Meter::{Off, On};
+        match source {
+            RequestSource::Client => Self { site: On, edge: On, shield: On },
+            RequestSource::Seeding => Self { site: Off, edge: On, shield: On },
+            RequestSource::Console => Self { site: Off, edge: Off, shield: On },
+            RequestSource::Rehearsal => Self { site: Off, edge: Off, shield: Off },
+        }
+    }
+}
+
+/// The state of one core: its index, and its tasks besides connections.
+pub struct Core {
+    pub edge: Arc<Edge>,
+    pub index: usize,
+    pub(crate) source: RequestSource,
+    pub(crate) meters: Meters,
+    /// Fetches, revalidations, upstream connections.
+    pub tasks: TaskTracker,
+}
+
+impl Core {
+    /// For requests of clients.
+    pub fn new(edge: &Arc<Edge>, index: usize) -> Self {
+        let (source, tasks) = (RequestSource::Client, TaskTracker::new());
+        Self { edge: Arc::clone(edge), index, source, meters: Meters::for_source(source), tasks }
+    }
+
+    /// The same core for the requests of `source`.
+    pub fn with_source(&self, source: RequestSource) -> Arc<Self> {
+        let (edge, tasks) = (Arc::clone(&self.edge), self.tasks.clone());
+        Arc::new(Self { edge, index: self.index, source, meters: Meters::for_source(source), tasks })
+    }
+
+    pub(crate) fn is_rehearsal(&self) -> bool {
+        self.source == RequestSource::Rehearsal
+    }
+
+    /// The ticket for a response under `key`. A rehearsal gets none, so it cannot change the cache.
+    pub(crate) fn issue_ticket(&self, key: &CacheKey) -> Ticket {
+        if self.is_rehearsal() { Ticket::none() } else { self.edge.store.issue_ticket(key) }
+    }
+
+    /// The counters of `site`, if they count its requests.
+    pub(crate) fn counters<'s>(&self, site: &'s Site) -> Option<&'s SiteCounters> {
+        self.meters.site.select(site.counters.get(self.index)?.as_ref())
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        self.edge.clock.now()
+    }
+
+    pub fn mono(&self) -> Instant {
+        self.edge.clock.mono()
+    }
+
+    /// Records a request for the hit ratio estimates.
+    pub(crate) fn record_for_estimate(&self, key: &str, weight: impl FnOnce() -> u32) {
+        self.meters.edge.record(|| self.edge.hit_estimator.record_request(key, weight));
+    }
+
+    /// Counts how a request of `site` was handled while purges may be missing.
+    pub(crate) fn count_lag_action(&self, site: &Site, action: LagAction) {
+        if let Some(counters) = self.counters(site) {
+            counters.count_lagging(action);
+        }
+    }
+
+    /// Counts the outcome of a request of `site`, and gives the response its record.
+    pub(crate) fn count_response(
+        &self,
+        site: &Site,
+        outcome: Outcome,
+        mut response: Response<Body>,
+    ) -> Response<Body> {
+        response.body_mut().record = Some(Box::new(self.new_record(site, outcome)));
+        self.count_outcome(site, outcome, response.status());
+        response
+    }
+
+    /// The record of a response of `site`.
+    pub(crate) fn new_record(&self, site: &Site, outcome: Outcome) -> RequestRecord {
+        let counters = site.counters.get(self.index).cloned();
+        RequestRecord::for_site(counters, outcome, self.meters.site)
+    }
+
+    /// Counts a stale response in place of an error.
+    pub(crate) fn count_stale(&self, site: &Site) {
+        if let Some(counters) = self.counters(site) {
+            counters.stale_for_errors.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts the outcome of a request of `site`.
+    pub(crate) fn count_outcome(&self, site: &Site, outcome: Outcome, status: StatusCode) {
+        if let Some(counters) = self.counters(site) {
+            counters.count(outcome, status.is_server_error());
+        }
+    }
+}

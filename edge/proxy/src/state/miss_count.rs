@@ -1,0 +1,81 @@
+//! Counts a forwarded request under exactly one cause.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use meridian_control_wire::traffic::{Cause, SERVER_ERROR, TopList};
+use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_base::message::host::without_port;
+use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
+
+use crate::downstream::client_request::ClientRequest;
+use crate::site::Site;
+use crate::site::traffic::findings::MissDetail;
+use crate::state::Core;
+
+/// `None`: the request is in no statistics.
+pub(super) fn count_miss(
+    core: &Core,
+    site: &Site,
+    client: &ClientRequest,
+    reason: Fwd,
+    status: StatusCode,
+    waited: Duration,
+) -> Option<Cause> {
+    let counters = core.counters(site)?;
+    let miss = choose_cause(site, client, reason, status);
+    let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
+    counters.count_miss(miss.cause, micros);
+    if !miss.detail.is_empty() {
+        site.traffic.findings.lock().add_miss(&miss, strip_query(&client.target));
+    }
+    let weight = u64::from(core.edge.traffic.sample_miss(core.index));
+    let errors = u64::from(status.is_server_error());
+    if weight + errors == 0 {
+        return Some(miss.cause);
+    }
+    // Like the other lists, these name the URL of the client rather than that after a rewrite.
+    let client_target = client.client_targets.as_ref().and_then(|client_target| client_target.as_str().rsplit(TARGET_SEPARATOR).next());
+    let host = client.authority.as_deref().and_then(without_port).unwrap_or_default();
+    let name = [host, strip_query(client_target.unwrap_or(&client.target))].map(str::as_bytes);
+    let amounts = [
+        (TopList::Misses, weight),
+        (TopList::OriginTime, weight * micros),
+        (TopList::Errors, errors),
+    ];
+    core.edge.traffic.top_lists.add(&site.name, name, &amounts);
+    Some(miss.cause)
+}
+
+pub fn strip_query(target: &str) -> &str {
+    target.split_once('?').map_or(target, |(path, _)| path)
+}
+
+/// Precedence: why the request bypassed the cache, then why its response was not cached, then why
+/// an earlier response is gone.
+fn choose_cause(site: &Site, client: &ClientRequest, reason: Fwd, status: StatusCode) -> MissDetail {
+    let fallback = match reason {
+        Fwd::Method => return MissDetail::new(Cause::Method, name_method(&client.method)),
+        Fwd::Bypass if site.rules.bypasses(client.matched) => {
+            return MissDetail::new(Cause::Rule, "bypass");
+        }
+        Fwd::Bypass if site.control_loss(client.matched, client.received_at).is_some() => {
+            return MissDetail::new(Cause::Rule, "control-loss");
+        }
+        Fwd::Bypass => return MissDetail::new(Cause::Rule, "uncacheable-request"),
+        Fwd::Request => return MissDetail::new(Cause::Rule, "request-cache-control"),
+        _ if status.is_server_error() => return MissDetail::new(Cause::NotStored, SERVER_ERROR),
+        _ if client.method == Method::HEAD => MissDetail::new(Cause::Method, "HEAD"),
+        Fwd::Stale => MissDetail::new(Cause::Expired, ""),
+        Fwd::VaryMiss => MissDetail::new(Cause::Variant, ""),
+        Fwd::Partial => MissDetail::new(Cause::First, "range"),
+        Fwd::UriMiss | Fwd::Miss => MissDetail::new(Cause::First, ""),
+    };
+    client.miss.lock().take().unwrap_or(fallback)
+}
+
+/// Clients can invent methods, so only the usual ones get a row.
+fn name_method(method: &Method) -> &'static str {
+    let common = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+    common.into_iter().find(|name| *name == method.as_str()).unwrap_or("other")
+}

@@ -1,0 +1,259 @@
+//! What is wrong at this edge, for `GET /v1/status` and for heartbeats.
+//!
+//! Nearly every problem is derived from the current state, so it clears with its cause. To add one, call
+//! `problems.add` from [`list`], and document its code in the manual (`operate/problems.md`).
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use meridian_control_client::traces;
+use meridian_control_wire::edge_status::MemoryPressure;
+use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
+use meridian_edge_disk::DiskState;
+use meridian_edge_upstream::resilience::breaker::{ForcedState, BreakerPhase};
+
+use crate::downstream::error_window::ErrorCounts;
+use crate::downstream::problem_tracker::{ProblemHistory, SiteWindows};
+use crate::functions::activity::FunctionOutcome;
+use crate::functions::version::short_name;
+use crate::site::Site;
+use crate::site::function::SiteFunction;
+use crate::state::Edge;
+use crate::tls::unix_time;
+
+/// An election, or a move to another replica, takes less.
+const RECONNECT_TIME: Duration = Duration::from_secs(3);
+/// The default of `max_control_lag`.
+const MAX_PURGE_LAG: Duration = Duration::from_secs(10);
+
+/// The current problems of `edge`. Takes time in proportion to the number of sites.
+pub fn list(edge: &Edge) -> Vec<NodeProblem> {
+    let (tracker, mut problems) = (&edge.counters.problems, Problems::default());
+    let mut history = tracker.history.lock();
+    let now = edge.clock.mono();
+    check_control(edge, &mut history, now, &mut problems);
+    tracker.list_raised(&mut problems);
+    for (code, message) in tracker.reloader.get().into_iter().flat_map(|reloads| reloads.problems()) {
+        problems.add(code, "", message);
+    }
+    check_sites(edge, &mut history, now, &mut problems);
+    check_upstreams(edge, &mut history, now, &mut problems);
+    check_memory(edge, &mut problems);
+    check_disk(edge, &mut problems);
+    check_certificates(edge, &mut problems);
+    check_files(edge, &mut problems);
+    check_telemetry(edge, &mut history, now, &mut problems);
+    problems.into_list()
+}
+
+/// Samples the counters, and updates what heartbeats report. Call it every second.
+pub fn refresh(edge: &Edge) {
+    let summary = summarize(&list(edge));
+    *edge.counters.problems.summary.lock() = summary;
+}
+
+fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    if edge.ready_after.is_none() {
+        return;
+    }
+    let counters = &edge.counters;
+    let is_reachable = counters.control_reachable.load(Ordering::Relaxed) == 1;
+    let is_connected = is_reachable && counters.stream_open.load(Ordering::Relaxed) == 1;
+    history.disconnected = (!is_connected).then(|| history.disconnected.unwrap_or(now));
+    let age = |time: Instant| now.saturating_duration_since(time);
+    let is_lost = history.disconnected.is_some_and(|since| age(since) >= RECONNECT_TIME);
+    let lag = edge.control_staleness().unwrap_or_else(|| age(edge.started_at));
+    // The lag grows until the next ping.
+    let interval = counters.problems.reloader.get().and_then(|reloads| {
+        reloads.try_inspect(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
+    });
+    if let Some(reason) = &*counters.control_rejection.lock() {
+        let message = format!("the control plane refuses it: {reason}; check control.token_file");
+        problems.add("control_refused", "", message);
+    } else if is_lost && !is_reachable {
+        problems.add("control_unreachable", "", "no control replica answers: it gets no purges");
+    } else if is_lost {
+        problems.add("purge_stream_lost", "", "its change stream is closed: it gets no purges");
+    } else if lag > MAX_PURGE_LAG + interval.unwrap_or_default() {
+        let message = format!("purges of the last {} s may be missing", lag.as_secs());
+        problems.add("purge_lag", "", message);
+    }
+}
+
+/// `5 of 20`.
+struct ErrorRatio(ErrorCounts);
+
+impl fmt::Display for ErrorRatio {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of the last {}", self.0.errors, self.0.total)
+    }
+}
+
+fn check_sites(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let (sites, mut all) = (edge.sites.load(), ErrorCounts::default());
+    // Moving the entries drops those of removed sites.
+    let mut previous = std::mem::take(&mut history.sites);
+    history.sites.reserve(previous.len());
+    for site in sites.all() {
+        let existing = previous.remove_entry(&site.name);
+        let (name, mut windows) = existing.unwrap_or_else(|| (site.name.clone(), Default::default()));
+        all.add(check_responses(site, &mut windows, now, problems));
+        if let Some(function) = &site.function {
+            check_function(edge, &site.name, function, problems);
+            let recent = windows.function.sample(count_calls(function), now);
+            if recent.is_high() {
+                let message = format_args!("{} calls of its function failed", ErrorRatio(recent));
+                problems.add("function_failing", &site.name, message);
+            }
+        }
+        history.sites.insert(name, windows);
+    }
+    // Errors may be spread so widely that no single site has enough.
+    let recent = history.all_sites.sample(all, now);
+    if recent.is_high() && !problems.has("server_errors") {
+        problems.add("server_errors", "", format_args!("{} responses were 5xx", ErrorRatio(recent)));
+    }
+}
+
+/// Returns the responses and server errors of `site` since its start.
+fn check_responses(
+    site: &Site,
+    windows: &mut SiteWindows,
+    now: Instant,
+    problems: &mut Problems,
+) -> ErrorCounts {
+    let (mut total, mut errors, mut stale) = (0, 0, 0);
+    for core in site.counters.iter() {
+        errors += core.server_errors.load(Ordering::Relaxed);
+        stale += core.stale_for_errors.load(Ordering::Relaxed);
+        total += core.requests();
+    }
+    let recent = windows.server_errors.sample(ErrorCounts { total, errors }, now);
+    if recent.is_high() {
+        let message = format_args!("{} responses were 5xx", ErrorRatio(recent));
+        problems.add("server_errors", &site.name, message);
+    }
+    let recent = windows.stale.sample(ErrorCounts { total, errors: stale }, now);
+    if recent.is_high() {
+        let message = format_args!("{} responses were stale: its origin failed", ErrorRatio(recent));
+        problems.add("serving_stale", &site.name, message);
+    }
+    ErrorCounts { total, errors }
+}
+
+fn count_calls(function: &SiteFunction) -> ErrorCounts {
+    let mut calls = ErrorCounts::default();
+    for (_version, counters) in function.activity.versions() {
+        for outcome in FunctionOutcome::ALL {
+            let total = counters.get(outcome);
+            calls.add(ErrorCounts { total, errors: if outcome == FunctionOutcome::Answered { 0 } else { total } });
+        }
+    }
+    calls
+}
+
+/// A new site is accepted even if its code cannot be used.
+fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &mut Problems) {
+    let code_store = &edge.functions.code_store;
+    for code in function.config.code_names() {
+        if let Some(load_error) = code_store.load_error(code) {
+            let message = format_args!("its function {} cannot be loaded: {load_error}", short_name(code));
+            problems.add("function_rejected", site, message);
+        } else if code_store.get(code).is_none() {
+            let message = format_args!("the code {} of its function is missing", short_name(code));
+            problems.add("function_rejected", site, message);
+        }
+    }
+    if let Some(error) = function.watched_file().and_then(|saved| saved.describe_error()) {
+        problems.add("function_rejected", site, error);
+    }
+}
+
+fn check_upstreams(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let mut previous = std::mem::take(&mut history.breakers);
+    for upstream in &edge.list_upstreams() {
+        let (name, guard) = (&upstream.name, &upstream.guard);
+        let role = if upstream.is_shield { "shield" } else { "origin" };
+        let breaker = guard.breaker(now);
+        let changes = guard.counters.changes.iter().map(|count| count.load(Ordering::Relaxed));
+        let mut window = previous.remove(name).unwrap_or_default();
+        // Without traffic, a breaker stays half-open long after its origin has recovered.
+        let has_changed = window.sample_increase(changes.sum(), now) > 0;
+        history.breakers.insert(name.clone(), window);
+        let has_failed = has_changed && breaker.last_reason.is_some(); // none after an operator set `auto`
+        if breaker.forced == ForcedState::Open {
+            let message = format_args!("an operator has opened the circuit breaker of this {role}");
+            problems.add("breaker_open", name, message);
+        } else if breaker.phase == BreakerPhase::Open || breaker.phase == BreakerPhase::HalfOpen && has_failed {
+            let message = format_args!("this {role} fails, and its circuit breaker is open");
+            problems.add("breaker_open", name, message);
+        }
+        if !guard.is_up(now) {
+            let code = if upstream.is_shield { "shield_unhealthy" } else { "origin_unhealthy" };
+            problems.add(code, name, format_args!("health checks or requests to this {role} fail"));
+        }
+        if let Some(error) = upstream.tls.as_ref().and_then(|tls| tls.last_error()) {
+            problems.add("file_rejected", name, format_args!("[origin.tls]: {error}"));
+        }
+    }
+}
+
+fn check_memory(edge: &Edge, problems: &mut Problems) {
+    let status = edge.memory.status.lock();
+    let effect = match status.pressure {
+        MemoryPressure::Normal => return,
+        MemoryPressure::High => "the cache is below cache.capacity",
+        MemoryPressure::Critical => "new connections wait",
+    };
+    let (limit, source) = (status.limit_bytes >> 20, &status.limit_source);
+    let message = format_args!("memory is short, so {effect}; the limit is {limit} MiB ({source})");
+    problems.add("memory_pressure", "", message);
+}
+
+fn check_disk(edge: &Edge, problems: &mut Problems) {
+    let reason = match edge.disk.as_ref().map(|disk| disk.totals().map(|totals| totals.state)) {
+        Some(None) => "its folder is in use, or cannot be opened".to_owned(),
+        Some(Some(DiskState::Off(reason))) => reason,
+        Some(Some(DiskState::Loading | DiskState::On)) | None => return,
+    };
+    problems.add("disk_off", "", format_args!("the disk cache is off: {reason}"));
+}
+
+fn check_certificates(edge: &Edge, problems: &mut Problems) {
+    let now = unix_time(edge.clock.now().wall);
+    problems.check_node_certificate(edge.certificate.expires_at(), now);
+    let Some(tls) = &edge.tls else { return };
+    for (code, subject, message) in tls.client_tls.list_problems(now) {
+        problems.add(code, &subject, message);
+    }
+    for site in edge.secrets.list_unusable() {
+        let message = "cannot use its certificate from the control plane: check \
+                       control.encryption_key_file";
+        problems.add("certificate_rejected", &site, message);
+    }
+}
+
+/// Files that the edge reads again when they change. It keeps using their last good content.
+fn check_files(edge: &Edge, problems: &mut Problems) {
+    if let Some(error) = edge.settings().geoip.last_error() {
+        problems.add("file_rejected", "geoip.file", error);
+    }
+    if edge.secrets.is_key_file_broken() {
+        let message = "cannot be reloaded: the previous keys stay in use";
+        problems.add("file_rejected", "control.encryption_key_file", message);
+    }
+}
+
+fn check_telemetry(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+    let lines = history.access_log.sample_increase(edge.access_log.dropped_lines(), now);
+    if lines > 0 {
+        let message = format_args!("{lines} access log lines were dropped in the last minute");
+        problems.add("access_log_dropped", "", message);
+    }
+    let spans = history.traces.sample_increase(traces::count_lost(), now);
+    if spans > 0 {
+        let message = format_args!("{spans} spans did not reach the collector in the last minute");
+        problems.add("traces_dropped", "", message);
+    }
+}

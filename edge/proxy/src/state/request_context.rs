@@ -1,0 +1,171 @@
+//! The context of a request that needs an upstream.
+
+use std::sync::Arc;
+
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{Method, Response};
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::purge::epochs::RequiredEpoch;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
+
+use crate::collapse::CollapseRole;
+use crate::downstream::body::Body;
+use crate::downstream::client_request::ClientRequest;
+use crate::site::identity::identify;
+use crate::site::origin_links::{rewrite_origin_links, restore_query};
+use crate::site::outcome::Outcome;
+use crate::site::rules::RuleSet;
+use crate::site::verdict::SiteRequest;
+use crate::site::{Site, evaluate};
+use crate::state::Core;
+use crate::state::miss_count::count_miss;
+
+/// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
+#[derive(Clone)]
+pub(crate) struct RequestContext {
+    pub(crate) core: Arc<Core>,
+    pub(crate) site: Arc<Site>,
+    /// The effective request.
+    pub(crate) client: Arc<ClientRequest>,
+    pub(crate) withheld: WithheldHeaders,
+}
+
+impl RequestContext {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        client: ClientRequest,
+        withheld: WithheldHeaders,
+    ) -> Self {
+        Self { core: Arc::clone(core), site: Arc::clone(site), client: Arc::new(client), withheld }
+    }
+
+    /// Rewrites the origin's links to itself to the client's scheme and host. Other edges do that
+    /// for their own clients.
+    pub(crate) fn rewrite_links<B>(&self, response: &mut Response<B>) {
+        self.rewrite_links_for(&self.client.target, response);
+    }
+
+    /// The same for a cached response, or that of a shared fetch, which lacked dropped parameters.
+    pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
+        let Self { site, client, .. } = self;
+        let is_redirect = response.status().is_redirection();
+        let sent =
+            is_redirect.then(|| strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched)));
+        self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
+        if is_redirect {
+            self.restore_query(response);
+        }
+    }
+
+    /// Adds the dropped parameters to a redirect. A shield does that, too: the other edge sends
+    /// them only if it does not share the response.
+    pub(crate) fn restore_query<B>(&self, response: &mut Response<B>) {
+        let Self { site, client, .. } = self;
+        restore_query(site, client.matched, client.query(), client.authority.as_deref(), response);
+    }
+
+    /// `sent`: the target that the origin got.
+    fn rewrite_links_for<B>(&self, sent: &str, response: &mut Response<B>) {
+        let Self { site, client, .. } = self;
+        if client.child.is_none() {
+            let (scheme, authority) = (client.scheme, client.authority.as_deref());
+            rewrite_origin_links(site, &client.method, sent, scheme, authority, response.headers_mut());
+        }
+    }
+
+    /// Counts the outcome of the request, which has waited for an upstream until now.
+    pub(crate) fn count_response(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
+        let Self { core, site, client, .. } = self;
+        let mut response = core.count_response(site, outcome, response);
+        let waited = core.mono().saturating_duration_since(client.received_at);
+        let cause = match outcome {
+            Outcome::Forwarded(reason) => {
+                count_miss(core, site, client, reason, response.status(), waited)
+            }
+            _ => None,
+        };
+        if let Some(record) = &mut response.body_mut().record {
+            record.set_upstream(cause, Some(waited));
+        }
+        response
+    }
+
+    /// Joins or leads a fetch for `key`. No other request may share the failure of a rehearsal.
+    pub(crate) fn join_fetch(&self, key: &CacheKey, tried: &[u64], required: RequiredEpoch) -> CollapseRole {
+        let (collapse, now) = (&self.core.edge.collapse, self.core.mono());
+        if self.core.is_rehearsal() {
+            return CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now));
+        }
+        match collapse.join(key, &self.client.headers, tried, required, now) {
+            // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
+            CollapseRole::Follower(guard)
+                if guard.failure_expiry().is_some()
+                    && collapse.is_uncacheable(key, now)
+                    && !self.identity().is_anonymous() =>
+            {
+                CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now))
+            }
+            role => role,
+        }
+    }
+
+    /// The rules that would match the client's request if it were a GET for `target`.
+    pub(crate) fn match_get(&self, target: &Destination<'_>) -> RuleSet {
+        let headers = self.withheld.restore(&self.client.headers);
+        evaluate::match_rules(&self.site, &Method::GET, target, &headers, &self.client.visitor)
+    }
+
+    /// Who sends the request.
+    pub(crate) fn identity(&self) -> &Identity {
+        let Self { site, client, .. } = self;
+        client.identity.get_or_init(|| {
+            let from_function = client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
+            let mut identity = identify(site, client.matched, &client.headers, from_function);
+            // NTLM and Negotiate authenticate the connection, so later requests have no header.
+            identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));
+            // A shield knows that the other edge's function has set headers, but not which.
+            let may_be_from_function = |name| is_credential_header(name) && *name != COOKIE;
+            if client.child.is_some()
+                && client.function_key.is_some()
+                && client.headers.keys().any(may_be_from_function)
+            {
+                identity.extend([Credential::Keyed]);
+            }
+            identity
+        })
+    }
+
+    /// The request as input for the verdict on its response.
+    pub(crate) fn site_request(&self) -> SiteRequest<'_> {
+        let Self { site, client, .. } = self;
+        SiteRequest {
+            site,
+            matched: client.matched,
+            headers: &client.headers,
+            identity: self.identity(),
+            options: client.cache_options(),
+        }
+    }
+
+    /// Gives the request a ticket, so that it learns of a withdrawal of `key` from now on.
+    pub(crate) fn take_ticket(&self, key: &CacheKey) {
+        self.client.ticket.get_or_init(|| self.core.issue_ticket(key));
+    }
+
+    /// Call it after each lookup: the stale response that it has found may be withdrawn while the request waits.
+    pub(crate) fn watch_stale(&self, key: &CacheKey, forward: &Forward<CacheObject>) {
+        if forward.stale.is_some() {
+            self.take_ticket(key);
+        }
+    }
+
+    pub(crate) fn view(&self) -> RequestView<'_> {
+        RequestView { method: &self.client.method, headers: &self.client.headers }
+    }
+}

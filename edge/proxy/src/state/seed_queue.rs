@@ -1,0 +1,100 @@
+//! The queue of URLs to fetch before clients request them, and its counters.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use meridian_control_wire::seed::{SeedOutcome, SeedTask, SeedUrl};
+use meridian_edge_semantics::time::Now;
+use meridian_edge_cache::purge::epochs::Stamp;
+
+use crate::site::Site;
+
+/// The max number of orders that wait for the core that processes them.
+const QUEUE_CAPACITY: usize = 64;
+
+/// An uploaded response to store.
+pub struct SeedUpload {
+    pub url: SeedUrl,
+    pub(crate) headers: HeaderMap,
+    pub body: Bytes,
+    /// Time of the upload.
+    pub(crate) started_at: Now,
+    /// Keeps the purges since then in the table.
+    pub(crate) stamp: Stamp,
+    /// The number of the newest purge that the content takes into account.
+    pub(crate) epoch: u64,
+    pub(crate) pin: Option<Duration>,
+}
+
+/// How to get a URL into the cache.
+pub enum SeedJob {
+    /// Fetch it.
+    Fetch(SeedTask),
+    /// Store an upload.
+    Upload(Box<SeedUpload>),
+    /// Fetch the error page of a site at this path.
+    ErrorPage(Arc<Site>, String),
+}
+
+/// One URL and the channel for its result.
+pub struct SeedOrder {
+    pub job: SeedJob,
+    pub reply: oneshot::Sender<SeedOutcome>,
+}
+
+/// The queue and its counters.
+pub struct SeedQueue {
+    orders: mpsc::Sender<SeedOrder>,
+    receiver: Mutex<Option<mpsc::Receiver<SeedOrder>>>,
+    pub counters: SeedCounters,
+}
+
+/// URLs by result.
+#[derive(Debug, Default)]
+pub struct SeedCounters {
+    /// Fetched and stored.
+    pub fetched: AtomicU64,
+    /// Uploaded and stored.
+    pub uploaded: AtomicU64,
+    /// Already in the store.
+    pub present: AtomicU64,
+    /// Not stored.
+    pub failed: AtomicU64,
+}
+
+impl Default for SeedQueue {
+    fn default() -> Self {
+        let (orders, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        Self { orders, receiver: Mutex::new(Some(receiver)), counters: SeedCounters::default() }
+    }
+}
+
+impl SeedQueue {
+    /// Processes one URL and returns the result.
+    pub async fn submit(&self, job: SeedJob) -> SeedOutcome {
+        let (reply, outcome) = oneshot::channel();
+        let is_upload = matches!(job, SeedJob::Upload(_));
+        let sent = self.orders.send(SeedOrder { job, reply }).await.is_ok();
+        let outcome = if sent { outcome.await.ok() } else { None };
+        let stopping = || SeedOutcome::Failed { why: "the edge is stopping".into(), again: true };
+        let outcome = outcome.unwrap_or_else(stopping);
+        let counter = match &outcome {
+            SeedOutcome::Stored { .. } if is_upload => &self.counters.uploaded,
+            SeedOutcome::Stored { fetched: true, .. } => &self.counters.fetched,
+            SeedOutcome::Stored { fetched: false, .. } => &self.counters.present,
+            SeedOutcome::Failed { .. } => &self.counters.failed,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+        outcome
+    }
+
+    /// Takes the receiver; `None` after the first call.
+    pub fn take_receiver(&self) -> Option<mpsc::Receiver<SeedOrder>> {
+        self.receiver.lock().take()
+    }
+}

@@ -1,0 +1,193 @@
+//! Gets a connection to an origin: an open HTTP/2 connection, or a new one.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+use meridian_control_node::stream::Stream;
+use meridian_control_node::sys;
+use meridian_control_node::sys::dns_error::DnsError;
+use meridian_control_tls::handshake::HandshakeError;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::sys::net;
+
+use crate::server::Upstream;
+use crate::http1::Http1Connection;
+use crate::http2::connection::{StreamSlot, Http2Connection};
+use crate::http2::pool::Http2Pool;
+use crate::resilience::deadline::Deadline;
+
+/// Unacknowledged data for a shorter time may only indicate a lossy network.
+const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The protocols offered to the origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AlpnOffer {
+    /// Only HTTP/1.1.
+    Http1,
+    /// HTTP/2 as well, if configured.
+    Http2,
+}
+
+/// A new connection, in the version that the origin chose.
+#[derive(Debug)]
+pub(crate) enum NewConnection {
+    Http1(Box<Http1Connection>),
+    Http2(Http2Connection),
+}
+
+/// A connection for a request that may go over HTTP/2.
+#[derive(Debug)]
+pub(crate) enum AcquiredConnection {
+    /// `true`: it has carried requests before.
+    Http2(StreamSlot, bool),
+    /// A new HTTP/1.1 connection.
+    Http1(Box<Http1Connection>),
+}
+
+/// Finds an HTTP/2 connection with a free stream, or opens one. Concurrent requests wait for the
+/// new connection and share it.
+pub(crate) async fn acquire_connection(
+    upstream: &Upstream,
+    pool: &Http2Pool,
+    core: usize,
+    may_reuse: bool,
+    deadline: Deadline,
+) -> Result<AcquiredConnection, FetchError> {
+    let Some(core) = pool.for_core(core) else { return Err(FetchError::ProxyInternalError) };
+    let find_open = || pool.find(core, may_reuse, upstream.clock.mono());
+    if let Some(slot) = find_open() {
+        return Ok(AcquiredConnection::Http2(slot, true));
+    }
+    let mut permit = None;
+    // Over HTTP/1.1, each request needs its own connection.
+    while !pool.prefers_http1() {
+        let (now, limit, permit_count) = (upstream.clock.mono(), upstream.limits.connect, pool.permits_per_connect());
+        let result = deadline.timeout(now, limit, core.opening.acquire_many(permit_count)).await;
+        let acquired = result.map_err(|limit| connect_timeout_error(upstream, limit))?;
+        if let Some(slot) = find_open() {
+            return Ok(AcquiredConnection::Http2(slot, true));
+        }
+        // Otherwise the origin's protocol or stream limit has changed meanwhile: start over.
+        if pool.permits_per_connect() == permit_count && !pool.prefers_http1() {
+            permit = acquired.ok();
+            break;
+        }
+    }
+    let connected = connect(upstream, AlpnOffer::Http2, deadline).await?;
+    pool.set_prefers_http1(matches!(connected, NewConnection::Http1(_)));
+    let acquired_conn = match connected {
+        NewConnection::Http2(connection) => AcquiredConnection::Http2(pool.insert(core, connection), false),
+        NewConnection::Http1(conn) => AcquiredConnection::Http1(conn),
+    };
+    drop(permit); // waiting requests now find the connection
+    Ok(acquired_conn)
+}
+
+/// Opens a new connection, within the connect timeout and the deadline.
+pub(crate) async fn connect(
+    upstream: &Upstream,
+    offer: AlpnOffer,
+    deadline: Deadline,
+) -> Result<NewConnection, FetchError> {
+    let now = upstream.clock.mono();
+    let limit = upstream.limits.connect.min(deadline.remaining(now));
+    let opening = async {
+        let stream = open_stream(upstream, offer, limit).await?;
+        let is_h2c = offer == AlpnOffer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
+        if !is_h2c && !stream.is_http2() {
+            return Ok(NewConnection::Http1(Http1Connection::new(stream, upstream.limits.head, now)));
+        }
+        handshake_http2(upstream, stream).await.map(NewConnection::Http2)
+    };
+    let opened = deadline.timeout(now, upstream.limits.connect, opening).await;
+    let connected = opened.unwrap_or_else(|limit| Err(connect_timeout_error(upstream, limit)))?;
+    upstream.count_connection();
+    Ok(connected)
+}
+
+/// Starts HTTP/2 on a new connection. The first connection to an origin waits for its `SETTINGS`
+/// with the stream limit, which it sends without a request (RFC 9113 §3.4, §6.5.3).
+async fn handshake_http2(upstream: &Upstream, stream: Stream) -> Result<Http2Connection, FetchError> {
+    let name = || upstream.name.clone();
+    let terminated = |source| FetchError::ConnectionTerminated { upstream: name(), source };
+    // Otherwise all requests of this core would keep waiting on this connection if the origin's
+    // machine vanishes.
+    if let Some(socket) = stream.tcp() {
+        net::set_ack_timeout(socket, upstream.limits.between_bytes.max(MIN_TCP_USER_TIMEOUT));
+    }
+    // Twice the limit, so that a slightly oversized head gets a specific error.
+    let max_head = upstream.limits.head.bytes.saturating_mul(2);
+    let max_streams = upstream.http2.as_ref().map(Http2Pool::max_streams).unwrap_or_default();
+    let handshake =
+        Http2Connection::handshake(stream, max_head, &upstream.clock, max_streams, upstream.bulkhead.has_many_slow_clients())
+            .await;
+    let connection = handshake.map_err(|error| terminated(io::Error::other(error)))?;
+    if connection.wait_for_settings().await {
+        return Ok(connection);
+    }
+    Err(match connection.tls_error() {
+        Some(source) => FetchError::TlsHandshake { upstream: name(), source: source.clone() },
+        None => terminated(io::ErrorKind::UnexpectedEof.into()),
+    })
+}
+
+/// Like `connect`, for HTTP/1.1 only.
+pub(crate) async fn connect_http1(
+    upstream: &Upstream,
+    deadline: Deadline,
+) -> Result<Box<Http1Connection>, FetchError> {
+    match connect(upstream, AlpnOffer::Http1, deadline).await? {
+        NewConnection::Http1(conn) => Ok(conn),
+        NewConnection::Http2(_) => {
+            let (upstream, reason) = (upstream.name.clone(), "it chose HTTP/2 unasked");
+            Err(FetchError::HttpProtocolError { upstream, reason })
+        }
+    }
+}
+
+fn connect_timeout_error(upstream: &Upstream, limit: Duration) -> FetchError {
+    FetchError::ConnectionTimeout { upstream: upstream.name.clone(), limit }
+}
+
+/// Connects, with TLS if configured.
+async fn open_stream(upstream: &Upstream, offer: AlpnOffer, limit: Duration) -> Result<Stream, FetchError> {
+    let name = || upstream.name.clone();
+    let connect_error = |source| {
+        if DnsError::is_cause_of(&source) {
+            FetchError::DnsError { upstream: name(), source }
+        } else {
+            FetchError::ConnectionRefused { upstream: name(), source }
+        }
+    };
+    let allowed = upstream.allowed.as_ref();
+    if upstream.is_unix {
+        allowed
+            .map_or(Ok(()), |allowed| allowed.check_socket(&upstream.address))
+            .map_err(connect_error)?;
+        return UnixStream::connect(&upstream.address).await.map(Stream::Unix).map_err(connect_error);
+    }
+    let dial = || async {
+        let check = |address| allowed.map_or(Ok(()), |allowed| allowed.check_address(address));
+        let stream = sys::connect_checked(&upstream.address, limit, &check).await?;
+        if let Some(allowed) = allowed {
+            allowed.check_connection(stream.local_addr()?, stream.peer_addr()?)?;
+        }
+        net::limit_unsent(&stream);
+        Ok(stream)
+    };
+    if let Some(certificate) = &upstream.certificate {
+        let opened = certificate.connect_with(&upstream.address, NodeRole::Edge, dial).await;
+        return opened.map_err(connect_error);
+    }
+    let stream = dial().await.map_err(connect_error)?;
+    let Some(tls) = &upstream.tls else { return Ok(Stream::Plain(stream)) };
+    let tls = tls.connector();
+    let tls_stream = match offer {
+        AlpnOffer::Http1 => tls.connect_http1(stream).await,
+        AlpnOffer::Http2 => tls.connect(stream).await,
+    };
+    let tls_error = |source: HandshakeError| FetchError::TlsHandshake { upstream: name(), source };
+    tls_stream.map(Stream::from).map_err(tls_error)
+}

@@ -1,0 +1,455 @@
+//! One request to one origin server, up to the response head: over a reused or new connection,
+//! within the deadline.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderValue, Response};
+use http_body::{Frame, SizeHint};
+use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
+use meridian_edge_http::batch::join_batch;
+use meridian_edge_http::http1::client::OnInterim;
+use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
+use meridian_edge_http::http1::pool::parse_keep_alive;
+use meridian_control_tls::handshake::HandshakeError;
+use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_base::message::request_body::RequestBody;
+
+use crate::server::Upstream;
+use crate::connect::{AcquiredConnection, connect_http1, acquire_connection};
+use crate::http1::{ExchangeError, Http1Connection};
+use crate::http2::stream::{ResponseStream, Http2Error, send_http2_request};
+use crate::http2::pool::Http2Pool;
+use crate::pinned::Reuse;
+use crate::request::OriginRequest;
+use crate::resilience::deadline::Deadline;
+use crate::resilience::guard::UpstreamCall;
+use crate::resilience::permit::BulkheadPermit;
+use crate::resilience::slow_call::CallTimer;
+
+/// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
+const MAX_REPLAYS: u32 = 3;
+/// The backoff after the first refused stream. It doubles with each, to spare a busy origin.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
+
+/// The connection or stream that carries a response.
+#[derive(Debug)]
+enum UpstreamConnection {
+    Http1(Box<Http1Connection>),
+    Http2(Box<ResponseStream>),
+}
+
+/// A connection in use, with its permit.
+#[derive(Debug)]
+pub struct ConnectionLease {
+    upstream: Arc<Upstream>,
+    core: usize,
+    connection: UpstreamConnection,
+    reuse: Reuse,
+    /// The origin's keep-alive timeout, if it announces one.
+    keep_alive: Option<Duration>,
+    /// Receives reports about the body.
+    call: Option<UpstreamCall>,
+    permit: BulkheadPermit,
+}
+
+impl ConnectionLease {
+    fn for_http2(upstream: &Arc<Upstream>, core: usize, stream: Box<ResponseStream>, permit: BulkheadPermit) -> Self {
+        let (upstream, connection) = (Arc::clone(upstream), UpstreamConnection::Http2(stream));
+        Self { upstream, core, connection, reuse: Reuse::Pool, keep_alive: None, call: None, permit }
+    }
+
+    /// Returns the connection for reuse after a complete exchange.
+    pub(crate) fn release(mut self, now: Instant) {
+        self.upstream.record_success();
+        if let Some(call) = self.call.take() {
+            call.report_success(now);
+        }
+        drop(self.into_permit(now));
+    }
+
+    /// Keeps the permit for another request. The connection is reused if the response was read
+    /// completely.
+    pub(crate) fn into_permit(self, now: Instant) -> BulkheadPermit {
+        if let UpstreamConnection::Http1(conn) = self.connection
+            && let Some(conn) = conn.into_idle()
+        {
+            let keep_alive = self.keep_alive.unwrap_or(Duration::MAX);
+            match self.reuse {
+                Reuse::Pool => self.upstream.pools.put(self.core, conn, keep_alive, now),
+                Reuse::Pin(key) => self.upstream.pinned.put(key, conn, keep_alive, now),
+                Reuse::Close => {}
+            }
+        }
+        self.permit
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.upstream.clock.mono()
+    }
+
+    /// Takes the body, if all of it arrived with the head.
+    pub(crate) fn take_complete_body(&mut self) -> Option<Bytes> {
+        if self.is_end_stream() {
+            return Some(Bytes::new());
+        }
+        let UpstreamConnection::Http1(conn) = &mut self.connection else { return None };
+        conn.take_complete_body()
+    }
+
+    /// Whether the response was read completely.
+    pub(crate) fn is_end_stream(&self) -> bool {
+        match &self.connection {
+            UpstreamConnection::Http1(conn) => conn.is_end_stream(),
+            UpstreamConnection::Http2(stream) => stream.is_end_stream(),
+        }
+    }
+
+    /// The next part of the response body, its end, or an error.
+    pub(crate) fn poll_frame(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
+        match &mut self.connection {
+            UpstreamConnection::Http1(conn) => {
+                if self.upstream.bulkhead.has_many_slow_clients() {
+                    conn.shrink_buffers(
+                        self.upstream.bulkhead.lacks_memory.load(Ordering::Relaxed),
+                    );
+                }
+                conn.poll_frame(context)
+            }
+            UpstreamConnection::Http2(stream) => stream.poll_frame(context),
+        }
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        match &self.connection {
+            UpstreamConnection::Http1(conn) => conn.size_hint(),
+            UpstreamConnection::Http2(stream) => stream.size_hint(),
+        }
+    }
+
+    /// The connection after a protocol upgrade; `None` for HTTP/2. Releases the permit.
+    pub fn into_http1(self) -> Option<Box<Http1Connection>> {
+        match self.connection {
+            UpstreamConnection::Http1(conn) => Some(conn),
+            UpstreamConnection::Http2(_) => None,
+        }
+    }
+
+    /// Reports the progress of the body to `call`.
+    pub(crate) fn report_to(&mut self, call: UpstreamCall) {
+        self.call = Some(call);
+    }
+
+    /// The body is incomplete, so the connection is unusable.
+    pub(crate) fn abort(self, source: BodyError) {
+        if let Some(call) = self.call {
+            call.report_failure(self.upstream.clock.mono());
+        }
+        let upstream = self.upstream.name.clone();
+        self.upstream.record_failure(&FetchError::HttpResponseIncomplete { upstream, source });
+    }
+
+    /// Records received body bytes.
+    pub(crate) fn count_bytes(&self, n: u64) {
+        self.upstream.counters.body_bytes.fetch_add(n, Ordering::Relaxed);
+    }
+
+    /// Records that a part of the body waits for the client.
+    pub(crate) fn mark_waiting_for_client(&mut self) {
+        let now = self.upstream.clock.mono();
+        if let Some(call) = &mut self.call {
+            call.report_progress(now);
+        }
+        self.upstream.bulkhead.mark_waiting_for_client(&mut self.permit, now);
+    }
+
+    /// Records that the client waits for more of the body.
+    pub(crate) fn mark_waiting_for_origin(&self) {
+        self.permit.mark_waiting_for_origin(self.upstream.clock.mono());
+    }
+}
+
+/// Why there is no usable response.
+#[derive(Debug)]
+pub struct ExchangeFailure {
+    pub error: FetchError,
+    /// The request body, if none of it was sent.
+    pub unsent: Option<RequestBody>,
+}
+
+impl From<FetchError> for ExchangeFailure {
+    fn from(error: FetchError) -> Self {
+        Self { error, unsent: None }
+    }
+}
+
+/// Sends one request to `upstream`, and waits for the response head.
+///
+/// A pooled connection may have been closed unnoticed. Then the request is sent again over a new
+/// one. This is not a retry: the origin did not fail, it closed an idle connection (RFC 9112
+/// §9.3.1). A request that is not repeatable always gets a new connection, unless `always_reuse` is
+/// set; it is never sent twice. Every step has its own timeout and the common deadline.
+pub async fn send_request(
+    upstream: &Arc<Upstream>,
+    core: usize,
+    permit: BulkheadPermit,
+    mut request: OriginRequest<'_>,
+    interims: OnInterim<'_>,
+    timer: &mut CallTimer<'_>,
+    tasks: &TaskTracker,
+) -> Result<(Response<()>, ConnectionLease), ExchangeFailure> {
+    let CallTimer { started_at: mut now, deadline, .. } = *timer;
+    let may_repeat = request.may_repeat();
+    let (reuse, pinned) = choose_reuse(upstream, &mut request, now);
+    let is_pooled = matches!(reuse, Reuse::Pool);
+    let mut reusable = pinned.map(|conn| (conn, may_repeat));
+    if let Some(pool) = upstream.http2.as_ref().filter(|_| is_pooled && !request.is_upgrade()) {
+        let attempt = send_over_http2(upstream, pool, core, may_repeat, &mut request, deadline);
+        // Boxed, like the connect below: otherwise they would dominate the size of each fetch's
+        // future.
+        match timer.watch(Box::pin(attempt).as_mut()).await? {
+            Http2Attempt::Response(response, mut stream) => {
+                if let Some(upload) = stream.take_upload(upstream.limits.between_bytes) {
+                    drop(tasks.spawn(upload));
+                }
+                return Ok((response, ConnectionLease::for_http2(upstream, core, stream, permit)));
+            }
+            Http2Attempt::NeedsHttp1(conn) => reusable = conn.map(|conn| (conn, false)),
+        }
+        now = upstream.clock.mono();
+    }
+    join_batch().await; // before the pool checks that a connection is still open
+    if is_pooled && (may_repeat || upstream.always_reuse) && reusable.is_none() {
+        reusable = upstream.pools.take(core, now).map(|conn| (conn, may_repeat));
+    }
+    loop {
+        let (mut conn, may_resend) = match reusable.take() {
+            Some(reusable) => reusable,
+            None => match timer.watch(Box::pin(connect_http1(upstream, deadline)).as_mut()).await {
+                Ok(conn) => {
+                    now = upstream.clock.mono();
+                    (conn, false)
+                }
+                Err(error) => return Err(ExchangeFailure { error, unsent: Some(request.body) }),
+            },
+        };
+        let spare_body = if may_resend { request.body.try_clone() } else { None };
+        add_deadline(upstream, &mut request, now, deadline);
+        match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer).await {
+            Ok(response) => {
+                let upstream = Arc::clone(upstream);
+                let reusable = parse_keep_alive(response.headers());
+                // The origin may need the rest of the request, even after its response (RFC 9112
+                // §9.5).
+                let connection = UpstreamConnection::Http1(conn.spawn_upload(tasks, upstream.limits.between_bytes));
+                let lease = ConnectionLease { upstream, core, connection, reuse, keep_alive: reusable, call: None, permit };
+                return Ok((response, lease));
+            }
+            Err(ExchangeError::Closed(source)) => {
+                let Some(body) = spare_body else {
+                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
+                };
+                if !conn.is_unsent() {
+                    upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
+                    upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
+                }
+                request.body = body;
+            }
+            Err(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
+        }
+    }
+}
+
+/// Where the connection of `request` goes afterwards, and the pinned connection that it must use, if any.
+fn choose_reuse(
+    upstream: &Upstream,
+    request: &mut OriginRequest<'_>,
+    now: Instant,
+) -> (Reuse, Option<Box<Http1Connection>>) {
+    let pinned = request.pin.as_ref().and_then(|key| upstream.pinned.take(key, now));
+    if pinned.is_none() && !request.has_connection_auth() {
+        return (Reuse::Pool, None);
+    }
+    (request.pin.take().map_or(Reuse::Close, Reuse::Pin), pinned)
+}
+
+/// Result of an HTTP/2 attempt.
+enum Http2Attempt {
+    Response(Response<()>, Box<ResponseStream>),
+    /// The request must use HTTP/1.1, over this new connection if there is one.
+    NeedsHttp1(Option<Box<Http1Connection>>),
+}
+
+/// Sends `request` over HTTP/2, if the origin negotiates it. Replays it if the origin has not
+/// processed it, or, as over HTTP/1.1, if a connection was closed unnoticed.
+async fn send_over_http2(
+    upstream: &Upstream,
+    pool: &Http2Pool,
+    core: usize,
+    may_repeat: bool,
+    request: &mut OriginRequest<'_>,
+    deadline: Deadline,
+) -> Result<Http2Attempt, ExchangeFailure> {
+    let (mut replays, mut backoff) = (0, INITIAL_BACKOFF);
+    let may_reuse = may_repeat || upstream.always_reuse;
+    loop {
+        if pool.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
+            return Ok(Http2Attempt::NeedsHttp1(None));
+        }
+        let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline).await {
+            Ok(AcquiredConnection::Http2(slot, is_reused)) => (slot, is_reused),
+            Ok(AcquiredConnection::Http1(conn)) => return Ok(Http2Attempt::NeedsHttp1(Some(conn))),
+            Err(error) => {
+                let body = std::mem::replace(&mut request.body, RequestBody::Empty);
+                return Err(ExchangeFailure { error, unsent: Some(body) });
+            }
+        };
+        let now = upstream.clock.mono();
+        add_deadline(upstream, request, now, deadline);
+        let (spare_body, connection) = (request.body.try_clone(), slot.connection().clone());
+        let cause = match send_http2_request(upstream, slot, request, now, deadline).await {
+            Ok((response, stream)) => return Ok(Http2Attempt::Response(response, Box::new(stream))),
+            Err(cause) => cause,
+        };
+        let was_sent = !matches!(cause, Http2Error::Unprocessed(Some(_)));
+        let (body, should_replay) = match cause {
+            Http2Error::NeedsHttp1(unsent) => {
+                let Some(body) = unsent.or(spare_body) else { return Err(refused_stream_error(upstream).into()) };
+                request.body = body;
+                return Ok(Http2Attempt::NeedsHttp1(None));
+            }
+            Http2Error::Unprocessed(unsent) => {
+                replays += 1;
+                (unsent.or(spare_body), replays <= MAX_REPLAYS)
+            }
+            Http2Error::Refused => {
+                let should_replay = spare_body.is_some() && back_off(upstream, deadline, &mut backoff).await;
+                (spare_body, should_replay)
+            }
+            Http2Error::Exchange(ExchangeError::Closed(source)) if is_reused && may_repeat => {
+                connection.drain();
+                if replays == MAX_REPLAYS {
+                    return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
+                }
+                replays += 1;
+                (spare_body, true)
+            }
+            // Left to the retry logic, which has a budget.
+            Http2Error::Reset(source) => {
+                return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
+            }
+            Http2Error::Exchange(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
+        };
+        let Some(body) = body.filter(|_| should_replay) else { return Err(refused_stream_error(upstream).into()) };
+        if was_sent {
+            upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
+            upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
+        }
+        request.body = body;
+    }
+}
+
+/// Sleeps for `backoff`, and doubles it. `false`: the deadline comes first.
+async fn back_off(upstream: &Upstream, deadline: Deadline, backoff: &mut Duration) -> bool {
+    if deadline.remaining(upstream.clock.mono()) <= *backoff {
+        return false;
+    }
+    sleep(*backoff).await;
+    *backoff *= 2;
+    true
+}
+
+/// The error for a request that the origin refuses to process.
+fn refused_stream_error(upstream: &Upstream) -> FetchError {
+    let source = io::Error::new(io::ErrorKind::ConnectionRefused, "it refuses new streams");
+    FetchError::ConnectionTerminated { upstream: upstream.name.clone(), source }
+}
+
+/// The error for a request without a response over HTTP/2.
+pub(crate) fn map_http2_error(upstream: &Upstream, cause: Http2Error) -> FetchError {
+    match cause {
+        Http2Error::Reset(source) => map_exchange_error(upstream, ExchangeError::Closed(source)),
+        Http2Error::Exchange(exchange_error) => map_exchange_error(upstream, exchange_error),
+        Http2Error::Unprocessed(_) | Http2Error::Refused | Http2Error::NeedsHttp1(_) => {
+            refused_stream_error(upstream)
+        }
+    }
+}
+
+/// Adds the remaining time for `upstream`, if a deadline header is configured.
+fn add_deadline(
+    upstream: &Upstream,
+    request: &mut OriginRequest<'_>,
+    now: Instant,
+    deadline: Deadline,
+) {
+    if let Some(name) = &upstream.deadline_header {
+        let remaining = upstream.guard.first_byte_timeout(now).min(deadline.remaining(now));
+        let remaining = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        request.headers.set(name, &HeaderValue::from(remaining));
+    }
+}
+
+/// Sends `request` and waits for the response head. The time limit starts at the end of the
+/// request: the origin is not responsible for a slow upload, and `[accept]` limits that.
+async fn send_over_http1(
+    upstream: &Upstream,
+    conn: &mut Http1Connection,
+    request: &mut OriginRequest<'_>,
+    interims: OnInterim<'_>,
+    mut now: Instant,
+    timer: &mut CallTimer<'_>,
+) -> Result<Response<()>, ExchangeError> {
+    let mut deadline = timer.deadline;
+    let is_streaming = request.body.is_streaming();
+    let is_grpc = upstream.is_shield && request.begin_grpc_call();
+    request.start_sending(conn);
+    if is_streaming {
+        if let Some(response) = conn.send_request(interims, upstream.limits.between_bytes).await? {
+            return Ok(response);
+        }
+        now = upstream.clock.mono();
+        deadline = Deadline::after(now, upstream.limits.total);
+    }
+    let (deadline, limit) = upstream.response_timeouts(deadline, is_grpc, now);
+    let response = timer.timeout(deadline, now, limit, pin!(conn.read_head(interims))).await;
+    response.unwrap_or_else(|limit| Err(ExchangeError::ResponseTimeout(limit)))
+}
+
+/// The error for a request that was partly sent.
+pub(crate) fn map_exchange_error(upstream: &Upstream, exchange_error: ExchangeError) -> FetchError {
+    let HeadLimits { headers: max_headers, bytes } = upstream.limits.head;
+    let upstream = upstream.name.clone();
+    match exchange_error {
+        ExchangeError::Closed(source) => match HandshakeError::from_late_alert(&source) {
+            Some(source) => FetchError::TlsHandshake { upstream, source },
+            None => FetchError::ConnectionTerminated { upstream, source },
+        },
+        ExchangeError::Tls(source) => FetchError::TlsHandshake { upstream, source },
+        ExchangeError::WriteTimeout(limit) => {
+            FetchError::ConnectionWriteTimeout { upstream, limit }
+        }
+        ExchangeError::ResponseTimeout(limit) => {
+            FetchError::HttpResponseTimeout { upstream, limit }
+        }
+        ExchangeError::Body(BodyError::TooLarge(limit)) => FetchError::RequestTooLarge { limit },
+        ExchangeError::Body(_) => {
+            FetchError::HttpRequestError { reason: "its body was incomplete" }
+        }
+        ExchangeError::Invalid(ParseError::TooLarge) => {
+            FetchError::HttpResponseHeaderSectionSize { upstream, fields: max_headers, bytes }
+        }
+        ExchangeError::Invalid(ParseError::Malformed(reason)) => {
+            FetchError::HttpProtocolError { upstream, reason }
+        }
+    }
+}

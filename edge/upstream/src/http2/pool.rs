@@ -1,0 +1,117 @@
+//! The open HTTP/2 connections to an origin, per core.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
+
+use crate::http2::connection::{StreamSlot, Http2Connection, MAX_STREAMS};
+
+/// Origins keep an idle connection open for at least this long.
+const SAFE_IDLE_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Http2Pool {
+    cores: Vec<CorePool>,
+    /// Whether the origin chose HTTP/1.1 for the last connection.
+    prefers_http1: AtomicBool,
+    /// The origin's last announced stream limit; 0: not known yet.
+    max_streams: Arc<AtomicUsize>,
+    max_connections: usize,
+    idle_timeout: Duration,
+}
+
+/// The connections of one core.
+#[derive(Debug)]
+pub(crate) struct CorePool {
+    open: Mutex<Vec<Http2Connection>>,
+    /// Limits concurrent connects, so that waiting requests share a new connection. Each connect
+    /// takes [`Http2Pool::permits_per_connect`] permits.
+    pub(crate) opening: Semaphore,
+}
+
+impl Http2Pool {
+    /// Keeps at most `max_connections` connections per core, each idle for at most `idle_timeout`.
+    pub(crate) fn new(cores: usize, max_connections: u32, idle_timeout: Duration) -> Self {
+        let core = |_| CorePool { open: Mutex::default(), opening: Semaphore::new(MAX_STREAMS) };
+        let cores = (0..cores).map(core).collect();
+        let (prefers_http1, max_streams) = (AtomicBool::new(false), Arc::default());
+        Self { cores, prefers_http1, max_streams, max_connections: max_connections as usize, idle_timeout }
+    }
+
+    pub(crate) fn for_core(&self, core: usize) -> Option<&CorePool> {
+        self.cores.get(core)
+    }
+
+    pub(crate) fn prefers_http1(&self) -> bool {
+        self.prefers_http1.load(Ordering::Relaxed)
+    }
+
+    /// Records the protocol that the origin negotiated.
+    pub(crate) fn set_prefers_http1(&self, http1: bool) {
+        self.prefers_http1.store(http1, Ordering::Relaxed);
+    }
+
+    /// The shared cell in which connections store the origin's stream limit.
+    pub(crate) fn max_streams(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.max_streams)
+    }
+
+    /// How many of the [`MAX_STREAMS`] permits a connect takes: one per stream that the connection
+    /// can carry. So a lower stream limit allows more concurrent connects.
+    pub(crate) fn permits_per_connect(&self) -> u32 {
+        let max_streams = self.max_streams.load(Ordering::Relaxed);
+        let permits = if max_streams == 0 { MAX_STREAMS } else { max_streams };
+        u32::try_from(permits).unwrap_or(1)
+    }
+
+    /// Reserves a stream on a connection of `core`. A connection that has been idle for a while is
+    /// only for repeatable requests: the origin may be closing it.
+    pub(crate) fn find(&self, core: &CorePool, may_repeat: bool, now: Instant) -> Option<StreamSlot> {
+        let max_idle = if may_repeat { self.idle_timeout } else { SAFE_IDLE_TIME };
+        let mut open = core.lock_open();
+        open.retain(Http2Connection::is_open);
+        let mut usable = open.iter().filter(|conn| conn.has_free_stream() && conn.idle_time(now) < max_idle);
+        usable.next().map(Http2Connection::reserve_stream)
+    }
+
+    /// Adds a new connection to the pool, unless that is full, and reserves its first stream.
+    pub(crate) fn insert(&self, core: &CorePool, connection: Http2Connection) -> StreamSlot {
+        let slot = connection.reserve_stream();
+        let mut open = core.lock_open();
+        if open.len() < self.max_connections {
+            open.push(connection);
+        }
+        slot
+    }
+
+    /// Closes connections that were idle for too long, and drains old ones.
+    pub(crate) fn close_idle(&self, now: Instant) {
+        let is_usable = |conn: &Http2Connection| {
+            conn.is_open()
+                && conn.idle_time(now) < self.idle_timeout
+                && conn.age(now) < MAX_CONNECTION_AGE
+        };
+        self.cores.iter().for_each(|core| core.lock_open().retain(is_usable));
+    }
+
+    /// Drains all connections.
+    pub(crate) fn drain(&self) {
+        self.cores.iter().for_each(|core| core.lock_open().clear());
+    }
+
+    /// The number of connections without a request.
+    pub(crate) fn idle_count(&self) -> usize {
+        let idle = |core: &CorePool| core.lock_open().iter().filter(|conn| conn.is_idle()).count();
+        self.cores.iter().map(idle).sum()
+    }
+}
+
+impl CorePool {
+    fn lock_open(&self) -> MutexGuard<'_, Vec<Http2Connection>> {
+        self.open.lock()
+    }
+}

@@ -1,0 +1,52 @@
+//! Decides which requests may be sent more than once.
+
+use http::Method;
+use meridian_edge_base::message::header_kinds::IDEMPOTENCY_KEY;
+use meridian_edge_base::message::unkeyed_input::is_override;
+
+/// Whether repeating the request has the same effect as sending it once (RFC 9110 §9.2.2), because
+/// of its method or an `Idempotency-Key`. A method override header may request something that is
+/// not idempotent.
+pub fn is_repeatable(method: &Method, names: impl IntoIterator<Item: AsRef<str>>) -> bool {
+    let by_method = matches!(
+        *method,
+        Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::PUT | Method::DELETE
+    );
+    let mut is_overridden = false;
+    for name in names {
+        if name.as_ref() == IDEMPOTENCY_KEY {
+            return true;
+        }
+        is_overridden |= is_override(name.as_ref());
+    }
+    by_method && !is_overridden
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_repeatable_by_method_or_key() {
+        let rows = [
+            ("GET", true),
+            ("HEAD", true),
+            ("OPTIONS", true),
+            ("TRACE", true),
+            ("PUT", true),
+            ("DELETE", true),
+            ("POST", false),
+            ("PATCH", false),
+            ("PURGE", false), // its meaning depends on the origin
+        ];
+        for (method, want) in rows {
+            let method: Method = method.parse().unwrap();
+            let plain = ["accept", "age"];
+            assert_eq!(is_repeatable(&method, plain), want, "{method}");
+            let keyed = ["accept", IDEMPOTENCY_KEY];
+            assert!(is_repeatable(&method, keyed), "{method} with a key");
+            let overridden = ["x-http-method-override"];
+            assert!(!is_repeatable(&method, overridden), "{method} overridden");
+        }
+    }
+}

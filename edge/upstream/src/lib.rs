@@ -1,0 +1,37 @@
+//! Requests from an edge to origins and shields, with timeouts, retries and circuit breakers.
+//!
+//! - [`server`] one upstream: its address, connections and limits
+//! - [`exchange`] one request, up to the response head · [`request`] the request type · [`body`]
+//!   response bodies
+//! - [`connect`] a connection for a request · [`origin_tls`] TLS files · [`networks`] allowed
+//!   origin addresses
+//! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets
+//! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
+//! - [`request_headers`] the headers of a request, as text
+//! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
+//! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
+//! - [`stale_timeout`] how long a client waits before it gets a stale response
+//! - [`shields`], [`shield_response`] other edges as upstreams · [`shield_protocol`] headers
+//!   between edges
+
+pub mod body;
+pub mod health_check;
+mod connect;
+pub mod exchange;
+pub mod request_headers;
+mod http1;
+mod http2;
+pub mod networks;
+mod origin_tls;
+pub mod shield_protocol;
+pub mod pin_key;
+pub mod pinned;
+pub mod idempotency;
+pub mod request;
+pub mod resilience;
+pub mod s3;
+pub mod shield_response;
+pub mod shields;
+pub mod stale_timeout;
+pub mod subrequest;
+pub mod server;

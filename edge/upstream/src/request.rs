@@ -1,0 +1,73 @@
+//! A request on its way to an origin.
+
+use std::borrow::Cow;
+
+use http::Method;
+use meridian_edge_http::connection_auth::authenticates_connection;
+use meridian_edge_http::trailers::is_grpc;
+use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_base::message::request_body::RequestBody;
+
+use crate::request_headers::RequestHeaderLines;
+use crate::http1::Http1Connection;
+use crate::pin_key::PinKey;
+use crate::idempotency::is_repeatable;
+
+#[derive(Debug)]
+pub struct OriginRequest<'a> {
+    pub method: Method,
+    /// Path and query.
+    pub target: Cow<'a, str>,
+    pub headers: RequestHeaderLines,
+    pub body: RequestBody,
+    /// Set if it may use a pinned connection, and pin its own afterwards.
+    pub pin: Option<PinKey>,
+}
+
+impl<'a> OriginRequest<'a> {
+    /// A GET for `target`.
+    pub fn get(target: &'a str, headers: RequestHeaderLines) -> Self {
+        let (method, body) = (Method::GET, RequestBody::Empty);
+        Self { method, target: target.into(), headers, body, pin: None }
+    }
+
+    /// Its `Authorization` values.
+    pub fn credentials(&self) -> impl Iterator<Item = &[u8]> {
+        self.headers.get_all("authorization")
+    }
+
+    /// Whether its credentials authenticate the connection that carries it.
+    pub(crate) fn has_connection_auth(&self) -> bool {
+        self.credentials().any(authenticates_connection)
+    }
+
+    /// Whether it requests a protocol upgrade.
+    pub(crate) fn is_upgrade(&self) -> bool {
+        self.headers.get("upgrade").is_some()
+    }
+
+    /// Whether it is idempotent and its body can be replayed.
+    pub(crate) fn may_repeat(&self) -> bool {
+        let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
+        is_repeatable(&self.method, names) && self.body.try_clone().is_some()
+    }
+
+    /// If this is a gRPC call, marks its upload as a stream and returns `true`. Both sides may then
+    /// be idle even before the response headers. Only call it for an upstream that can serve gRPC:
+    /// otherwise clients could evade `accept.min_rate` with any origin.
+    pub(crate) fn begin_grpc_call(&self) -> bool {
+        self.body
+            .open_ended_rate()
+            .filter(|_| self.headers.get_all("content-type").any(is_grpc))
+            .inspect(|upload| upload.mark_as_stream())
+            .is_some()
+    }
+
+    /// Starts to send it over `conn`. Consumes the body, and keeps the head.
+    pub(crate) fn start_sending(&mut self, conn: &mut Http1Connection) {
+        let body = std::mem::replace(&mut self.body, RequestBody::Empty);
+        let lines = self.headers.as_bytes();
+        let write = |head: &mut Vec<u8>| head.extend_from_slice(lines);
+        conn.start_request_with(&self.method, &self.target, lines.len(), write, body);
+    }
+}

@@ -1,0 +1,34 @@
+//! Protects an edge from a failing origin, and the origin from the edge.
+//!
+//! - [`guard`] combines all of this for one origin
+//! - [`breaker_set`]: a [`breaker`] for all requests, and one for each failing scope that
+//!   [`failure_scope`] finds
+//! - [`bulkhead`] with its [`permit`]s, and [`gradient`]: concurrency limits
+//! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
+//! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
+//! - [`health`], [`window`] evaluate recent calls and checks
+
+mod backoff;
+pub(crate) mod failure_scope;
+pub(crate) mod body_rate;
+pub mod breaker;
+#[cfg(test)]
+mod breaker_flaps;
+#[cfg(test)]
+mod breaker_laws;
+mod breaker_set;
+#[cfg(test)]
+mod breakers_laws;
+mod budget;
+pub mod bulkhead;
+pub mod load_balancing;
+pub mod deadline;
+mod gradient;
+pub mod guard;
+pub(crate) mod health;
+mod latency;
+pub mod permit;
+pub mod retry;
+pub(crate) mod silence;
+pub mod slow_call;
+mod window;

@@ -1,0 +1,123 @@
+//! Finds what failed requests have in common: one URL, one path, one client, or only the origin.
+//!
+//! Only the last indicates a failing origin: a single client can request a broken page repeatedly.
+//!
+//! # Invariants
+//! - URLs and clients are stored as hashes.
+
+/// Hashes of the client and the URL of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CallKey {
+    pub(crate) client: u64,
+    /// Without the query.
+    pub(crate) path: u64,
+    pub(crate) url: u64,
+}
+
+/// A set of requests; `None` matches any value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FailureScope {
+    client: Option<u64>,
+    path: Option<u64>,
+    /// Only together with its path.
+    url: Option<u64>,
+}
+
+impl FailureScope {
+    pub(crate) fn contains(&self, key: &CallKey) -> bool {
+        let matches = |expected: Option<u64>, value| expected.is_none_or(|expected| expected == value);
+        matches(self.client, key.client) && matches(self.path, key.path) && matches(self.url, key.url)
+    }
+
+    /// The scope of the properties that both share; `None`: they share none.
+    pub(crate) fn generalize(self, other: Self) -> Option<Self> {
+        let same = |first: Option<u64>, second| first.filter(|_| first == second);
+        Self {
+            client: same(self.client, other.client),
+            path: same(self.path, other.path),
+            url: same(self.url, other.url),
+        }
+        .non_empty()
+    }
+
+    fn non_empty(self) -> Option<Self> {
+        (self.client.is_some() || self.path.is_some()).then_some(self)
+    }
+}
+
+/// What more than half of `failures` have in common; `None`: nothing. A failed connection (`None`) counts
+/// against the origin.
+pub(crate) fn find_failure_scope(failures: &[Option<CallKey>]) -> Option<FailureScope> {
+    let path = find_majority(failures, |key| key.path);
+    let url = find_majority(failures, |key| key.url);
+    let has_path = |key: &&Option<CallKey>| {
+        path.is_none_or(|path| key.is_some_and(|key| key.path == path))
+    };
+    let same_path: Vec<_> = failures.iter().filter(has_path).copied().collect();
+    FailureScope { client: find_majority(&same_path, |key| key.client), path, url }.non_empty()
+}
+
+/// The value that more than half of `failures` have.
+fn find_majority(failures: &[Option<CallKey>], select: impl Fn(&CallKey) -> u64) -> Option<u64> {
+    let values = || failures.iter().map(|key| key.as_ref().map(&select));
+    // Boyer-Moore majority vote: different values cancel out, so a majority value remains.
+    let (mut candidate, mut votes) = (None, 0_usize);
+    for value in values() {
+        match votes {
+            0 => (candidate, votes) = (value, 1),
+            _ if candidate == value => votes += 1,
+            _ => votes -= 1,
+        }
+    }
+    let count = values().filter(|value| *value == candidate).count();
+    candidate.filter(|_| count * 2 > failures.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `client path?query`, and `-` for a connection that failed.
+    fn asked(text: &str) -> Option<CallKey> {
+        let number = |text: &str| {
+            text.bytes().fold(7_u64, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()))
+        };
+        let (client, url) = text.split_once(' ')?;
+        let path = url.split('?').next().unwrap_or_default();
+        Some(CallKey { client: number(client), path: number(path), url: number(url) })
+    }
+
+    #[test]
+    fn only_what_most_failures_have_in_common_is_to_blame() {
+        type Row = (&'static [&'static str], &'static [&'static str], &'static [&'static str]);
+        let rows: [Row; 8] = [
+            // Failures, calls that the blame is about, calls that it is not about.
+            (&["x /a", "x /a", "x /a"], &["x /a"], &["x /b", "y /a", "x /a?b"]),
+            (&["x /a", "y /a", "z /a", "z /b"], &["x /a", "w /a"], &["x /b", "x /a?b"]),
+            (&["x /a?1", "y /a?2", "z /a?3"], &["x /a", "w /a?4"], &["x /b"]),
+            (&["x /a?1", "x /a?2", "x /a?3"], &["x /a", "x /a?4"], &["x /b", "y /a?1"]),
+            (&["x /a", "x /b", "x /c"], &["x /a", "x /d"], &["y /a"]),
+            (&["x /a", "y /b", "z /c"], &[], &["x /a"]),
+            (&["x /a", "x /a", "y /b", "z /c"], &[], &["x /a"]),
+            (&["x /a", "-", "-", "-"], &[], &["x /a"]),
+        ];
+        for (failures, about, others) in rows {
+            let failures: Vec<_> = failures.iter().map(|text| asked(text)).collect();
+            let scope = find_failure_scope(&failures);
+            let has = |text: &&str| scope.is_some_and(|scope| scope.contains(&asked(text).unwrap()));
+            assert!(about.iter().all(has), "{failures:?}: {scope:?}");
+            assert!(!others.iter().any(has), "{failures:?}: {scope:?}");
+            assert_eq!(scope.is_none(), about.is_empty(), "{failures:?}: {scope:?}");
+        }
+    }
+
+    #[test]
+    fn two_scopes_together_are_about_what_they_share() {
+        let of = |text: &str| find_failure_scope(&[asked(text)]).unwrap();
+        assert_eq!(of("x /a").generalize(of("y /b")), None);
+        let client = of("x /a").generalize(of("x /b")).unwrap();
+        assert!(client.contains(&asked("x /c").unwrap()) && !client.contains(&asked("y /a").unwrap()));
+        let path = of("x /a?1").generalize(of("y /a?2")).unwrap();
+        assert!(path.contains(&asked("z /a").unwrap()) && !path.contains(&asked("x /b").unwrap()));
+    }
+}

@@ -1,0 +1,445 @@
+//! Protects an edge from the failures of one origin: combines its breakers, retry budget, latency
+//! and health. Shared by all cores, and not used for hits.
+//!
+//! The parts have neither a clock nor random numbers; this module provides both. It holds their
+//! locks only briefly, never across an await, and logs their transitions.
+
+use std::hash::{BuildHasher as _, Hash};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use foldhash::quality::RandomState;
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use tracing::{info, warn};
+use meridian_config::edge::Upstream as Config;
+use meridian_config::edge::resilience::FirstByte;
+use meridian_control_client::liveness::Liveness;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::sys::meter::Meter;
+
+use crate::resilience::backoff;
+use crate::resilience::failure_scope::CallKey;
+use crate::resilience::breaker::{self, Transition, ForcedState, CallResult, BreakerPhase, TransitionReason, BreakerSnapshot};
+use crate::resilience::breaker_set::{BreakerSet, CallPermit};
+use crate::resilience::budget::{self, RetryBudget};
+use crate::resilience::gradient::GradientLimiter;
+use crate::resilience::health::{self, HealthTracker, HealthSignal};
+use crate::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
+
+#[derive(Debug)]
+pub struct UpstreamGuard {
+    name: String,
+    pub retry: RetryPolicy,
+    has_breaker: Option<bool>,
+    failure_statuses: Vec<u16>,
+    slow_call: Duration,
+    first_byte: FirstByteTimeout,
+    breakers: Mutex<BreakerSet>,
+    /// Hashes URLs and clients.
+    hasher: RandomState,
+    budget: Mutex<RetryBudget>,
+    latency: Mutex<LatencyHistogram>,
+    health: Mutex<HealthTracker>,
+    /// Set for a shield.
+    pub liveness: Option<Liveness>,
+    gradient: Option<Mutex<GradientLimiter>>,
+    pub counters: Arc<GuardCounters>,
+}
+
+/// The limits of retries.
+#[derive(Debug)]
+pub struct RetryPolicy {
+    /// `None`: depends on the site.
+    pub enabled: Option<bool>,
+    pub(crate) retries: u32,
+    pub(crate) statuses: Vec<u16>,
+    pub(crate) timeouts: bool,
+    pub(crate) backoff: backoff::BackoffSettings,
+}
+
+impl RetryPolicy {
+    /// The delay before the retry number `retries`; `None`: the origin requests a delay that is too
+    /// long.
+    pub fn delay(
+        &self,
+        retries: u32,
+        headers: Option<&HeaderMap>,
+        wall: SystemTime,
+    ) -> Option<Duration> {
+        let requested = headers.and_then(|headers| backoff::parse_retry_after(headers, wall));
+        backoff::compute_delay(&self.backoff, retries, requested, random_unit())
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum FirstByteTimeout {
+    Fixed(Duration),
+    Adaptive(AdaptiveTimeout),
+}
+
+#[derive(Debug, Default)]
+pub struct GuardCounters {
+    /// Requests, without retries.
+    pub requests: AtomicU64,
+    /// Retried requests.
+    pub retried: AtomicU64,
+    /// Retries that the budget denied.
+    pub retries_denied: AtomicU64,
+    /// Requests sent again over a new connection, because a reused one had closed.
+    pub replayed: AtomicU64,
+    /// Requests that the breaker rejected.
+    pub rejected: AtomicU64,
+    pub checks_failed: AtomicU64,
+    /// Transitions of the breaker, in the order of [`TransitionReason::ALL`].
+    pub changes: [AtomicU64; TransitionReason::ALL.len()],
+}
+
+/// A random number in `0.0..1.0`.
+fn random_unit() -> f64 {
+    rand::random()
+}
+
+impl UpstreamGuard {
+    /// For a shield (`liveness`), every response is a success: errors and delays are caused by the
+    /// origin behind it, which the shield itself handles. Otherwise an overloaded origin would look
+    /// like a dead shield, and every edge would send its requests to that origin directly.
+    ///
+    /// Carries over the counters of `previous`, and a breaker state that an operator has forced.
+    pub(crate) fn new(
+        name: &str,
+        config: &Config,
+        liveness: Option<Liveness>,
+        now: Instant,
+        previous: Option<&Self>,
+    ) -> Arc<Self> {
+        let (retry, breaker, health) = (&config.retry, &config.breaker, &config.health);
+        let is_shield = liveness.is_some();
+        let unless_shield = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
+        let budget = budget::BudgetSettings {
+            share: retry.budget_share.get(),
+            floor: retry.budget_floor,
+            window: retry.budget_window.get(),
+        };
+        let adaptive = &config.adaptive;
+        let first_byte = match config.first_byte() {
+            FirstByte::Fixed(time) => FirstByteTimeout::Fixed(time.get()),
+            FirstByte::Adaptive => FirstByteTimeout::Adaptive(AdaptiveTimeout {
+                quantile: adaptive.quantile.get(),
+                factor: adaptive.factor,
+                floor: adaptive.floor.get(),
+                ceiling: adaptive.ceiling.get(),
+                min_samples: f64::from(adaptive.min_samples.get()),
+            }),
+        };
+        let max = config.max_requests.get();
+        let mut breakers = BreakerSet::new(breaker_settings(breaker), now);
+        if let Some(forced) = previous.map(|previous| previous.breakers.lock().forced()) {
+            breakers.force(forced, now);
+        }
+        Arc::new(Self {
+            name: name.to_owned(),
+            retry: RetryPolicy {
+                enabled: retry.enabled,
+                retries: retry.retries,
+                statuses: unless_shield(&retry.statuses),
+                timeouts: retry.timeouts,
+                backoff: backoff::BackoffSettings { base: retry.pause.get(), max: retry.pause_max.get() },
+            },
+            has_breaker: breaker.enabled,
+            failure_statuses: unless_shield(&breaker.statuses),
+            slow_call: if is_shield { Duration::MAX } else { breaker.slow_call.get() },
+            first_byte,
+            breakers: Mutex::new(breakers),
+            hasher: RandomState::default(),
+            budget: Mutex::new(RetryBudget::new(budget, now)),
+            latency: Mutex::new(LatencyHistogram::new(adaptive.half_life.get(), now)),
+            health: Mutex::new(HealthTracker::new(health::HealthSettings {
+                unhealthy_after: health.unhealthy_after.get(),
+                healthy_after: health.healthy_after.get(),
+                passive_failures: health.passive_failures,
+                ejection: health.ejection.get(),
+                is_checked: health.path.is_some(),
+            })),
+            liveness,
+            gradient: config.adaptive_limit.then(|| Mutex::new(GradientLimiter::new(max))),
+            counters: previous.map(|previous| Arc::clone(&previous.counters)).unwrap_or_default(),
+        })
+    }
+
+    /// The properties by which breakers distinguish calls.
+    pub fn call_key(&self, client: impl Hash, target: &str) -> CallKey {
+        let path = target.split('?').next().unwrap_or_default();
+        let hash = |hash: &str| self.hasher.hash_one(hash);
+        CallKey { client: self.hasher.hash_one(client), path: hash(path), url: hash(target) }
+    }
+
+    /// Admits or rejects a call. `is_resilient`: the site's setting for breakers; `is_timed`: the
+    /// duration depends only on the origin.
+    ///
+    /// # Errors
+    /// If the breaker rejects it. The caller counts that.
+    pub fn admit(
+        self: &Arc<Self>,
+        key: CallKey,
+        is_resilient: bool,
+        is_timed: bool,
+        now: Instant,
+    ) -> Result<UpstreamCall, FetchError> {
+        let mut breakers = self.breakers.lock();
+        // A state forced by an operator applies to every site.
+        if !self.has_breaker(is_resilient) && breakers.forced() == ForcedState::Auto {
+            drop(breakers);
+            return Ok(UpstreamCall::new(self, key, None));
+        }
+        let changes = breakers.tick(now, random_unit());
+        let admitted = breakers.admit(key, is_timed, now, random_unit());
+        drop(breakers);
+        self.log_transitions(changes);
+        match admitted {
+            Ok(permit) => Ok(UpstreamCall::new(self, key, Some(permit))),
+            Err(rejection) => {
+                let (upstream, retry_after) = (self.name.clone(), rejection.retry_after);
+                Err(FetchError::DestinationUnavailable { upstream, retry_after })
+            }
+        }
+    }
+
+    /// A call whose result affects neither breaker nor health.
+    pub fn admit_unreported(self: &Arc<Self>, key: CallKey) -> UpstreamCall {
+        let mut call = UpstreamCall::new(self, key, None);
+        call.ended = true;
+        call
+    }
+
+    /// Whether the breaker applies to the calls of a site; `is_resilient`: the site's setting.
+    pub fn has_breaker(&self, is_resilient: bool) -> bool {
+        self.has_breaker.unwrap_or(is_resilient)
+    }
+
+    /// Applies a state forced by an operator.
+    pub fn force(&self, forced: ForcedState, now: Instant) {
+        let change = self.breakers.lock().force(forced, now);
+        self.log_transitions(change);
+    }
+
+    /// Applies transitions that depend only on time.
+    pub fn tick(&self, now: Instant) {
+        let changes = self.breakers.lock().tick(now, random_unit());
+        self.log_transitions(changes);
+    }
+
+    /// The state of its breakers.
+    pub fn breaker(&self, now: Instant) -> BreakerSnapshot {
+        self.breakers.lock().snapshot(now)
+    }
+
+    fn log_transitions(&self, changes: impl IntoIterator<Item = Transition>) {
+        changes.into_iter().for_each(|change| self.log_transition(change));
+    }
+
+    fn log_transition(&self, Transition { from, to, reason }: Transition) {
+        let count = TransitionReason::ALL.iter().zip(&self.counters.changes).find(|(candidate, _)| **candidate == reason);
+        if let Some((_, count)) = count {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+        let (origin, from, reason) = (&self.name, from.as_str(), reason.as_str());
+        match to {
+            BreakerPhase::Open => {
+                warn!(target: "event", origin, from, to = to.as_str(), reason, "breaker state changed");
+            }
+            BreakerPhase::Closed | BreakerPhase::RampingUp | BreakerPhase::HalfOpen => {
+                info!(target: "event", origin, from, to = to.as_str(), reason, "breaker state changed");
+            }
+        }
+    }
+
+    /// Records a new request.
+    pub fn record_request(&self, meter: Meter, now: Instant) {
+        meter.increment(&self.counters.requests);
+        self.budget.lock().deposit(now);
+    }
+
+    /// Whether the budget grants a retry.
+    pub fn try_spend_retry(&self, meter: Meter, now: Instant) -> bool {
+        let granted = self.budget.lock().try_withdraw(now);
+        let counters = &self.counters;
+        let counter = if granted { &counters.retried } else { &counters.retries_denied };
+        meter.increment(counter);
+        granted
+    }
+
+    /// The current timeout for a response head.
+    pub fn first_byte_timeout(&self, now: Instant) -> Duration {
+        match &self.first_byte {
+            FirstByteTimeout::Fixed(time) => *time,
+            FirstByteTimeout::Adaptive(adaptive) => adaptive.deadline(&self.latency.lock(), now),
+        }
+    }
+
+    /// A quantile of the measured latencies.
+    pub fn latency(&self, quantile: f64) -> Option<Duration> {
+        self.latency.lock().quantile(quantile)
+    }
+
+    pub fn is_up(&self, now: Instant) -> bool {
+        self.health.lock().is_up(now) && !self.is_hung()
+    }
+
+    pub fn is_hung(&self) -> bool {
+        self.liveness.as_ref().is_some_and(Liveness::is_hung)
+    }
+
+    pub fn slow_call_threshold(&self) -> Duration {
+        self.slow_call
+    }
+
+    /// Records the result of a health check or call.
+    pub(crate) fn record_health(&self, signal: HealthSignal, now: Instant) {
+        if signal == HealthSignal::CheckFailed {
+            self.counters.checks_failed.fetch_add(1, Ordering::Relaxed);
+        }
+        let changed = self.health.lock().record(signal, now);
+        self.log_health_change(changed);
+    }
+
+    /// Logs a change of health.
+    fn log_health_change(&self, changed: Option<bool>) {
+        let origin = &self.name;
+        match changed {
+            Some(true) => info!(target: "event", origin, "origin healthy again"),
+            Some(false) => warn!(target: "event", origin, "origin unhealthy; it is used last"),
+            None => {}
+        }
+    }
+
+    /// The limit of concurrent requests that the latency suggests, if it is adaptive.
+    pub fn update_adaptive_limit(&self, elapsed: Duration, in_flight: u32) -> Option<u32> {
+        self.gradient.as_ref().map(|gradient| gradient.lock().add_sample(elapsed, in_flight))
+    }
+}
+
+fn breaker_settings(config: &meridian_config::edge::resilience::Breaker) -> breaker::BreakerSettings {
+    breaker::BreakerSettings {
+        consecutive_failures: config.consecutive_failures,
+        window: config.window.get(),
+        min_calls: config.min_calls.get(),
+        failure_share: config.failure_share.get(),
+        slow_share: config.slow_share.get(),
+        cool_down: config.cool_down.get(),
+        cool_down_max: config.cool_down_max.get(),
+        probes: config.probes.get(),
+        probe_timeout: config.probe_timeout.get(),
+        ramp_up: config.ramp_up.get(),
+    }
+}
+
+/// An admitted call. Dropping it without a report has no effect: its client has left.
+#[derive(Debug)]
+pub struct UpstreamCall {
+    guard: Arc<UpstreamGuard>,
+    key: CallKey,
+    permit: Option<CallPermit>,
+    /// The connection succeeded, so a failure is attributed to the request.
+    is_connected: bool,
+    /// The body has started to arrive.
+    has_started: bool,
+    ended: bool,
+}
+
+impl UpstreamCall {
+    fn new(guard: &Arc<UpstreamGuard>, key: CallKey, permit: Option<CallPermit>) -> Self {
+        let guard = Arc::clone(guard);
+        Self { guard, key, permit, is_connected: true, has_started: false, ended: false }
+    }
+
+    /// Reports that the call is already too slow.
+    pub(crate) fn report_slow(&mut self, now: Instant) {
+        self.report(CallResult::Slow, now);
+    }
+
+    /// Reports a response with this status after `elapsed`, if that was measured. `Some`: the body
+    /// must still be reported.
+    pub fn report_response(
+        mut self,
+        status: StatusCode,
+        elapsed: Option<Duration>,
+        now: Instant,
+    ) -> Option<Self> {
+        if self.ended {
+            return None;
+        }
+        if let Some(elapsed) = elapsed {
+            self.guard.latency.lock().record(elapsed, now);
+        }
+        if self.guard.failure_statuses.contains(&status.as_u16()) {
+            self.report_failure(now);
+            return None;
+        }
+        if elapsed.is_some_and(|elapsed| elapsed >= self.guard.slow_call) {
+            self.report(CallResult::Slow, now);
+        }
+        Some(self)
+    }
+
+    /// Reports a part of the body that is not the last.
+    pub(crate) fn report_progress(&mut self, now: Instant) {
+        if !self.has_started {
+            self.has_started = true;
+            self.report(CallResult::Started, now);
+        }
+    }
+
+    /// Reports a complete response.
+    pub(crate) fn report_success(mut self, now: Instant) {
+        self.guard.record_health(HealthSignal::CallSucceeded, now);
+        self.ended = true;
+        self.report(CallResult::Success, now);
+    }
+
+    /// Reports an invalid or incomplete response.
+    pub(crate) fn report_failure(mut self, now: Instant) {
+        let path = self.is_connected.then_some(self.key.path);
+        let changed = self.guard.health.lock().record_failure(path, now);
+        self.guard.log_health_change(changed);
+        self.ended = true;
+        self.report(CallResult::Failure, now);
+    }
+
+    /// Reports an end without a response.
+    pub fn report_error(mut self, error: &FetchError, now: Instant) {
+        if self.ended
+            || error.is_client_error()
+            || matches!(error, FetchError::ConnectionLimitReached { .. })
+        {
+            return; // not the origin's fault
+        }
+        if let FetchError::HttpResponseTimeout { limit, .. } = error {
+            // Adds the timeout as a sample. Otherwise an adaptive deadline would never learn that
+            // the origin became slower.
+            self.guard.latency.lock().record(*limit, now);
+        }
+        self.is_connected = !error.is_connect_error();
+        self.report_failure(now);
+    }
+
+    fn report(&mut self, outcome: CallResult, now: Instant) {
+        let Some(permit) = &mut self.permit else { return };
+        let mut breakers = self.guard.breakers.lock();
+        let change = breakers.report(permit, outcome, self.is_connected, now, random_unit());
+        drop(breakers);
+        self.guard.log_transitions(change);
+    }
+}
+
+impl Drop for UpstreamCall {
+    fn drop(&mut self) {
+        if !self.ended
+            && let Some(permit) = &self.permit
+        {
+            // Frees its probe slot immediately, without waiting for the probe timeout.
+            self.guard.breakers.lock().abandon(permit);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! A private S3 bucket as an origin: which requests it gets, and with which key.
+//!
+//! [`object_path`] paths · [`signature`] Signature Version 4 · [`response`] what clients see ·
+//! [`fetch`] the exchange
+//!
+//! # Invariants
+//! - The edge signs for every client, so no client chooses the operation: a bucket only gets GET and
+//!   HEAD for an object below its prefix, without a query or a body.
+//! - The key comes from the configuration, never from the environment or a metadata service.
+
+pub mod fetch;
+pub mod object_path;
+mod response;
+mod signature;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use arc_swap::ArcSwap;
+use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use parking_lot::Mutex;
+use tracing::{error, info};
+use meridian_config::edge::s3::{BucketStyle, MAX_OBJECT_NAME, S3};
+use meridian_edge_access::target::split_query;
+use meridian_edge_semantics::cdn_loop::CDN_LOOP;
+use meridian_edge_base::error::{FetchError, RunError};
+use meridian_edge_base::message::request_body::RequestBody;
+
+use crate::request_headers::RequestHeaderLines;
+use crate::request::OriginRequest;
+use crate::s3::object_path::{decode_path, encode_name};
+use crate::s3::signature::Signer;
+
+/// The request headers that a bucket gets, apart from those of `request_set`.
+static FORWARDED_HEADERS: [HeaderName; 7] = [
+    header::RANGE,
+    header::IF_RANGE,
+    header::IF_MATCH,
+    header::IF_NONE_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_UNMODIFIED_SINCE,
+    CDN_LOOP,
+];
+
+pub struct Bucket {
+    config: S3,
+    /// The path of the bucket at its server, with a slash at the end.
+    root: String,
+    directory: String,
+    signer: ArcSwap<Signer>,
+    /// Why the key file is not in use, so that it is logged once.
+    problem: Mutex<Option<String>>,
+}
+
+impl Bucket {
+    /// `base_path` is the path of the endpoint URL. Reads the key file.
+    pub(super) fn open(origin: &str, config: &S3, base_path: &str) -> Result<Self, RunError> {
+        let key = config
+            .read_key()
+            .map_err(|reason| RunError::BucketKey { origin: origin.to_owned(), why: reason })?;
+        let root = match config.style {
+            BucketStyle::Path => {
+                format!("{base_path}/{}/", config.bucket.as_deref().unwrap_or_default())
+            }
+            BucketStyle::Host => format!("{base_path}/"),
+        };
+        Ok(Self {
+            config: config.clone(),
+            root,
+            directory: config.directory(),
+            signer: ArcSwap::from_pointee(Signer::new(key, &config.region)),
+            problem: Mutex::default(),
+        })
+    }
+
+    /// Uses a changed key file, once it is valid. Blocks.
+    pub(super) fn reload_key(&self, origin: &str) {
+        if self.config.key_file.is_none() {
+            return;
+        }
+        let key = self.config.read_key();
+        let before = std::mem::replace(&mut *self.problem.lock(), key.as_ref().err().cloned());
+        match key {
+            Ok(key) if key != self.signer.load().key => {
+                self.signer.store(Arc::new(Signer::new(key, &self.config.region)));
+                info!(target: "event", origin, "s3.key_file reloaded");
+            }
+            Err(problem) if before.as_ref() != Some(&problem) => {
+                error!(target: "event", origin, problem, "s3.key_file not reloaded; keeping the old key");
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    /// The encoded path of the object that a request reads, or the status for a request that reads none.
+    fn find_object(&self, method: &Method, target: &str) -> Result<String, StatusCode> {
+        if *method != Method::GET && *method != Method::HEAD {
+            return Err(StatusCode::METHOD_NOT_ALLOWED);
+        }
+        let path = decode_path(split_query(target).0).ok_or(StatusCode::BAD_REQUEST)?;
+        let mut name =
+            self.directory.clone() + path.strip_prefix('/').ok_or(StatusCode::BAD_REQUEST)?;
+        if path.ends_with('/') {
+            name += self.config.index.as_deref().ok_or(StatusCode::NOT_FOUND)?;
+        }
+        if name.len() > MAX_OBJECT_NAME {
+            return Err(StatusCode::NOT_FOUND);
+        }
+        Ok(format!("{}{}", self.root, encode_name(&name)))
+    }
+
+    /// The encoded name of the index object, which is appended to paths that end with a slash.
+    pub fn encode_index(&self) -> Option<String> {
+        Some(encode_name(self.config.index.as_deref()?).to_string())
+    }
+
+    /// The edge's own response, if the request reads no object.
+    pub fn reject_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
+        let status = self.find_object(method, target).err()?;
+        let mut response = Response::new(());
+        *response.status_mut() = status;
+        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        if status == StatusCode::METHOD_NOT_ALLOWED {
+            response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+        }
+        Some(response)
+    }
+
+    /// The signed request for the object at the client's path in `request`.
+    pub(super) fn sign_request(
+        &self,
+        host: &HeaderValue,
+        now: SystemTime,
+        request: &OriginRequest<'_>,
+    ) -> Result<OriginRequest<'static>, FetchError> {
+        let invalid =
+            || FetchError::HttpRequestError { reason: "it names no object of the bucket" };
+        let target =
+            self.find_object(&request.method, &request.target).map_err(|_status| invalid())?;
+        let (method, mut headers) = (request.method.clone(), request.headers.clone());
+        headers.set(&header::HOST, host);
+        let signed = self.signer.load().sign(&method, &target, &mut headers, now);
+        signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
+        Ok(OriginRequest {
+            method,
+            target: target.into(),
+            headers,
+            body: RequestBody::Empty,
+            pin: None,
+        })
+    }
+}
+
+/// Removes the headers that a client must not send to a bucket.
+pub fn filter_request_headers(headers: &mut RequestHeaderLines) {
+    headers.retain(|name| FORWARDED_HEADERS.iter().any(|forwarded| forwarded.as_str() == name));
+}

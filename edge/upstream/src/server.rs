@@ -1,0 +1,399 @@
+//! An origin or shield as this edge sees it: its address, connections and limits.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use http::{HeaderName, HeaderValue};
+use tracing::{info, warn};
+use meridian_config::edge::origin_tls::Scheme;
+use meridian_config::edge::resilience::Health;
+use meridian_config::edge::s3::BucketStyle;
+use meridian_config::edge::shield::Shield;
+use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
+use meridian_config::origin_url::Transport;
+use meridian_config::units::{Address, NodeName};
+use meridian_edge_http::http1::limits::HeadLimits;
+use meridian_edge_http::http1::pool::Pools;
+use meridian_control_node::identity::Identity;
+use meridian_control_client::liveness::{Liveness, ProbeTarget};
+use meridian_edge_base::error::{FetchError, RunError};
+use meridian_edge_base::message::host::without_port;
+use meridian_edge_base::message::min_rate::MinRate;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::sys::clock::SharedClock;
+
+use crate::http2::pool::Http2Pool;
+use crate::networks::AllowedNetworks;
+use crate::origin_tls::OriginTls;
+use crate::shield_protocol::TIMEOUT_HEADER;
+use crate::pinned::PinnedConnections;
+use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
+use crate::resilience::deadline::Deadline;
+use crate::resilience::guard::UpstreamGuard;
+use crate::resilience::silence::SilenceDetector;
+use crate::s3::Bucket;
+
+/// An origin server.
+pub struct Upstream {
+    pub name: String,
+    /// Another edge of this CDN, which is used instead of an origin.
+    pub is_shield: bool,
+    /// `host:port`, or the path of a Unix socket.
+    pub address: String,
+    pub(crate) is_unix: bool,
+    /// The prefix of the paths of all requests; may be empty.
+    pub base_path: String,
+    /// Set if it is a private bucket.
+    pub bucket: Option<Bucket>,
+    /// Its load balancing weight among the origins of a site.
+    pub weight: u16,
+    /// The networks that it may be in, if the control plane has defined it.
+    pub allowed: Option<AllowedNetworks>,
+    /// The `Host` in requests to it.
+    pub authority: HeaderValue,
+    /// TLS settings of its connections; `None`: plaintext.
+    pub tls: Option<OriginTls>,
+    /// The scheme reported to it for all clients, whichever they use.
+    pub client_scheme: Option<&'static str>,
+    /// The certificate that this edge presents to a shield; `None`: this is an origin.
+    pub(crate) certificate: Option<Identity>,
+    pub limits: UpstreamLimits,
+    pub bulkhead: Arc<Bulkhead>,
+    pub guard: Arc<UpstreamGuard>,
+    pub silence: SilenceDetector,
+    /// The configuration of its health checks, if any.
+    pub health_check: Health,
+    /// The request header that carries the response timeout.
+    pub(crate) deadline_header: Option<HeaderName>,
+    pub(crate) pools: Pools<RequestBody>,
+    pub pinned: PinnedConnections,
+    /// Set if it may negotiate HTTP/2, or uses h2c.
+    pub(crate) http2: Option<Http2Pool>,
+    /// Max size of a request body that is buffered for retries.
+    pub retry_buffer: u64,
+    /// Whether requests that cannot be repeated use idle connections, too.
+    pub(crate) always_reuse: bool,
+    pub counters: Arc<UpstreamCounters>,
+    pub(crate) clock: SharedClock,
+    /// Whether the last exchange failed, so that only changes are logged.
+    failing: AtomicBool,
+}
+
+impl fmt::Debug for Upstream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Upstream").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Timeouts and size limits of an exchange.
+#[derive(Debug, Clone, Copy)]
+pub struct UpstreamLimits {
+    pub(crate) connect: Duration,
+    pub queue: Duration,
+    pub between_bytes: Duration,
+    /// Replaces `between_bytes` for a streaming response.
+    pub between_events: Duration,
+    pub total: Duration,
+    pub(crate) head: HeadLimits,
+    /// The minimum transfer rate of bodies.
+    pub(crate) min_rate: MinRate,
+}
+
+impl UpstreamLimits {
+    fn from_config(config: &UpstreamConfig) -> Self {
+        Self {
+            connect: config.connect_timeout.get(),
+            queue: config.queue_timeout.get(),
+            between_bytes: config.between_bytes_timeout.get(),
+            between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
+            total: config.effective_total_timeout().get(),
+            head: HeadLimits {
+                headers: usize::from(config.max_headers.get()),
+                bytes: config.max_header_size.to_usize(),
+            },
+            min_rate: MinRate { bytes: config.min_rate.get(), grace: config.rate_grace.get() },
+        }
+    }
+}
+
+/// Counters of requests and their results.
+#[derive(Debug, Default)]
+pub struct UpstreamCounters {
+    pub requests: AtomicU64,
+    pub body_bytes: AtomicU64,
+    pub connections: AtomicU64,
+    /// In the order of [`FetchError::TOKENS`].
+    pub errors: [AtomicU64; FetchError::TOKENS.len()],
+}
+
+impl UpstreamCounters {
+    pub fn count_error(&self, error: &FetchError) {
+        let token = error.token();
+        let entry = FetchError::TOKENS.iter().zip(&self.errors).find(|(name, _)| **name == token);
+        if let Some((_, count)) = entry {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The upstreams of the previous configuration.
+#[derive(Clone, Copy)]
+pub struct PreviousUpstreams<'a> {
+    pub config: &'a EdgeConfig,
+    pub upstreams: &'a [Arc<Upstream>],
+}
+
+type ByName<'a> = HashMap<&'a str, (&'a UpstreamConfig, &'a Arc<Upstream>)>;
+
+impl<'a> PreviousUpstreams<'a> {
+    fn index_by_name(self) -> ByName<'a> {
+        // `Upstream::build_all` keeps the order of the configuration.
+        let pairs = self.config.origin.iter().zip(self.upstreams);
+        pairs.map(|pair| (pair.1.name.as_str(), pair)).collect()
+    }
+
+    /// The upstream with the name of `origin`, and whether it can be reused unchanged.
+    fn find(
+        self,
+        by_name: &ByName<'a>,
+        origin: &UpstreamConfig,
+        config: &EdgeConfig,
+    ) -> Option<(&'a Arc<Upstream>, bool)> {
+        let &(before, existing) = by_name.get(origin.name.as_str())?;
+        let address = |config: &EdgeConfig| config.peers.get(&origin.name).cloned();
+        let is_same = before == origin
+            && address(self.config) == address(config)
+            && self.config.shield == config.shield;
+        Some((existing, is_same))
+    }
+}
+
+impl Upstream {
+    /// Builds the origins and shields of an edge. An upstream in `previous` is reused if its
+    /// configuration is unchanged; otherwise only its counters are.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn build_all(
+        config: &EdgeConfig,
+        certificate: &Identity,
+        cores: usize,
+        clock: &SharedClock,
+        previous: Option<PreviousUpstreams<'_>>,
+    ) -> Result<Vec<Arc<Self>>, RunError> {
+        let previous = previous.map(|previous| (previous, previous.index_by_name()));
+        let new = |origin: &UpstreamConfig| match previous
+            .as_ref()
+            .and_then(|(previous, by_name)| previous.find(by_name, origin, config))
+        {
+            Some((existing, true)) => Ok(Arc::clone(existing)),
+            existing => {
+                let existing = existing.map(|(existing, _)| &**existing);
+                let address = config.peers.get(&origin.name);
+                let liveness = address.and_then(|address| {
+                    watch_shield(config.shield.as_ref(), &origin.name, address, certificate)
+                });
+                let shield = liveness.map(|liveness| (liveness, certificate));
+                Self::new(origin.name.as_str(), origin, address, shield, cores, clock, existing)
+                    .map(Arc::new)
+            }
+        };
+        config.origin.iter().map(new).collect()
+    }
+
+    /// Builds the origin that `site` defines as `name`.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn for_site(
+        site: &str,
+        name: &str,
+        config: &UpstreamConfig,
+        allowed: Option<AllowedNetworks>,
+        cores: usize,
+        clock: &SharedClock,
+        existing: Option<&Self>,
+    ) -> Result<Arc<Self>, RunError> {
+        let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
+        Ok(Arc::new(Self { allowed, ..Self::new(&name, config, None, None, cores, clock, existing)? }))
+    }
+
+    /// Whether a site defines it. No origin name in the edge's file has a slash.
+    pub fn is_site_defined(&self) -> bool {
+        self.name.contains('/')
+    }
+
+    /// Whether both are known to be the same server.
+    pub fn is_same_server(&self, other: &Self) -> bool {
+        let fold = |address: &str| address.replace("localhost:", "127.0.0.1:");
+        let name = |upstream: &Self| {
+            fold(upstream.authority.to_str().ok().filter(|_| !upstream.is_unix).unwrap_or(&upstream.address))
+        };
+        fold(&self.address) == fold(&other.address) || name(self) == name(other)
+    }
+
+    /// Carries over the counters of `existing`, and a breaker state that an operator has forced.
+    ///
+    /// # Errors
+    /// If `[peers]` does not contain its name, its authority is not a valid header value, or a file
+    /// of `[origin.tls]` cannot be used.
+    fn new(
+        name: &str,
+        config: &UpstreamConfig,
+        peer: Option<&Address>,
+        shield: Option<(Liveness, &Identity)>,
+        cores: usize,
+        clock: &SharedClock,
+        existing: Option<&Self>,
+    ) -> Result<Self, RunError> {
+        let config_error =
+            |rule| RunError::Config { key: "origin.name".to_owned(), value: name.to_owned(), rule };
+        let config = &config.clone().with_url_defaults();
+        let url = config.url.as_ref();
+        let address = url.map(|url| url.address.as_str()).or(peer.map(Address::as_str));
+        let address = address.ok_or_else(|| config_error("must be a name in [peers]"))?;
+        let is_unix = url.is_some_and(|url| url.transport == Transport::Unix);
+        let base_path = url.map_or("", |url| &url.base_path);
+        let bucket = config.s3.as_ref().map(|s3| Bucket::open(name, s3, base_path)).transpose()?;
+        let authority = &*format_authority(config, if is_unix { "localhost" } else { address });
+        let host = without_port(authority).unwrap_or(authority);
+        let tls = config.enabled_tls().map(|tls| OriginTls::open(name, tls, host));
+        let tls = tls.transpose()?;
+        // Browsers omit the default port, and applications compare `Host` with their own name.
+        let default_port = tls.as_ref().map_or("", |_| ":443");
+        let authority = authority.strip_suffix(default_port).unwrap_or(authority);
+        let (liveness, certificate) = shield.unzip();
+        let is_shield = liveness.is_some();
+        let deadline_header = config.deadline_header.as_ref().filter(|_| !is_shield);
+        let invalid = |_| config_error("its deadline_header is not a valid header name");
+        let deadline_header =
+            deadline_header.map(HeaderName::try_from).transpose().map_err(invalid)?;
+        Ok(Self {
+            name: name.to_owned(),
+            is_shield,
+            address: address.to_owned(),
+            is_unix,
+            base_path: if bucket.is_some() { "" } else { base_path }.to_owned(),
+            bucket,
+            weight: config.weight.map_or(1, u16::from),
+            allowed: None,
+            authority: HeaderValue::from_str(authority)
+                .map_err(|_invalid| config_error("its authority is not a valid Host"))?,
+            tls,
+            certificate: certificate.cloned(),
+            client_scheme: config.enabled_tls().and_then(|tls| tls.client_scheme).map(Scheme::token),
+            limits: UpstreamLimits::from_config(config),
+            bulkhead: Bulkhead::new(BulkheadLimits::from_config(config)),
+            guard: UpstreamGuard::new(
+                name,
+                config,
+                liveness,
+                clock.mono(),
+                existing.map(|existing| &*existing.guard),
+            ),
+            silence: SilenceDetector::new(clock.mono()),
+            health_check: config.health.clone(),
+            deadline_header: deadline_header.or(is_shield.then_some(TIMEOUT_HEADER)),
+            pools: Pools::new(cores, config.max_idle.get(), config.idle_timeout.get()),
+            pinned: PinnedConnections::new(config.max_requests.get(), config.idle_timeout.get()),
+            http2: build_http2_pool(config, cores),
+            retry_buffer: config.retry_buffer.get(),
+            always_reuse: config.always_reuse,
+            counters: existing.map(|existing| Arc::clone(&existing.counters)).unwrap_or_default(),
+            clock: Arc::clone(clock),
+            failing: AtomicBool::new(false),
+        })
+    }
+
+    /// The deadline and the timeout for the response headers. A gRPC server sends them with its first message.
+    pub(crate) fn response_timeouts(
+        &self,
+        deadline: Deadline,
+        is_grpc_call: bool,
+        now: Instant,
+    ) -> (Deadline, Duration) {
+        let first_byte = self.guard.first_byte_timeout(now);
+        let grpc_timeout = self.limits.between_events.max(first_byte);
+        if is_grpc_call { (Deadline::after(now, grpc_timeout), grpc_timeout) } else { (deadline, first_byte) }
+    }
+
+    /// Closes connections that were idle for too long.
+    pub fn close_idle(&self, now: Instant) {
+        self.pools.reap(now);
+        self.pinned.close_idle(now);
+        if let Some(http2) = &self.http2 {
+            http2.close_idle(now);
+        }
+    }
+
+    /// Reloads changed files of `[origin.tls]` for new connections, and drains the HTTP/2
+    /// connections. `now` is since the Unix epoch. Reads files.
+    pub fn reload_files(&self, now: Duration) {
+        self.bucket.iter().for_each(|bucket| bucket.reload_key(&self.name));
+        let is_new = self.tls.as_ref().is_some_and(|tls| tls.reload(now));
+        if let Some(http2) = self.http2.as_ref().filter(|_| is_new) {
+            http2.drain();
+        }
+    }
+
+    /// The number of idle connections.
+    pub fn idle_count(&self) -> usize {
+        self.pools.idle_count() + self.http2.as_ref().map_or(0, Http2Pool::idle_count)
+    }
+
+    /// Records a new connection.
+    pub(crate) fn count_connection(&self) {
+        self.counters.connections.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records a failed exchange.
+    pub fn record_failure(&self, error: &FetchError) {
+        self.counters.count_error(error);
+        if !error.is_client_error() && !self.failing.swap(true, Ordering::Relaxed) {
+            warn!(target: "event", origin = self.name, %error, "origin requests started to fail");
+        }
+    }
+
+    /// Records a successful exchange.
+    pub(crate) fn record_success(&self) {
+        if self.failing.load(Ordering::Relaxed) && self.failing.swap(false, Ordering::Relaxed) {
+            info!(target: "event", origin = self.name, "origin requests succeed again");
+        }
+    }
+}
+
+/// The `Host` for the server at `address`.
+fn format_authority(config: &UpstreamConfig, address: &str) -> String {
+    let is_http_url = config.url.is_some() && config.enabled_tls().is_none();
+    let default = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
+    let server = config.authority.as_ref().map_or(default, Address::as_str);
+    let s3 = config.s3.as_ref().filter(|s3| s3.style == BucketStyle::Host);
+    s3.and_then(|s3| s3.bucket.as_ref())
+        .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))
+}
+
+/// The liveness of the upstream `name`, if it is a shield.
+fn watch_shield(
+    shields: Option<&Shield>,
+    name: &NodeName,
+    address: &Address,
+    identity: &Identity,
+) -> Option<Liveness> {
+    let shields = shields.filter(|shields| shields.nodes.contains(name))?;
+    Some(Liveness::new(ProbeTarget {
+        name: name.to_string(),
+        address: address.to_string(),
+        identity: identity.clone(),
+        probe_timeout: shields.probe_timeout.get(),
+        is_marked_unhealthy: Box::new(|| false), // edges do not receive the health of other edges
+    }))
+}
+
+/// The pool for an origin that may use HTTP/2.
+fn build_http2_pool(config: &UpstreamConfig, cores: usize) -> Option<Http2Pool> {
+    let has_http2 = config.h2c || config.enabled_tls().is_some_and(|tls| tls.http2);
+    has_http2.then(|| Http2Pool::new(cores, config.max_idle.get(), config.idle_timeout.get()))
+}

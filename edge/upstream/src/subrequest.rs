@@ -1,0 +1,64 @@
+//! A request of the edge itself, with a small response that is not cached.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use http_body_util::{BodyExt, Limited};
+use tokio::time::timeout;
+use tokio_util::task::TaskTracker;
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+
+use crate::server::Upstream;
+use crate::body::UpstreamBody;
+use crate::exchange::send_request;
+use crate::request::OriginRequest;
+use crate::resilience::bulkhead::RequestKind;
+use crate::resilience::deadline::Deadline;
+use crate::resilience::guard::UpstreamCall;
+use crate::resilience::slow_call::CallTimer;
+
+const MAX_BODY_SIZE: usize = 64 << 10;
+
+/// Sends `request` once, over the connections of `core`. `call` is from the breaker of `upstream`.
+///
+/// # Errors
+/// Why there is no complete response within `limit`.
+pub async fn send_subrequest(
+    upstream: &Arc<Upstream>,
+    mut call: UpstreamCall,
+    request: OriginRequest<'_>,
+    limit: Duration,
+    core: usize,
+    tasks: &TaskTracker,
+) -> Result<Response<Bytes>, String> {
+    let (clock, timed_out) = (&*upstream.clock, |_| format!("no complete response within {limit:?}"));
+    let deadline = Deadline::after(clock.mono(), limit);
+    let permit = timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await.map_err(timed_out)?;
+    let permit = permit.map_err(|full| format!("the limit {} is reached", full.limit))?;
+    upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
+    let started_at = clock.mono();
+    let mut timer = CallTimer { started_at, deadline, slow_at: None, call: &mut call, clock };
+    let (response, lease) =
+        match send_request(upstream, core, permit, request, &|_, _| {}, &mut timer, tasks).await {
+            Ok(exchanged) => exchanged,
+            Err(failure) => {
+                upstream.record_failure(&failure.error);
+                call.report_error(&failure.error, clock.mono());
+                return Err(failure.error.to_string());
+            }
+        };
+    let ((mut head, ()), now) = (response.into_parts(), clock.mono());
+    remove_hop_by_hop(&mut head.headers);
+    let mut body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
+    if let Some(call) = call.report_response(head.status, Some(now.saturating_duration_since(started_at)), now)
+    {
+        body.report_to(call, now);
+    }
+    let body =
+        timeout(deadline.remaining(now), Limited::new(body, MAX_BODY_SIZE).collect()).await.map_err(timed_out)?;
+    let body = body.map_err(|error| format!("its body, which may have 64KiB: {error}"))?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
