@@ -1,71 +1,32 @@
 //! The `meridian` program: a local CDN, single nodes, and commands for a cluster.
 //!
-//! - [`cli`] arguments
-//! - [`up`] the local CDN, one child process per node · [`run`] one node in the foreground, with
-//!   signals and drain · [`edge_flags`] an edge without a file · [`telemetry`] its log
-//!   · [`service_manager`] what systemd learns
-//! - [`install`] shell completions and man pages · [`manual`] `meridian help` and the embedded manual
-//! - [`status`], [`pacelc`], [`explain`], [`region`], [`purge`], [`publish`], [`seed`], [`site`], [`config`], [`function`],
-//!   [`backup`], [`net`], [`identity`] with [`identity::node_certificates`], [`check`], [`mod@load`], [`api`], [`browse`], [`console`], [`logs`],
-//!   [`stop`], [`traffic`] one command
-//!   each · [`target`] their cluster, or a [`target::single_edge`] · [`discovery`] where it runs · [`cluster`] its description ·
-//!   [`publish::current`] what it serves · [`client`] HTTP · [`url_input`] URLs as people type them · [`reachable`] the address
-//!   of a listener for others
-//! - [`identity::join`] creates a cluster, and adds and removes its nodes
-//! - [`access`] signatures and hashes of passwords for site rules
-//! - [`local_authority`] certificates for `localhost` · [`trust`] whether browsers accept them
-//! - [`demo`] narrated scenarios · [`client::command_trace`] what traces record of commands
+//! - [`cli`] the arguments · [`commands`] what each command does
+//! - [`target`] the cluster or edge that a command addresses · [`discovery`] finds a running one ·
+//!   [`cluster`] its description · [`client`] calls it
+//! - [`url_input`] URLs as people type them · [`reachable`] the address of a listener for others
+//! - [`local_authority`] certificates for `localhost`
+//! - [`telemetry`] the log of a node · [`service_manager`] notifies systemd
 //! - [`output`], [`table`], [`numbers`] results · [`error`] exit codes
 //!
-//! Absent on purpose: the logic of nodes, which is in the crate of each role.
+//! The logic of nodes is in the crate of each role.
 
-mod access;
-mod api;
-mod backup;
-mod browse;
-mod certificates;
-mod check;
 mod cli;
 mod client;
 mod cluster;
-mod config;
-mod console;
-mod demo;
+mod commands;
 mod error;
-mod explain;
-mod edge_flags;
-mod function;
-mod identity;
-mod install;
-mod load;
 mod local_authority;
-mod logs;
-mod manual;
-mod net;
 mod numbers;
 mod output;
-mod pacelc;
-mod publish;
-mod purge;
 mod reachable;
-mod region;
-mod replicas;
-mod run;
 mod discovery;
 #[cfg(test)]
 mod scripted;
-mod seed;
 mod service_manager;
-mod site;
-mod status;
-mod stop;
 mod table;
 mod target;
 mod telemetry;
-mod traffic;
-mod trust;
 mod url_input;
-mod up;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -76,10 +37,17 @@ use meridian_control_node::reload::Reloader;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
+use crate::commands::start::{up, status, explain, purge, manual};
+use crate::commands::local::{browse, logs, stop, trust};
+use crate::commands::content::{site, config, publish, seed, function, access};
+use crate::commands::node::{run, edge_flags, console};
+use crate::commands::cluster::{identity, check, region, backup, reload, upgrade};
+use crate::commands::measure::{traffic, load, net, demo};
+use crate::commands::other::{api, install};
 use crate::error::{CommandError, error_chain};
-use crate::identity::join;
+use crate::commands::cluster::identity::join;
 use crate::output::{print_notice, write_text};
-use crate::run::reload::load_config;
+use crate::commands::node::run::reload::load_config;
 
 /// Faster than glibc's.
 #[global_allocator]

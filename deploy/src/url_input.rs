@@ -165,7 +165,7 @@ mod tests {
     use meridian_control_wire::selector::Selector;
 
     use super::{selector_warning, prefix_selectors, tag_selector, parse_url, url_selectors};
-    use crate::purge::format::format_selectors;
+    use crate::commands::start::purge::format::format_selectors;
 
     /// What `meridian purge` prints for the selectors, or the error.
     fn shown(selectors: Result<Vec<Selector>, String>) -> String {

@@ -18,7 +18,7 @@ use crate::cli::function::FunctionCommand;
 use crate::cli::{Command, VERSION};
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::run::traces::FLUSH_TIMEOUT;
+use crate::commands::node::run::traces::FLUSH_TIMEOUT;
 
 /// The span of this command, if it is recorded.
 static COMMAND_SPAN: OnceLock<TraceContext> = OnceLock::new();

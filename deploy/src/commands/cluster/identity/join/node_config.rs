@@ -1,0 +1,199 @@
+//! The configuration files of new nodes. Their paths are relative, so a directory can be moved.
+
+use std::fmt::Display;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+use meridian_config::control::{Control, Front};
+use meridian_config::edge::Edge;
+use meridian_config::edge::acme::LETS_ENCRYPT;
+use meridian_config::load::parse;
+use meridian_config::role::Role;
+use meridian_config::units::Address;
+use meridian_control_wire::join::{JoinRole, JoinResponse};
+
+use crate::cli::join::{InitArgs, JoinArgs};
+use crate::error::CommandError;
+use crate::commands::node::edge_flags::read_listener;
+
+pub(super) const FIRST_REPLICA: &str = "control-1";
+pub(super) const ACME_ROOTS: &str = "acme-roots.pem";
+const ENCRYPTION_KEY: &str = "secrets/encryption-key";
+
+pub(super) fn to_failure(error: impl Display) -> CommandError {
+    CommandError::Failed(error.to_string())
+}
+
+/// Where clients reach an edge or a front door.
+pub(super) struct Listeners {
+    http: SocketAddr,
+    https: SocketAddr,
+    public_url: Option<String>,
+}
+
+impl Listeners {
+    pub(super) fn parse(args: &JoinArgs, role: JoinRole) -> Result<Self, CommandError> {
+        if role == JoinRole::Control && (args.listen.is_some() || args.https.is_some()) {
+            return Err(CommandError::Usage(
+                "a replica has no --listen or --https: use --port".to_owned(),
+            ));
+        }
+        if role != JoinRole::Edge && args.public_url.is_some() {
+            return Err(CommandError::Usage("--public-url is only for edges".to_owned()));
+        }
+        Ok(Self {
+            http: read_listener("--listen", args.listen.as_deref().unwrap_or(":80"))?
+                .parse()
+                .map_err(to_failure)?,
+            https: read_listener("--https", args.https.as_deref().unwrap_or(":443"))?
+                .parse()
+                .map_err(to_failure)?,
+            public_url: args.public_url.as_ref().map(ToString::to_string),
+        })
+    }
+}
+
+/// The listener for `address`. A host name may resolve to any interface.
+fn choose_listener(address: &Address) -> String {
+    match address.as_str().rsplit_once(':') {
+        Some((_, port)) if address.as_str().parse::<SocketAddr>().is_err() => {
+            format!("{}:{port}", Ipv4Addr::UNSPECIFIED)
+        }
+        _ => address.to_string(),
+    }
+}
+
+fn build_token(name: &str, scopes: &[&str], file: &str) -> Value {
+    json!({"name": name, "scopes": scopes, "file": format!("secrets/{file}")})
+}
+
+/// The keys of all roles.
+fn build_common(name: &str) -> Value {
+    json!({
+        "name": name,
+        "require_read_token": true,
+        "identity": {"own": "node", "authority": "secrets/ca.pem", "strict": true},
+        "token": [
+            build_token("operator", &["read", "operate", "publish"], "admin-token"),
+            build_token("reader", &["read"], "read-token"),
+        ],
+    })
+}
+
+/// A valid file with the keys of all `layers`; a later one replaces top-level keys.
+fn render<C: Role>(layers: &[Value]) -> Result<String, CommandError> {
+    let keys: Map<String, Value> =
+        layers.iter().filter_map(Value::as_object).flat_map(Map::clone).collect();
+    let text = toml::to_string(&keys).map_err(to_failure)?;
+    let text = format!("# `meridian config example {}` explains every key.\n{text}", C::NAME);
+    parse::<C>(&text, Path::new(&format!("{}.toml", C::NAME)))?;
+    Ok(text)
+}
+
+pub(super) fn render_first_replica(args: &InitArgs, address: &Address) -> Result<String, CommandError> {
+    let specific = json!({
+        "region": args.region,
+        "listen": choose_listener(address),
+        "data": "data",
+        "encryption_key_file": ENCRYPTION_KEY,
+        "replicas": [FIRST_REPLICA],
+        "peers": {FIRST_REPLICA: address},
+        "join": {"directory": ".", "origin_networks": args.origin_networks},
+        // Timeouts for nodes on different continents.
+        "raft": {
+            "secret": "secrets/replica-secret",
+            "heartbeat": "500ms",
+            "election_min": "1500ms",
+            "election_max": "2500ms",
+            "quorum_timeout": "1s",
+            "rpc_timeout": "1s",
+        },
+        "health": {"heartbeat_timeout": "3s"},
+        "token": [
+            build_token("operator", &["read", "purge", "publish", "config", "operate"], "token"),
+            build_token("edges", &["edge"], "edge-token"),
+            build_token("reader", &["read"], "read-token"),
+        ],
+    });
+    let acme = args.email.as_deref().map(|contact| {
+        let directory = args.acme_directory.as_deref().unwrap_or(LETS_ENCRYPT);
+        let roots = args.acme_roots.as_ref().map(|_| format!("secrets/{ACME_ROOTS}"));
+        let keys = [
+            ("contact", contact),
+            ("directory", directory),
+            ("encryption_key_file", ENCRYPTION_KEY),
+        ];
+        let keys = keys.into_iter().chain(roots.as_deref().map(|roots| ("roots", roots)));
+        json!({"acme": keys.collect::<Value>()})
+    });
+    render::<Control>(&[build_common(FIRST_REPLICA), specific, acme.unwrap_or_default()])
+}
+
+pub(super) fn render_joined(
+    role: JoinRole,
+    joined: &JoinResponse,
+    address: &Address,
+    listeners: &Listeners,
+) -> Result<String, CommandError> {
+    let JoinResponse { name, region, replicas, origin_networks, .. } = joined;
+    let names: Vec<_> = replicas.keys().filter(|other| *other != name).collect();
+    let serving = json!({"admin": choose_listener(address), "tls": {"listen": listeners.https}, "peers": replicas});
+    match role {
+        JoinRole::Edge => {
+            let host = address.as_str().rsplit_once(':').map_or("", |(host, _port)| host);
+            let url = match &listeners.public_url {
+                Some(url) => url.clone(),
+                None if listeners.http.ip().is_unspecified() => {
+                    format!("http://{host}:{}", listeners.http.port())
+                }
+                None => format!("http://{}", listeners.http),
+            };
+            let specific = json!({
+                "region": region,
+                "listen": listeners.http,
+                "public_url": url,
+                "admin_url": format!("https://{address}"),
+                "disk": {"folder": "disk", "capacity": "10GiB"},
+                "shield": {"secret_file": "secrets/node-secret"},
+                "control": {
+                    "replicas": names,
+                    "token_file": "secrets/edge-token",
+                    "encryption_key_file": ENCRYPTION_KEY,
+                    "origin_networks": origin_networks,
+                    "state": "state",
+                },
+            });
+            render::<Edge>(&[build_common(name.as_str()), serving, specific])
+        }
+        JoinRole::Front => {
+            let specific = json!({
+                "listen": "127.0.0.1:0", // the redirecting listener is required, but not used
+                "site": listeners.http,
+                "default_from": region,
+                "replicas": names,
+                "secret_file": "secrets/node-secret",
+                "encryption_key_file": ENCRYPTION_KEY,
+                "state": "state",
+            });
+            render::<Front>(&[build_common(name.as_str()), serving, specific])
+        }
+        JoinRole::Control => {
+            let leader =
+                toml::from_str(joined.control_file.as_deref().unwrap_or_default()).map_err(to_failure)?;
+            // Last, because the first replica of the list creates a cluster.
+            let names: Vec<_> = names.into_iter().chain([name]).collect();
+            let mut peers = replicas.clone();
+            peers.insert(name.clone(), address.clone());
+            let specific = json!({
+                "name": name,
+                "region": region,
+                "listen": choose_listener(address),
+                "data": "data",
+                "replicas": names,
+                "peers": peers,
+            });
+            render::<Control>(&[leader, specific])
+        }
+    }
+}

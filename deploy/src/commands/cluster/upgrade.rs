@@ -1,0 +1,43 @@
+//! `meridian upgrade`: makes a running node hand over to a new process.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::json;
+use meridian_control_wire::upgrade::UpgradeReceipt;
+
+use crate::cli::upgrade::UpgradeArgs;
+use crate::client::Client;
+use crate::commands::cluster::reload::{NodeTarget, resolve_node};
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
+use crate::commands::node::run::runtime;
+
+/// A node gives its new process a minute to start, and may first have to wait for its own
+/// predecessor to exit.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The response of the node.
+#[derive(Debug, Serialize)]
+struct UpgradeResult {
+    node: String,
+    #[serde(flatten)]
+    receipt: UpgradeReceipt,
+}
+
+pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
+    let NodeTarget { name, url, token } = resolve_node(&args.node)?;
+    let response = runtime(1)?.block_on(async {
+        Client::new(&url, token)?.with_timeout(UPGRADE_TIMEOUT).post("/v1/upgrade", &json!({})).await
+    });
+    let receipt = match response {
+        Err(error) if error.is_not_found() => {
+            let reason = "a control replica or an earlier version cannot be replaced while it runs";
+            return Err(CommandError::Failed(format!("{name}: {reason}: restart it")));
+        }
+        response => response?,
+    };
+    write_result(&UpgradeResult { node: name, receipt }, Format::from_flag(args.json), |done| {
+        format!("{}: process {} has taken over", done.node, done.receipt.process)
+    })
+}

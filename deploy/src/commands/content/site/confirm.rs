@@ -1,0 +1,134 @@
+//! Confirms that the edges use a site. Only they can check that its hosts are free and its origins
+//! allowed.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use serde_json::Value;
+use tokio::time::sleep;
+use meridian_config::site_rule::empty_lists::shorten_long_forms;
+use meridian_config::site_secrets::replace_secrets;
+use meridian_config::units::SiteName;
+use meridian_control_wire::edge_status::EdgeStatus;
+
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::content::config::site::list_visible_edges;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
+use crate::target::{ADMIN_TOKEN_VARIABLE, Target};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The edges that are to apply a site.
+pub(super) struct Confirmation<'c> {
+    site: &'c SiteName,
+    edges: Vec<Edge>,
+}
+
+struct Edge {
+    name: String,
+    client: Client,
+    /// Why the edge had rejected an earlier version.
+    old_rejection: Option<String>,
+}
+
+/// The names of the sites at the first edge that responds.
+pub(super) async fn list_site_names(target: &Target) -> Result<Vec<String>, CommandError> {
+    for edge in list_visible_edges(target).await? {
+        if let Ok(status) = target.edge_reader(&edge)?.get::<EdgeStatus>("/v1/status").await {
+            return Ok(status.sites.into_iter().map(|site| site.name).collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+async fn find_rejection(client: &Client, site: &SiteName) -> Result<Option<String>, CommandError> {
+    let mut problems = client.get::<EdgeStatus>("/v1/status").await?.problems.into_iter().flatten();
+    Ok(problems
+        .find(|problem| problem.code == "site_rejected" && problem.subject == site.as_str())
+        .map(|problem| problem.message))
+}
+
+fn skip_edge(name: &str, error: &CommandError) {
+    let reason = match error {
+        CommandError::Client(ClientError::Rejected {
+            status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+            ..
+        }) => format!(
+            "it requires a token with the scope operate; with --control, set {ADMIN_TOKEN_VARIABLE}"
+        ),
+        error => error_chain(error),
+    };
+    print_notice(&format!("not waiting for {name}: {reason}"));
+}
+
+/// Edges show secrets encrypted or as placeholders.
+fn remove_secrets(mut site: Value) -> Value {
+    let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
+    site
+}
+
+/// An edge of an earlier release shows access rules in their long form.
+fn is_same_site(actual: &Value, wanted: &Value) -> bool {
+    let mut short = actual.clone();
+    shorten_long_forms(&mut short);
+    actual == wanted || short == *wanted
+}
+
+impl<'c> Confirmation<'c> {
+    /// Call before the site is written. Edges that cannot be queried are skipped, with a notice.
+    pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
+        let mut edges = Vec::new();
+        for edge in list_visible_edges(target).await? {
+            let (name, client) =
+                (edge.name.to_string(), Client::for_edge(&edge.admin, target.find_admin_token())?);
+            match find_rejection(&client, site).await {
+                Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
+                Err(error) => skip_edge(&name, &error),
+            }
+        }
+        Ok(Self { site, edges })
+    }
+
+    /// Waits until each edge uses `value`, and returns their names.
+    ///
+    /// # Errors
+    /// If one rejects it, or has not applied it within `timeout`.
+    pub(super) async fn wait(
+        self,
+        value: &Value,
+        timeout: Duration,
+    ) -> Result<Vec<String>, CommandError> {
+        let (wanted, deadline, site) =
+            (remove_secrets(value.clone()), Instant::now() + timeout, self.site);
+        let mut done = Vec::new();
+        for Edge { name, client, old_rejection } in self.edges {
+            loop {
+                match client.get(&format!("/v1/sites/{site}")).await.map(remove_secrets) {
+                    Ok(actual) if is_same_site(&actual, &wanted) => break done.push(name),
+                    Err(error) if !error.is_not_found() => {
+                        break skip_edge(&name, &error.into());
+                    }
+                    Ok(_) | Err(_) => {}
+                }
+                let (rejection, timed_out) =
+                    (find_rejection(&client, site).await?, Instant::now() >= deadline);
+                if let Some(reason) =
+                    rejection.filter(|reason| timed_out || Some(reason) != old_rejection.as_ref())
+                {
+                    return Err(CommandError::Failed(format!(
+                        "site {site} is written, but {name} rejects it and keeps what it had: {reason}"
+                    )));
+                } else if timed_out {
+                    return Err(CommandError::Failed(format!(
+                        "site {site} is written, but {name} does not use it yet"
+                    )));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(done)
+    }
+}

@@ -1,0 +1,301 @@
+//! `meridian site try`: the edges evaluate a proposed site on live traffic, without applying it.
+//!
+//! # Invariants
+//! - Only a trial that this command has started is deleted. One that it cannot delete expires.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use meridian_config::edge::Site;
+use meridian_config::edge::site_json::without_defaults;
+use meridian_console::traffic::{Unreachable, compute_share};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
+
+use crate::cli::site::SiteTryArgs;
+use crate::client::error::ClientError;
+use crate::error::CommandError;
+use crate::numbers::{format_count, format_percent};
+use crate::output::{Format, print_notice};
+use crate::commands::start::purge::random_key;
+use crate::commands::node::run::Signals;
+use crate::table::Table;
+use crate::commands::measure::traffic::edges::{Edge, describe_error, find_edges, run_calls, warn_of_edges};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+
+/// Pause between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Max conflicts in the text output.
+const MAX_EXAMPLES: usize = 10;
+
+/// The trial at all edges.
+struct Trial {
+    path: String,
+    id: String,
+    trials: Vec<EdgeTrial>,
+    /// Edges at which the trial never started.
+    absent: Vec<Unreachable>,
+}
+
+/// The trial at one edge.
+struct EdgeTrial {
+    edge: Edge,
+    /// The last report received, so that an edge that fails later does not hide its conflicts.
+    report: TrialReport,
+    /// Why the last call failed.
+    error: Option<String>,
+}
+
+/// The result, summed over the edges.
+#[derive(Debug, Default, Serialize)]
+struct TrialOutcome {
+    site: String,
+    edges: usize,
+    unreachable: Vec<Unreachable>,
+    requests: u64,
+    skipped: u64,
+    current: VersionStats,
+    proposed: VersionStats,
+    conflicts: u64,
+    examples: Vec<Conflict>,
+}
+
+/// What one version of the site would have done.
+#[derive(Debug, Default, Serialize)]
+struct VersionStats {
+    hit_ratio: f64,
+    #[serde(flatten)]
+    counts: TrialCounts,
+}
+
+pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), CommandError> {
+    let duration = args.duration.get();
+    if duration < Duration::from_secs(1) {
+        return Err(CommandError::Usage("--for must be at least 1s".to_owned()));
+    }
+    if site.function.take().is_some() {
+        print_notice("the site's function is left out: trials do not run functions");
+    }
+    let edges = find_edges(&args.single, &args.target).await?;
+    let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
+    let request =
+        TrialRequest { id: random_key(), site: without_defaults(&site), seconds: duration.as_secs() };
+    let mut trial = Trial::start(edges, args.name.as_str(), &request).await?;
+    print_notice(&format!(
+        "trying {} on live traffic at {} for {}; Ctrl-C ends it early",
+        args.file.display(),
+        format_count(trial.trials.len() as u64, "edge"),
+        args.duration,
+    ));
+    tokio::select! {
+        () = trial.wait_for_end(duration, args.requests.map_or(u64::MAX, u64::from)) => {}
+        _ = signals.recv() => {}
+    }
+    trial.stop().await;
+    let outcome = trial.summarize(args.name.as_str());
+    warn_of_edges(&outcome.unreachable);
+    write_escaped(&outcome, Format::from_flag(args.target.json), format_outcome)?;
+    check_outcome(&outcome).map_err(CommandError::Failed)
+}
+
+impl Trial {
+    /// Skips edges that are down or too old, but fails if an edge rejects the request.
+    async fn start(edges: Vec<Edge>, site: &str, request: &TrialRequest) -> Result<Self, CommandError> {
+        let path = format!("/v1/trials/{site}");
+        let calls = edges.into_iter().map(|edge| {
+            let (path, request) = (path.clone(), json!(request));
+            async move { (edge.api.put(&path, &request).await, edge) }
+        });
+        let responses = run_calls(calls).await;
+        let mut trial = Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
+        let mut is_rejected = false;
+        for (response, edge) in responses {
+            match response {
+                Ok(_) => {
+                    let report = TrialReport { running: true, ..TrialReport::default() };
+                    trial.trials.push(EdgeTrial { edge, report, error: None });
+                }
+                Err(error) => {
+                    is_rejected |= !error.is_retryable() && !error.is_not_found();
+                    let error = describe_error(&error);
+                    trial.absent.push(Unreachable { edge: edge.name, error });
+                }
+            }
+        }
+        if is_rejected || trial.trials.is_empty() {
+            trial.stop().await;
+            warn_of_edges(&trial.absent);
+            return Err(CommandError::Failed("the trial did not start".to_owned()));
+        }
+        Ok(trial)
+    }
+
+    async fn wait_for_end(&mut self, duration: Duration, requests: u64) {
+        let start = Instant::now();
+        while start.elapsed() < duration
+            && self.trials.iter().any(|trial| trial.report.running)
+            && self.trials.iter().map(|trial| trial.report.requests).sum::<u64>() < requests
+        {
+            sleep(POLL_INTERVAL).await;
+            self.poll().await;
+        }
+    }
+
+    async fn poll(&mut self) {
+        let calls = self.trials.iter().map(|trial| {
+            let (client, path) = (trial.edge.api.clone(), self.path.clone());
+            async move { client.get(&path).await }
+        });
+        let responses = run_calls(calls).await;
+        for (trial, response) in self.trials.iter_mut().zip(responses) {
+            trial.record_response(response, &self.id);
+        }
+    }
+
+    /// Polls first, because a DELETE would also end a trial that has replaced this one.
+    async fn stop(&mut self) {
+        self.poll().await;
+        let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
+        let calls = ours.iter().map(|trial| {
+            let (client, path) = (trial.edge.api.clone(), self.path.clone());
+            async move { client.delete(&path).await }
+        });
+        let responses = run_calls(calls).await;
+        for (trial, response) in ours.into_iter().zip(responses) {
+            trial.record_response(response, &self.id);
+        }
+    }
+
+    fn summarize(self, site: &str) -> TrialOutcome {
+        let (site, edges, unreachable) = (site.to_owned(), self.trials.len(), self.absent);
+        let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
+        for EdgeTrial { edge, report, error } in self.trials {
+            sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
+            sum.requests += report.requests;
+            sum.skipped += report.skipped;
+            sum.conflicts += report.conflicts;
+            sum.current.add_counts(report.current, sum.requests);
+            sum.proposed.add_counts(report.proposed, sum.requests);
+            sum.examples.extend(report.examples);
+        }
+        sum.examples.sort_by(|one, other| one.url.cmp(&other.url));
+        sum.examples.dedup_by(|one, other| one.url == other.url);
+        sum
+    }
+}
+
+impl EdgeTrial {
+    fn record_response(&mut self, response: Result<TrialReport, ClientError>, id: &str) {
+        match response {
+            Ok(report) if report.id == id => (self.report, self.error) = (report, None),
+            Err(error) if !error.is_not_found() => self.error = Some(describe_error(&error)),
+            Ok(_) | Err(_) => {
+                self.report.running = false;
+                self.error = Some("it no longer has the trial; has it restarted?".to_owned());
+            }
+        }
+    }
+}
+
+impl VersionStats {
+    /// `requests` includes those of `more`.
+    fn add_counts(&mut self, more: TrialCounts, requests: u64) {
+        self.counts.hits += more.hits;
+        self.counts.refused += more.refused;
+        self.counts.redirected += more.redirected;
+        self.hit_ratio = compute_share(self.counts.hits, requests);
+    }
+}
+
+fn check_outcome(outcome: &TrialOutcome) -> Result<(), String> {
+    if outcome.conflicts > 0 {
+        let requests = format_count(outcome.conflicts, "request");
+        Err(format!("do not apply this file: {requests} would have got a wrong response"))
+    } else if outcome.requests == 0 {
+        Err(format!("site {} had no request during the trial", outcome.site))
+    } else {
+        Ok(())
+    }
+}
+
+fn format_outcome(outcome: &TrialOutcome) -> String {
+    let requests = format_count(outcome.requests, "request");
+    let mut text =
+        format!("{}: {requests} at {}", outcome.site, format_count(outcome.edges as u64, "edge"));
+    if outcome.skipped > 0 {
+        text += &format!("; {} more were skipped under load", outcome.skipped);
+    }
+    if outcome.requests == 0 {
+        return text;
+    }
+    let mut table =
+        Table::default().text_col("").num_col("hit ratio").num_col("refused").num_col("redirected");
+    for (name, version) in [("current", &outcome.current), ("proposed", &outcome.proposed)] {
+        let TrialCounts { refused, redirected, .. } = version.counts;
+        let ratio = format_percent(version.hit_ratio);
+        table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
+    }
+    text += &format!("\n\n{table}\nBoth began with an empty cache. ");
+    if outcome.conflicts == 0 {
+        return text + "No conflicts.";
+    }
+    let conflicts = format_count(outcome.conflicts, "conflict");
+    let mut table = Table::default().text_col("url").text_col("requests differed in");
+    for Conflict { url, inputs } in outcome.examples.iter().take(MAX_EXAMPLES) {
+        table.add_row([escape_text(url), escape_text(&inputs.join(" "))]);
+    }
+    format!("{text}{conflicts}: different responses would share a cache key.\n\n{table}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Client;
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    async fn start_trial(listeners: &[&Scripted]) -> Result<Trial, CommandError> {
+        let edges = listeners.iter().enumerate().map(|(index, listener)| Edge {
+            name: format!("edge-{index}"),
+            region: "fra".to_owned(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
+        });
+        let order = TrialRequest { id: "own".to_owned(), site: json!({}), seconds: 60 };
+        Trial::start(edges.collect(), "shop", &order).await
+    }
+
+    fn answer_with(id: &str, requests: u64, hits: u64, conflicts: u64) -> Reaction {
+        let proposed = TrialCounts { hits, ..TrialCounts::default() };
+        let id = id.to_owned();
+        ok(json!(TrialReport { id, requests, proposed, conflicts, ..TrialReport::default() }))
+    }
+
+    fn was_deleted(listener: &Scripted) -> bool {
+        listener.requests().iter().any(|request| request.starts_with("DELETE /v1/trials/shop "))
+    }
+
+    #[tokio::test]
+    async fn a_rejection_ends_only_the_own_trial() {
+        let free = Scripted::start([answer_with("own", 0, 0, 0)]).await;
+        let busy = Scripted::start([Reaction::Answer(409, "", json!({}))]).await;
+        assert!(start_trial(&[&free, &busy]).await.is_err());
+        assert_eq!((was_deleted(&free), was_deleted(&busy)), (true, false));
+    }
+
+    #[tokio::test]
+    async fn keeps_the_conflicts_of_an_edge_that_loses_the_trial() {
+        let steady = Scripted::start([answer_with("own", 30, 27, 0)]).await;
+        let seen = answer_with("own", 10, 3, 2);
+        let replaced = Scripted::start([seen.clone(), seen, answer_with("other", 0, 0, 0)]).await;
+        let old = Scripted::start([Reaction::Answer(404, "", json!({}))]).await;
+        let mut trial = start_trial(&[&steady, &replaced, &old]).await.unwrap();
+        trial.poll().await;
+        trial.stop().await;
+        assert_eq!((was_deleted(&steady), was_deleted(&replaced)), (true, false));
+        let outcome = trial.summarize("shop");
+        assert_eq!((outcome.requests, outcome.proposed.hit_ratio), (40, 0.75));
+        assert!(outcome.unreachable.iter().map(|one| &one.edge).eq(["edge-2", "edge-1"]));
+        assert!(check_outcome(&outcome).unwrap_err().contains("2 requests"));
+    }
+}
