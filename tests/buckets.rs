@@ -63,8 +63,10 @@ async fn call_admin(edge: &EdgeProcess, path: &str, body: &'static str) {
 
 async fn wait_for_log(edge: &mut EdgeProcess, text: &str) {
     // Edges check key files every ten seconds.
-    eventually(text, WAIT_TIMEOUT * 3, async || edge.process().stderr().contains(text).then_some(()))
-        .await;
+    eventually(text, WAIT_TIMEOUT * 3, async || {
+        edge.process().stderr().contains(text).then_some(())
+    })
+    .await;
 }
 
 fn edit_config(edge: &EdgeProcess, old: &str, new: &str) {

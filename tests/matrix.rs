@@ -143,9 +143,11 @@ async fn run_cell(
             let exchange = exchange.with_id(&id);
             scripts.set_script(&id, &exchange);
             let mut received = Received::default();
-            let result =
-                timeout(scaled(WAIT_TIMEOUT), run_until_settled(&mut client, &exchange, &mut received))
-                    .await;
+            let result = timeout(
+                scaled(WAIT_TIMEOUT),
+                run_until_settled(&mut client, &exchange, &mut received),
+            )
+            .await;
             received.failure = match result {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(_elapsed) => {

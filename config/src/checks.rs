@@ -199,7 +199,11 @@ pub(crate) fn check_tokens(root: &KeyPath<'_>, tokens: &[Token], errors: &mut Ve
 }
 
 /// Checks `[[token]]` of a role that has no operation for a single site.
-pub(crate) fn reject_site_tokens(root: &KeyPath<'_>, tokens: &[Token], errors: &mut Vec<Violation>) {
+pub(crate) fn reject_site_tokens(
+    root: &KeyPath<'_>,
+    tokens: &[Token],
+    errors: &mut Vec<Violation>,
+) {
     for (index, token) in tokens.iter().enumerate() {
         if let Some(sites) = &token.sites {
             let rule = "works only at control replicas and edges: remove this token here";

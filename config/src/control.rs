@@ -24,7 +24,8 @@ use crate::shared::traces::Traces;
 use crate::shared::{Location, Log, Peers, Token};
 use crate::tls::{CertificateFiles, Tls};
 use crate::units::{
-    ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen, deserialize_optional_listen,
+    ByteSize, Host, HumanDuration, NodeName, Region, deserialize_listen,
+    deserialize_optional_listen,
 };
 
 pub mod acme;
@@ -293,7 +294,7 @@ impl Default for Stream {
         Self {
             heartbeat: HumanDuration::millis(250), // an edge notices within a second that it is isolated
             batch_delay: HumanDuration::millis(20), // at most 50 reads per second for an edge
-            queue: count(16),                       // a few MiB for an edge that catches up
+            queue: count(16),                      // a few MiB for an edge that catches up
             send_timeout: HumanDuration::secs(5),  // longer than a pause of a busy machine
             max_wait: HumanDuration::secs(60),     // the longest that clients and proxies wait
             tracked: count(1_024),
@@ -377,7 +378,11 @@ pub struct Front {
     /// process, or reach another one that has them too. If it is unset or empty, the front door
     /// opens its own sockets.
     /// Example: `"holder"`
-    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_path",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub holder: Option<PathBuf>,
     /// The control replicas, by their names in `[peers]`, in the order in which they are tried.
     /// Example: `["control-1"]`
@@ -423,13 +428,21 @@ pub struct Front {
     /// same as `acme.encryption_key_file` of the replicas. If it is unset or empty, only edges
     /// serve the certificates that the control plane orders, and only they answer ACME challenges.
     /// Example: `"encryption-key"`
-    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_path",
+        skip_serializing_if = "Option::is_none"
+    )]
     #[serde(alias = "seal_file")]
     pub encryption_key_file: Option<PathBuf>,
     /// The directory for these certificates and for TLS session secrets, so that HTTPS can start
     /// without the control plane. No other node may use the same one. An empty string means none.
     /// Example: `"state"`
-    #[serde(default, deserialize_with = "deserialize_optional_path", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_path",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub state: Option<PathBuf>,
     /// See [`Dns`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -464,7 +477,9 @@ fn default_poll() -> HumanDuration {
 }
 
 /// Reads an empty path as `None`, because an environment variable cannot omit a key.
-fn deserialize_optional_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<PathBuf>, D::Error> {
+fn deserialize_optional_path<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<PathBuf>, D::Error> {
     let path = PathBuf::deserialize(deserializer)?;
     Ok((!path.as_os_str().is_empty()).then_some(path))
 }

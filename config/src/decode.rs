@@ -21,8 +21,8 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::document::Document;
 use crate::decode_error::{DecodeError, find_similar};
+use crate::document::Document;
 use crate::key::{Key, Step};
 use crate::old_names::RENAMED;
 use crate::violation::{KeyPath, Violation};
@@ -67,7 +67,8 @@ pub(crate) fn decode<T: DeserializeOwned>(
     let mut value = None;
     for _ in 0..MAX_ROUNDS {
         let context = Context { repairs: &repairs, unknown: RefCell::default(), max };
-        let root = Node { value: Source::Root(document.root()), at: Key::default(), context: &context };
+        let root =
+            Node { value: Source::Root(document.root()), at: Key::default(), context: &context };
         let outcome = T::deserialize(root);
         unknown.append(&mut context.unknown.into_inner());
         match outcome {
@@ -76,7 +77,9 @@ pub(crate) fn decode<T: DeserializeOwned>(
                 break;
             }
             Err(error) => match plan_repair(&mut repairs, document, error) {
-                RepairOutcome::NewError(key, Some(rule)) => errors.push(KeyPath::new(file, &key).error(rule)),
+                RepairOutcome::NewError(key, Some(rule)) => {
+                    errors.push(KeyPath::new(file, &key).error(rule))
+                }
                 RepairOutcome::NewError(key, None) => {
                     errors.push(KeyPath::new(file, &key).key_error("is required".to_owned()));
                 }
@@ -90,7 +93,9 @@ pub(crate) fn decode<T: DeserializeOwned>(
     }
     let unknown = unknown.into_iter().take(max.saturating_sub(errors.len()));
     errors.extend(unknown.map(|(key, reason)| match reason {
-        SkipReason::Unknown(known) => KeyPath::new(file, &key).key_error(describe_unknown_key(&key, known)),
+        SkipReason::Unknown(known) => {
+            KeyPath::new(file, &key).key_error(describe_unknown_key(&key, known))
+        }
         SkipReason::OldNameOf(new) => KeyPath::new(file, &key).duplicate_alias(new),
     }));
     Decoded { value, errors, repaired: repairs.into_keys().collect() }
@@ -144,7 +149,11 @@ enum RepairOutcome {
 }
 
 /// Decides how the next round handles `error`.
-fn plan_repair(repairs: &mut Repairs, document: &Document<'_>, error: DecodeError) -> RepairOutcome {
+fn plan_repair(
+    repairs: &mut Repairs,
+    document: &Document<'_>,
+    error: DecodeError,
+) -> RepairOutcome {
     let (key, rule) = error.into_parts();
     let key = document.respell(&key); // serde reports a missing key by its new name
     let next = match (repairs.get(&key), &rule) {
@@ -250,7 +259,9 @@ impl<'d, 't> Node<'d, 't> {
                 (Some(known), _) if !known.contains(&name) => {
                     self.context.skip_key(self.at.name(name), SkipReason::Unknown(known));
                 }
-                (_, Some(new)) => self.context.skip_key(self.at.name(name), SkipReason::OldNameOf(new)),
+                (_, Some(new)) => {
+                    self.context.skip_key(self.at.name(name), SkipReason::OldNameOf(new))
+                }
                 _ => remaining.push((name, Source::Value(value.get_ref()))),
             }
         }
@@ -274,7 +285,10 @@ impl<'d, 't> Node<'d, 't> {
         let value = visitor.visit_seq(&mut elements)?;
         match elements.remaining.len() {
             0 => Ok(value),
-            remaining => Err(DecodeError::custom(format!("must have at most {} elements", count - remaining))),
+            remaining => Err(DecodeError::custom(format!(
+                "must have at most {} elements",
+                count - remaining
+            ))),
         }
     }
 
@@ -284,7 +298,9 @@ impl<'d, 't> Node<'d, 't> {
             Source::Root(_)
             | Source::Value(DeValue::Table(_))
             | Source::Placeholder(Placeholder::Table) => Unexpected::Map,
-            Source::Value(DeValue::Array(_)) | Source::Placeholder(Placeholder::Array) => Unexpected::Seq,
+            Source::Value(DeValue::Array(_)) | Source::Placeholder(Placeholder::Array) => {
+                Unexpected::Seq
+            }
             Source::Value(DeValue::String(_)) | Source::Placeholder(Placeholder::Text(_)) => {
                 Unexpected::Str("")
             }
@@ -315,7 +331,9 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
             Source::Value(DeValue::Integer(digits)) => {
                 match i64::from_str_radix(digits.as_str(), digits.radix()) {
                     Ok(value) => visitor.visit_i64(value),
-                    Err(error) => Err(DecodeError::custom(format!("is not a whole number: {error}"))),
+                    Err(error) => {
+                        Err(DecodeError::custom(format!("is not a whole number: {error}")))
+                    }
                 }
             }
             Source::Value(DeValue::Float(digits)) => match digits.as_str().parse() {
@@ -375,7 +393,9 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
     ) -> Result<V::Value, DecodeError> {
         match self.value {
             Source::Value(DeValue::String(name)) => visitor.visit_enum(VariantName(name)),
-            Source::Placeholder(_) => visitor.visit_enum(VariantName(variants.first().unwrap_or(&""))),
+            Source::Placeholder(_) => {
+                visitor.visit_enum(VariantName(variants.first().unwrap_or(&"")))
+            }
             Source::Root(_) | Source::Value(_) => Err(self.reject_type(&visitor)),
         }
     }
@@ -409,8 +429,12 @@ impl<'de> MapAccess<'de> for Entries<'_, '_> {
         Ok(Some(key))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
-        let node = self.value.take().ok_or_else(|| DecodeError::custom("has a value without a key"))?;
+    fn next_value_seed<V: DeserializeSeed<'de>>(
+        &mut self,
+        seed: V,
+    ) -> Result<V::Value, DecodeError> {
+        let node =
+            self.value.take().ok_or_else(|| DecodeError::custom("has a value without a key"))?;
         let at = node.at.clone();
         seed.deserialize(node).map_err(|error| error.with_key(&at))
     }
@@ -447,7 +471,10 @@ impl<'de> EnumAccess<'de> for VariantName<'_> {
     type Error = DecodeError;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), DecodeError> {
+    fn variant_seed<V: DeserializeSeed<'de>>(
+        self,
+        seed: V,
+    ) -> Result<(V::Value, Self), DecodeError> {
         let name: StrDeserializer<'_, DecodeError> = self.0.into_deserializer();
         Ok((seed.deserialize(name)?, self))
     }

@@ -47,7 +47,11 @@ impl de::Error for DecodeError {
     }
 
     fn invalid_type(unexpected: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::rule(format!("must be {}, not {}", describe_expected(expected), describe_unexpected(&unexpected)))
+        Self::rule(format!(
+            "must be {}, not {}",
+            describe_expected(expected),
+            describe_unexpected(&unexpected)
+        ))
     }
 
     fn invalid_value(_: Unexpected<'_>, expected: &dyn Expected) -> Self {

@@ -12,15 +12,20 @@ type Edit<'t> = (char, &'t str);
 pub fn format_diff(old: &str, new: &str) -> String {
     let edits = list_edits(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
     let marked = edits.iter().enumerate().map(|(index, edit)| {
-        let mut near = (index.saturating_sub(CONTEXT)..=index + CONTEXT).filter_map(|index| edits.get(index));
+        let mut near =
+            (index.saturating_sub(CONTEXT)..=index + CONTEXT).filter_map(|index| edits.get(index));
         (near.any(|(mark, _)| *mark != ' '), *edit)
     });
-    let (mut text, mut old_line, mut new_line) = (String::new(), 0, 0);
+    let mut text = String::new();
+    let mut old_line = 0;
+    let mut new_line = 0;
     for run in Vec::from_iter(marked).chunk_by(|a, b| a.0 == b.0) {
         let count = |other: char| run.iter().filter(|(_, (mark, _))| *mark != other).count();
-        let (old_count, new_count) = (count('+'), count('-'));
+        let old_count = count('+');
+        let new_count = count('-');
         if matches!(run, [(true, _), ..]) {
-            let (from, to) = (old_line + old_count.min(1), new_line + new_count.min(1));
+            let from = old_line + old_count.min(1);
+            let to = new_line + new_count.min(1);
             text.extend([format!("@@ -{from},{old_count} +{to},{new_count} @@\n")]);
             text.extend(run.iter().map(|(_, (mark, line))| format!("{mark}{line}\n")));
         }
@@ -31,14 +36,17 @@ pub fn format_diff(old: &str, new: &str) -> String {
 
 fn list_edits<'t>(old: &[&'t str], new: &[&'t str]) -> Vec<Edit<'t>> {
     let common_len = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let ((head, old), (_, new)) = (old.split_at(common_len), new.split_at(common_len));
+    let (head, old) = old.split_at(common_len);
+    let (_, new) = new.split_at(common_len);
     let common_len = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
-    let ((old, tail), (new, _)) = (old.split_at(old.len() - common_len), new.split_at(new.len() - common_len));
+    let (old, tail) = old.split_at(old.len() - common_len);
+    let (new, _) = new.split_at(new.len() - common_len);
     let table = count_common_lines(old, new);
     let common =
         |i: usize, j: usize| table.get(old.len() - i).and_then(|row| row.get(new.len() - j));
     let mut edits: Vec<Edit<'t>> = head.iter().map(|line| (' ', *line)).collect();
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     loop {
         let (mark, line) = match (old.get(i), new.get(j)) {
             (Some(a), Some(b)) if a == b => (' ', a),
@@ -58,9 +66,11 @@ fn count_common_lines(old: &[&str], new: &[&str]) -> Vec<Vec<u32>> {
     if old.len().saturating_mul(new.len()) > MAX_CELLS {
         return Vec::new();
     }
-    let (mut table, mut above) = (Vec::new(), vec![0_u32; new.len() + 1]);
+    let mut table = Vec::new();
+    let mut above = vec![0_u32; new.len() + 1];
     for a in old.iter().rev() {
-        let (mut row, mut left) = (vec![0], 0_u32);
+        let mut row = vec![0];
+        let mut left = 0_u32;
         for (b, (diagonal, up)) in new.iter().rev().zip(above.iter().zip(above.iter().skip(1))) {
             left = if a == b { diagonal + 1 } else { left.max(*up) };
             row.push(left);

@@ -9,9 +9,9 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
+use crate::checks::DUPLICATES;
 use crate::edge::site_file::{add_defaults, is_site_file};
 use crate::key::{Key, Step};
-use crate::checks::DUPLICATES;
 use crate::old_names::find_renamed;
 use crate::renamed::join_path;
 use crate::site_secrets::ENCRYPTED_PREFIX;
@@ -41,7 +41,8 @@ impl<'t> Document<'t> {
     /// Parses the `text` of a node's file.
     pub(crate) fn parse_file(file: &str, text: &'t str) -> Result<Self, Vec<Violation>> {
         let is_key = |line: &str| !line.trim_start().starts_with('#');
-        let encrypted = text.lines().position(|line| is_key(line) && line.contains(ENCRYPTED_PREFIX));
+        let encrypted =
+            text.lines().position(|line| is_key(line) && line.contains(ENCRYPTED_PREFIX));
         if let Some(index) = encrypted {
             let rule = "contains a value that the control plane has encrypted: write the plaintext secret instead";
             return Err(vec![Violation {
@@ -57,8 +58,10 @@ impl<'t> Document<'t> {
         let (root, errors) = DeTable::parse_recoverable(text);
         let lines = LineIndex::new(text);
         if errors.is_empty() {
-            let (main, root) = (SourceText { text, lines }, root.into_inner());
-            let (included, sources) = (Vec::new(), Sources::default());
+            let main = SourceText { text, lines };
+            let root = root.into_inner();
+            let included = Vec::new();
+            let sources = Sources::default();
             return Ok(Self { main, included, sources, root, base: "" });
         }
         let violation = |error: toml::de::Error| {
@@ -106,7 +109,8 @@ impl<'t> Document<'t> {
         };
         other.root.remove("include");
         for (name, value) in other.root {
-            let (key, span) = (Key::default().name(name.get_ref()), name.span());
+            let key = Key::default().name(name.get_ref());
+            let span = name.span();
             if !allowed.contains(&&**name.get_ref()) {
                 let allowed = allowed.join(", ");
                 let rule =

@@ -53,11 +53,11 @@ pub mod shield;
 mod site;
 mod site_cookies;
 pub mod site_file;
+pub mod site_json;
 mod site_origins;
 mod site_preset;
 mod site_role;
 pub mod site_token;
-pub mod site_json;
 mod site_warnings;
 pub mod statuses;
 pub mod traffic;
@@ -286,7 +286,8 @@ impl Cache {
     /// A cache with this capacity, and limits in proportion to it.
     pub fn with_capacity(capacity: ByteSize) -> Self {
         let default = Self::default();
-        let cap = |size: ByteSize, divisor: u64| size.min(ByteSize::bytes(capacity.get() / divisor));
+        let cap =
+            |size: ByteSize, divisor: u64| size.min(ByteSize::bytes(capacity.get() / divisor));
         Self {
             capacity,
             max_body: cap(default.max_body, 4),
@@ -304,7 +305,7 @@ impl Default for Cache {
             in_flight: ByteSize::mib(128), // half of the capacity
             max_variants: NonZeroU16::new(32).unwrap_or(NonZeroU16::MIN), // encodings times languages
             max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // start, index and some seeks
-            memory_files: 16_384,         // 1GiB at the min size
+            memory_files: 16_384,                                      // 1GiB at the min size
             finish_abandoned: ByteSize::mib(16), // a few seconds on a typical link
             // A quarter of the default `max_requests` of an origin.
             max_background: NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN),

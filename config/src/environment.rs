@@ -20,7 +20,8 @@ pub(crate) fn expand_variables(
     if !text.contains("${") {
         return Ok(text.to_owned());
     }
-    let (mut out, mut errors) = (String::with_capacity(text.len()), Vec::new());
+    let mut out = String::with_capacity(text.len());
+    let mut errors = Vec::new();
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         if line.trim_start().starts_with('#') {
             out.push_str(line);
@@ -55,7 +56,10 @@ pub(crate) fn expand_variables(
     Violations::check_empty(errors).map(|()| out)
 }
 
-fn resolve_variable(expression: &str, value: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+fn resolve_variable(
+    expression: &str,
+    value: impl Fn(&str) -> Option<String>,
+) -> Result<String, String> {
     let (name, default) = match expression.split_once(":-") {
         Some((name, default)) => (name, Some(default)),
         None => (expression, None),

@@ -32,7 +32,9 @@ impl HostPattern {
 /// The parent domains of `host`, most specific first: `.b.c` and `.c` for `a.b.c`. A wildcard
 /// matches if its suffix is among them.
 pub fn list_parents(host: &str) -> impl Iterator<Item = &str> {
-    host.match_indices('.').filter(|(index, _)| *index > 0).filter_map(|(index, _)| host.get(index..))
+    host.match_indices('.')
+        .filter(|(index, _)| *index > 0)
+        .filter_map(|(index, _)| host.get(index..))
 }
 
 impl FromStr for HostPattern {

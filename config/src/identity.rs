@@ -42,7 +42,8 @@ impl Identity {
         for (key, file) in [("own", &self.own), ("authority", &self.authority)] {
             check_path(&at.key(key), file, errors);
         }
-        let extension = self.own.extension().filter(|extension| *extension == "pem" || *extension == "key");
+        let extension =
+            self.own.extension().filter(|extension| *extension == "pem" || *extension == "key");
         if extension.is_some() {
             let rule = "must not end in .pem or .key: both extensions are added";
             errors.push(at.key("own").invalid(&self.own, rule));

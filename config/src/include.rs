@@ -197,12 +197,7 @@ impl Fingerprint {
         Self::compute(file, text.as_bytes(), last, || text.to_owned())
     }
 
-    fn compute(
-        file: &Path,
-        content: &[u8],
-        last: Option<Self>,
-        read: impl Fn() -> String,
-    ) -> Self {
+    fn compute(file: &Path, content: &[u8], last: Option<Self>, read: impl Fn() -> String) -> Self {
         if let Some(last) = last.filter(|last| last.hash == hash_files(content, &last.patterns)) {
             return last;
         }

@@ -34,6 +34,7 @@
 // The reference is generated from these doc comments.
 #![warn(missing_docs)]
 
+pub mod cluster_check;
 pub mod diff;
 pub mod file;
 pub mod include;
@@ -42,7 +43,6 @@ pub mod old_names;
 pub mod reload;
 pub mod renamed;
 pub mod sources;
-pub mod cluster_check;
 pub mod violation;
 
 pub mod control;
@@ -77,9 +77,9 @@ pub mod timestamp;
 pub mod tls;
 pub mod units;
 
+mod checks;
 mod decode;
+mod decode_error;
 mod document;
 mod environment;
-mod decode_error;
 mod key;
-mod checks;

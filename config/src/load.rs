@@ -138,10 +138,14 @@ fn detect_role(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations
     let file = path.display().to_string();
     let document = parse_document(&file, text)?;
     let results = [
-        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Edge(Box::new(role)), sources)),
-        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Origin(Box::new(role)), sources)),
-        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Control(Box::new(role)), sources)),
-        load_role(&file, path, &document).map(|(role, sources)| (AnyRole::Front(Box::new(role)), sources)),
+        load_role(&file, path, &document)
+            .map(|(role, sources)| (AnyRole::Edge(Box::new(role)), sources)),
+        load_role(&file, path, &document)
+            .map(|(role, sources)| (AnyRole::Origin(Box::new(role)), sources)),
+        load_role(&file, path, &document)
+            .map(|(role, sources)| (AnyRole::Control(Box::new(role)), sources)),
+        load_role(&file, path, &document)
+            .map(|(role, sources)| (AnyRole::Front(Box::new(role)), sources)),
     ];
     let mut best: Option<Vec<Violation>> = None;
     for outcome in results {
@@ -156,7 +160,8 @@ fn detect_role(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations
 
 /// How badly a file fits a role: unknown and missing top-level keys first, then the others.
 fn mismatch_score(errors: &[Violation]) -> (usize, usize) {
-    let is_top_level = |violation: &&Violation| violation.is_key_error && violation.at.steps().len() == 1;
+    let is_top_level =
+        |violation: &&Violation| violation.is_key_error && violation.at.steps().len() == 1;
     (errors.iter().filter(is_top_level).count(), errors.len())
 }
 
@@ -174,7 +179,8 @@ fn load_role<T: Role>(
         return decode_role(file, path, document);
     }
     let included = read_included(path, document)?;
-    let (mut merged, mut errors) = (document.clone(), Vec::new());
+    let mut merged = document.clone();
+    let mut errors = Vec::new();
     for part in &included {
         let violations = match Document::parse_file(&part.name, &part.text) {
             Ok(other) => merged.merge(other, &part.name, &part.dir, T::INCLUDABLE),
@@ -199,7 +205,8 @@ fn decode_role<T: Role>(
     }
     decoded.add_violations(document, violations);
     let sources = document.sources();
-    let mut errors: Vec<_> = decoded.errors.into_iter().map(|error| document.locate(error)).collect();
+    let mut errors: Vec<_> =
+        decoded.errors.into_iter().map(|error| document.locate(error)).collect();
     errors.sort_by_cached_key(|error| {
         (sources.find(&error.at).map(|(file, _)| file), error.line, error.at.clone())
     });

@@ -154,7 +154,11 @@ fn is_bearer(value: &[u8]) -> bool {
 
 /// The origin of the page that caused this request, unless the listener `own_host` served that page.
 /// `Sec-Fetch-Site` takes precedence, because a proxy may have changed `Host`.
-fn find_cross_origin(own_host: Option<&[u8]>, site: Option<&[u8]>, origin: Option<&[u8]>) -> Option<String> {
+fn find_cross_origin(
+    own_host: Option<&[u8]>,
+    site: Option<&[u8]>,
+    origin: Option<&[u8]>,
+) -> Option<String> {
     let is_own = match (site, origin) {
         (Some(site), _) => matches!(site, b"same-origin" | b"none"),
         (None, None) => true,

@@ -57,7 +57,8 @@ const fn host_mask(bits: u8, length: u8) -> u128 {
 impl Network {
     /// Whether it contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let ((first, bits), (address, other_bits)) = (to_bits(self.first), to_bits(address));
+        let (first, bits) = to_bits(self.first);
+        let (address, other_bits) = to_bits(address);
         bits == other_bits && (first ^ address) & !host_mask(bits, self.length) == 0
     }
 

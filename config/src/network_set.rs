@@ -60,7 +60,8 @@ impl NetworkSet {
 
 impl From<Vec<Network>> for NetworkSet {
     fn from(networks: Vec<Network>) -> Self {
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
         for network in &networks {
             match network.bounds() {
                 (IpAddr::V4(first), IpAddr::V4(last)) => v4.push((first.to_bits(), last.to_bits())),

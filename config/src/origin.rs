@@ -197,7 +197,7 @@ impl Default for Releases {
             max_file: ByteSize::gib(4),
             max_manifest: ByteSize::mib(16), // enough for `max_files` with usual names
             max_piece: ByteSize::mib(8),     // twice the chunk of `meridian publish`
-            max_uploads: count(16),           // at `max_piece` each: 128 MiB
+            max_uploads: count(16),          // at `max_piece` each: 128 MiB
         }
     }
 }
@@ -265,7 +265,7 @@ impl Default for Limits {
             header_timeout: HumanDuration::secs(10),
             idle_timeout: HumanDuration::secs(75), // edges keep them 30 s, common proxies 60 s
             send_timeout: HumanDuration::secs(30), // a stalled reader keeps a file open
-            max_streams: count(128),                // RFC 9113 §6.5.2 advises no less than 100
+            max_streams: count(128),               // RFC 9113 §6.5.2 advises no less than 100
             body_size: ByteSize::kib(64),          // a hundred detailed faults
             max_ranges: count(16),
             max_counted_paths: count(1_000_000), // the objects of the largest trace

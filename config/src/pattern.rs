@@ -49,7 +49,8 @@ impl PathPattern {
 pub fn glob_match(pattern: &str, text: &str) -> bool {
     let differs =
         |expected: Option<&u8>, actual: Option<&u8>| expected != actual && expected != Some(&b'*');
-    let (expected, actual) = (pattern.as_bytes(), text.as_bytes());
+    let expected = pattern.as_bytes();
+    let actual = text.as_bytes();
     // Fast path: most mismatches show in the first or last byte.
     !differs(expected.last(), actual.last())
         && !differs(expected.first(), actual.first())

@@ -32,8 +32,10 @@ pub fn find_place(code: &str) -> Option<&'static Place> {
 /// Finds a place by its code or city, ignoring case: `FRA`, `frankfurt`.
 pub fn parse_place(text: &str) -> Option<&'static Place> {
     let text = text.trim();
-    let is_match =
-        |place: &&Place| place.code.eq_ignore_ascii_case(text) || lowercase_chars(place.city).eq(lowercase_chars(text));
+    let is_match = |place: &&Place| {
+        place.code.eq_ignore_ascii_case(text)
+            || lowercase_chars(place.city).eq(lowercase_chars(text))
+    };
     PLACES.iter().find(is_match)
 }
 
@@ -60,17 +62,20 @@ pub fn places() -> &'static [Place] {
 
 /// The round trip between two places, measured or estimated; `None` for an unknown code.
 pub fn round_trip(a: &str, b: &str) -> Option<Duration> {
-    let (from, to) = (find_place(a)?, find_place(b)?);
+    let from = find_place(a)?;
+    let to = find_place(b)?;
     if a == b {
         return Some(LOCAL_ROUND_TRIP);
     }
-    measured_round_trip(a, b).or_else(|| Some(estimate_round_trip(great_circle_km(from.location, to.location))))
+    measured_round_trip(a, b)
+        .or_else(|| Some(estimate_round_trip(great_circle_km(from.location, to.location))))
 }
 
 /// The measured round trip between two different places.
 pub fn measured_round_trip(a: &str, b: &str) -> Option<Duration> {
     let row = |code| ROUND_TRIPS.iter().position(|(name, _)| *name == code);
-    let (a, b) = (row(a)?, row(b)?);
+    let a = row(a)?;
+    let b = row(b)?;
     let (_, millis) = ROUND_TRIPS.get(a.max(b))?;
     let millis = millis.get(a.min(b)).copied().filter(|millis| *millis > 0)?;
     Some(Duration::from_millis(u64::from(millis)))
@@ -90,8 +95,10 @@ pub fn fibre_round_trip(km: f64) -> Duration {
 /// The great circle between two locations on a sphere, in km.
 pub fn great_circle_km(a: Location, b: Location) -> f64 {
     const EARTH_RADIUS_KM: f64 = 6_371.0;
-    let (lat_a, lat_b) = (a.0.to_radians(), b.0.to_radians());
-    let (lat, lon) = (lat_b - lat_a, (b.1 - a.1).to_radians());
+    let lat_a = a.0.to_radians();
+    let lat_b = b.0.to_radians();
+    let lat = lat_b - lat_a;
+    let lon = (b.1 - a.1).to_radians();
     // The haversine form is accurate for short distances.
     let half = (lat / 2.0).sin().powi(2) + lat_a.cos() * lat_b.cos() * (lon / 2.0).sin().powi(2);
     2.0 * EARTH_RADIUS_KM * half.clamp(0.0, 1.0).sqrt().asin()
@@ -236,8 +243,11 @@ mod tests {
     use std::collections::BTreeSet;
     use std::time::Duration;
 
-    use super::{DETOUR_FACTOR, LOCAL_ROUND_TRIP, ROUND_TRIPS, estimate_round_trip, great_circle_km, fibre_round_trip, measured_round_trip};
-    use super::{parse_region, find_place, places, round_trip};
+    use super::{
+        DETOUR_FACTOR, LOCAL_ROUND_TRIP, ROUND_TRIPS, estimate_round_trip, fibre_round_trip,
+        great_circle_km, measured_round_trip,
+    };
+    use super::{find_place, parse_region, places, round_trip};
     use crate::shared::Location;
 
     #[test]

@@ -40,8 +40,7 @@ impl RegexPattern {
             return "";
         };
         let is_literal = |ch: char| ch.is_ascii_alphanumeric() || "/-_".contains(ch);
-        let (literal, after) =
-            rest.split_at(rest.find(|c| !is_literal(c)).unwrap_or(rest.len()));
+        let (literal, after) = rest.split_at(rest.find(|c| !is_literal(c)).unwrap_or(rest.len()));
         let is_last_optional = after.starts_with(['?', '*', '{', '+']);
         literal.get(..literal.len().saturating_sub(is_last_optional.into())).unwrap_or_default()
     }

@@ -86,7 +86,11 @@ pub fn diff_config<C: Role>(running: &C, new: C) -> Result<Changes<C>, serde_jso
     let mut after = serde_json::to_value(&new)?;
     use_new_names(&mut before);
     use_new_names(&mut after);
-    let mut merge = Merger { reloadable: C::RELOADABLE, restart_only: running.restart_keys(), ..Merger::default() };
+    let mut merge = Merger {
+        reloadable: C::RELOADABLE,
+        restart_only: running.restart_keys(),
+        ..Merger::default()
+    };
     let merged = merge.merge_key("", &before, &after);
     let Merger { applied, restart, .. } = merge;
     let effective = if restart.is_empty() { new } else { serde_json::from_value(merged)? };
@@ -108,7 +112,8 @@ impl Merger {
             return before.clone();
         }
         let can_reload = self.reloadable.iter().any(|reloadable| is_within(key, reloadable));
-        if can_reload && !self.restart_only.iter().any(|restart_only| is_within(restart_only, key)) {
+        if can_reload && !self.restart_only.iter().any(|restart_only| is_within(restart_only, key))
+        {
             collect_changes(key, before, after, &mut self.applied);
             return after.clone();
         }
@@ -117,9 +122,11 @@ impl Merger {
         {
             let merged = union_keys(before, after).filter_map(|name| {
                 let get = |table: &Map<String, Value>| table.get(name).cloned();
-                let (before, after) = (get(before), get(after));
+                let before = get(before);
+                let after = get(after);
                 let is_absent = before.is_none() || after.is_none();
-                let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+                let before = before.unwrap_or_default();
+                let after = after.unwrap_or_default();
                 let value = self.merge_key(&join_key(key, name), &before, &after);
                 (!is_absent || !value.is_null()).then(|| (name.clone(), value))
             });
@@ -160,7 +167,9 @@ fn collect_changes(key: &str, before: &Value, after: &Value, changed: &mut Vec<S
     }
     let tables = match (before, after) {
         (Value::Object(before), Value::Object(after)) => Some((before.clone(), after.clone())),
-        (Value::Array(before), Value::Array(after)) => index_by_name(before).zip(index_by_name(after)),
+        (Value::Array(before), Value::Array(after)) => {
+            index_by_name(before).zip(index_by_name(after))
+        }
         _ => None,
     };
     let Some((before, after)) = tables else { return changed.push(key.to_owned()) };

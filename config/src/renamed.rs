@@ -181,7 +181,9 @@ struct KeyOccurrence {
 fn find_names(keys: &DeTable<'_>, table: &str, names: &mut Vec<KeyOccurrence>) {
     for (name, value) in keys {
         let inner: Vec<&DeTable<'_>> = match value.get_ref() {
-            DeValue::Array(all) => all.iter().filter_map(|table_value| table_value.get_ref().as_table()).collect(),
+            DeValue::Array(all) => {
+                all.iter().filter_map(|table_value| table_value.get_ref().as_table()).collect()
+            }
             value => value.as_table().into_iter().collect(),
         };
         for keys in &inner {

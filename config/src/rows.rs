@@ -106,7 +106,7 @@ impl Iterator for Rows<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Row, parse_rows, detect_separator};
+    use super::{Row, detect_separator, parse_rows};
 
     #[test]
     fn finds_separators_outside_of_quotes() {

@@ -171,7 +171,8 @@ impl Function {
     }
 
     fn check_env(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let (here, secrets) = (at.key("env"), at.key("secrets"));
+        let here = at.key("env");
+        let secrets = at.key("secrets");
         let count = self.env.len() + self.secrets.len();
         if count > MAX_VALUES {
             let rule = format!("must have at most {MAX_VALUES} values, with secrets");

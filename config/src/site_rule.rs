@@ -33,11 +33,10 @@ pub mod condition;
 pub mod cookies;
 pub mod cors;
 mod delta;
-pub mod error_pages;
-mod value_matcher;
-pub mod forward_auth;
 pub mod empty_lists;
+pub mod error_pages;
 pub(crate) mod foreign_syntax;
+pub mod forward_auth;
 pub mod header_template;
 pub mod image_types;
 pub mod networks;
@@ -49,6 +48,7 @@ pub(crate) mod rewrite;
 pub mod security_headers;
 pub mod signed;
 pub mod template;
+mod value_matcher;
 pub(crate) mod when;
 
 pub use crate::site_rule::value_matcher::FieldTest;
@@ -295,7 +295,9 @@ fn default_name() -> SiteName {
 }
 
 /// Deserializes the rules of a site, and fills in their derived values.
-pub(crate) fn read_rules<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SiteRule>, D::Error> {
+pub(crate) fn read_rules<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<SiteRule>, D::Error> {
     let mut rules = Vec::<SiteRule>::deserialize(deserializer)?;
     for (number, rule) in (1..).zip(&mut rules) {
         if rule.name.as_str() == UNNAMED {

@@ -175,8 +175,9 @@ pub(crate) fn find_secret(key: &Key) -> Option<SecretOverlap> {
     let names = names.strip_prefix(&["site"]).unwrap_or(&names);
     // The bucket of an edge's `[[origin]]` has the same table as a site.
     let names = names.strip_prefix(&["origin"]).filter(|rest| !rest.is_empty()).unwrap_or(names);
-    let overlaps =
-        |location: &&SecretPath| location.path.split('.').zip(names).all(|(step, name)| matches_step(step, name));
+    let overlaps = |location: &&SecretPath| {
+        location.path.split('.').zip(names).all(|(step, name)| matches_step(step, name))
+    };
     let location = SECRETS.iter().find(overlaps)?;
     let is_inside = names.len() >= location.path.split('.').count();
     let is_header_line = location.is_header && is_inside && key.is_element();
@@ -240,7 +241,9 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::{ENCRYPTED_PREFIX, has_encrypted, redact_site, is_encrypted, replace_secrets, redact_value};
+    use super::{
+        ENCRYPTED_PREFIX, has_encrypted, is_encrypted, redact_site, redact_value, replace_secrets,
+    };
     use crate::key::Key;
 
     fn site() -> Value {

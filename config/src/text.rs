@@ -85,7 +85,8 @@ pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<St
         return Err(TextError::Archive);
     }
     let text = String::from_utf8(bytes).map_err(|error| {
-        let (bytes, offset) = (error.as_bytes(), error.utf8_error().valid_up_to());
+        let bytes = error.as_bytes();
+        let offset = error.utf8_error().valid_up_to();
         let (before, after) = bytes.split_at_checked(offset).unwrap_or((bytes, &[]));
         let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let begin = before.get(start..).unwrap_or_default();
@@ -181,7 +182,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{typography_hint, read_all_text, decode_utf8};
+    use super::{decode_utf8, read_all_text, typography_hint};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -232,7 +233,8 @@ mod tests {
             let found = read_all_text([head.as_bytes(), letter].concat().as_slice(), 99).unwrap();
             assert_eq!(found, format!("{head}{want}"));
         }
-        let error = read_all_text(&b"<?xml version='1.0' encoding='klingon'?>"[..], 99).unwrap_err();
+        let error =
+            read_all_text(&b"<?xml version='1.0' encoding='klingon'?>"[..], 99).unwrap_err();
         assert!(error.to_string().contains("\"klingon\" is unknown"), "{error}");
     }
 

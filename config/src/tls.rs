@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_port_conflict, check_path, check_timeout, check_range};
+use crate::checks::{check_path, check_port_conflict, check_range, check_timeout};
 use crate::role::resolve;
 use crate::units::{HumanDuration, deserialize_listen};
 use crate::violation::{KeyPath, Violation};

@@ -43,7 +43,8 @@ impl From<Duration> for HumanDuration {
 /// Uses days as the largest unit, so that `365d` does not become months.
 impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, nanos) = (self.0.as_secs(), u64::from(self.0.subsec_nanos()));
+        let seconds = self.0.as_secs();
+        let nanos = u64::from(self.0.subsec_nanos());
         let parts = [
             (seconds / 86_400, "d"),
             (seconds / 3_600 % 24, "h"),
@@ -129,7 +130,8 @@ impl FromStr for ByteSize {
 
     /// Rejects numbers above 64 bits, which bytesize would clamp.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let invalid = |reason: String| format!("is not a size such as \"64MiB\" or \"1KiB\": {reason}");
+        let invalid =
+            |reason: String| format!("is not a size such as \"64MiB\" or \"1KiB\": {reason}");
         let read = |text: &str| match text.parse::<bytesize::ByteSize>() {
             Ok(size) => Ok(size.as_u64()),
             Err(error) => Err(invalid(error)),
@@ -418,7 +420,9 @@ impl<T: FromStr<Err: fmt::Display>> de::Visitor<'_> for Text<T> {
 }
 
 /// Deserializes the address of a listener; port 0 selects any free port.
-pub(crate) fn deserialize_listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
+pub(crate) fn deserialize_listen<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<SocketAddr, D::Error> {
     let expecting = "an address and a port to listen on, such as \"127.0.0.1:8080\" or \"[::1]:0\"";
     let text: String = deserializer.deserialize_str(Text { expecting, kind: PhantomData })?;
     text.parse().map_err(|error| de::Error::custom(format!("must be {expecting}: {error}")))

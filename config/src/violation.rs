@@ -170,7 +170,10 @@ impl<'a> KeyPath<'a> {
     /// A violation of `rule` by this `value`.
     pub fn invalid(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
         let value = toml::Value::try_from(value).ok();
-        self.violation(value.and_then(|value| display_value(&self.key, &value.to_string())), rule.into())
+        self.violation(
+            value.and_then(|value| display_value(&self.key, &value.to_string())),
+            rule.into(),
+        )
     }
 
     /// A violation of `rule` that shows no value, for example because the key is missing.
@@ -194,7 +197,11 @@ impl<'a> KeyPath<'a> {
     }
 
     /// A violation by a `value` in the syntax of another server.
-    pub(crate) fn foreign_syntax(&self, value: &impl Serialize, rule: impl Into<String>) -> Violation {
+    pub(crate) fn foreign_syntax(
+        &self,
+        value: &impl Serialize,
+        rule: impl Into<String>,
+    ) -> Violation {
         Violation { is_foreign_syntax: true, ..self.invalid(value, rule) }
     }
 

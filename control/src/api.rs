@@ -20,16 +20,15 @@
 
 mod admin;
 mod auth;
-mod validation;
 mod conditions;
 mod config;
 mod conflicts;
+mod consistency;
+mod consistency_cost;
 mod edges;
 mod exchange;
 mod forward;
 mod input;
-mod consistency;
-mod consistency_cost;
 mod purges;
 mod regions;
 pub(crate) mod registers;
@@ -43,26 +42,27 @@ mod span;
 mod status;
 mod steer;
 mod tls;
+mod validation;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request};
 use meridian_config::control::consistency::DataClass;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::response::{ApiResponse, without_body};
+use meridian_control_node::sys;
+use meridian_control_replication::store::{Barrier, ReadLevel};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::endpoint::RouteMatch;
+use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::listener::api::ApiHandler;
 use meridian_edge_http::listener::connection::Connection;
-use meridian_control_node::response::{ApiResponse, without_body};
-use meridian_control_node::sys;
-use meridian_control_wire::endpoint::RouteMatch;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_replication::store::{Barrier, ReadLevel};
 
-use crate::api::forward::ForwardResult;
-use crate::api::consistency::{Level, empty_barrier, write_barrier, store_error, local_barrier};
+use crate::api::consistency::{Level, empty_barrier, local_barrier, store_error, write_barrier};
 use crate::api::consistency_cost::Measurement;
+use crate::api::forward::ForwardResult;
 use crate::api::route::{Call, Levels, Route, method_not_allowed};
 use crate::api::routes::{ROUTES, UNKNOWN};
 use crate::context::Context;
@@ -93,15 +93,20 @@ impl ApiHandler for Api {
             let history_wait = config.quorum_timeout().saturating_mul(2);
             let wait = match resource {
                 "purges" => purges::ack_timeout(context, &request),
-                "site_rollback" => purges::ack_timeout(context, &request).saturating_add(history_wait),
+                "site_rollback" => {
+                    purges::ack_timeout(context, &request).saturating_add(history_wait)
+                }
                 "config" if path.starts_with("/v1/config/site/") => history_wait,
-                "site_rollout" | "rollout_promote" | "rollout_abort" => history_wait.saturating_mul(2),
+                "site_rollout" | "rollout_promote" | "rollout_abort" => {
+                    history_wait.saturating_mul(2)
+                }
                 _ => Duration::ZERO,
             };
             let timeout = timeout.saturating_add(wait);
             let started_at = sys::now();
             let is_console = consistency_cost::is_from_console(&request);
-            let measurement = Measurement::for_request(context, resource, &request, wait > Duration::ZERO);
+            let measurement =
+                Measurement::for_request(context, resource, &request, wait > Duration::ZERO);
             let handling = dispatch(context, matched, request, &connection, wait);
             let outcome = tokio::time::timeout(timeout, handling).await;
             let outcome = outcome.unwrap_or_else(|_elapsed| Err(timeout_error(timeout)));
@@ -177,17 +182,20 @@ async fn dispatch(
 /// Returns edge states with the requested consistency, and reports the actual one. `Consistency:
 /// local` returns the observations of this replica, which are enough for front doors.
 async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<ApiResponse, ApiError> {
-    let (store, started_at) = (call.context.store(DataClass::Health), call.started_at);
+    let store = call.context.store(DataClass::Health);
+    let started_at = call.started_at;
     let level = Level::for_read(call.request.headers(), store.mode())?;
     let barrier = match level {
         Level::Read(ReadLevel::Local) => Ok(local_barrier(store)),
         Level::Read(level) => store.barrier(level).await,
         Level::Committed | Level::Durable(_) => Ok(write_barrier(store)), // not valid for reads
     };
-    let header =
-        |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
-    let barrier =
-        barrier.map_err(|error| store_error(error).with_header(consistency::LEVEL_HEADER, header(&empty_barrier(store))))?;
+    let header = |barrier: &Barrier| {
+        level.header_value(barrier, sys::now().saturating_duration_since(started_at))
+    };
+    let barrier = barrier.map_err(|error| {
+        store_error(error).with_header(consistency::LEVEL_HEADER, header(&empty_barrier(store)))
+    })?;
     let mut response = (route.handler)(call).await?;
     response.headers_mut().insert(consistency::LEVEL_HEADER, header(&barrier));
     Ok(response)
@@ -195,11 +203,14 @@ async fn handle_edge_read(route: &Route, call: Call<'_>) -> Result<ApiResponse, 
 
 /// Reads or changes the log with the requested consistency, and reports the actual one.
 async fn handle_log_request(route: &Route, mut call: Call<'_>) -> Result<ApiResponse, ApiError> {
-    let (context, started_at) = (call.context, call.started_at);
+    let context = call.context;
+    let started_at = call.started_at;
     let store = context.store(route.data.class(context.config.consistency));
-    let (headers, mode) = (call.request.headers(), store.mode());
+    let headers = call.request.headers();
+    let mode = store.mode();
     let is_read = route.endpoint.method == "GET";
-    let level = if is_read { Level::for_read(headers, mode)? } else { Level::for_write(headers, mode)? };
+    let level =
+        if is_read { Level::for_read(headers, mode)? } else { Level::for_write(headers, mode)? };
     call.level = level;
     let barrier = match level {
         Level::Read(level) => store.barrier(level).await.map(Some),

@@ -13,7 +13,6 @@
 //! ordered, so third parties cannot exhaust the CA's rate limits.
 
 pub(crate) mod binding;
-pub(crate) mod store;
 mod ca;
 mod failure;
 mod file_store;
@@ -23,20 +22,21 @@ mod plan;
 pub(crate) mod records;
 mod renewal;
 pub(crate) mod single_edge;
+pub(crate) mod status;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod throttle;
 mod ticket_secrets;
 mod transport;
 mod validation;
-pub(crate) mod status;
 
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::acme::Acme;
-use meridian_control_tls::encryption::Keyring;
 use meridian_control_replication::error::RunError;
+use meridian_control_tls::encryption::Keyring;
+use tokio_util::sync::CancellationToken;
 
 use crate::certificates::ca::Ca;
 use crate::certificates::renewal::Renewer;

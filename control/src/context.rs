@@ -8,26 +8,26 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{Request, Uri};
-use parking_lot::{Mutex, MutexGuard};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::control::etcd::CpEngine;
-use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::{CurrentTokens, format_bearer};
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_wire::secret::Secret;
-use meridian_control_replication::net::replica_client::ReplicaClient;
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::command::Revision;
 use meridian_control_replication::data_classes::Stores;
+use meridian_control_replication::net::replica_client::ReplicaClient;
 use meridian_control_replication::quorum_status::ReplicationView;
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::store::ControlStore;
+use meridian_control_steering::settings::SteeringSettings;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_wire::secret::Secret;
+use parking_lot::{Mutex, MutexGuard};
 
-use crate::edges::feed::Broadcaster;
 use crate::edges::edge_registry::EdgeRegistry;
+use crate::edges::feed::Broadcaster;
 use crate::edges::limit_relay::LimitRelay;
 use crate::edges::seed_schedule::SeedScheduler;
 use crate::joins::Joins;
@@ -110,9 +110,11 @@ impl Context {
             return self.store(DataClass::Config).registers(prefix);
         };
         let all = store.log.all_registers();
-        let found = all.iter().filter(|(key, register)| key.starts_with(prefix) && register.exists());
+        let found =
+            all.iter().filter(|(key, register)| key.starts_with(prefix) && register.exists());
         let found = found.map(|(key, register)| {
-            let (value, seq) = (store.log.effective_value(key, register), store.log.revision(register));
+            let value = store.log.effective_value(key, register);
+            let seq = store.log.revision(register);
             (key.clone(), Arc::new(Revision { value, seq }))
         });
         found.collect()

@@ -17,12 +17,12 @@ use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use meridian_config::control::consistency::DataClass;
+use meridian_control_replication::command::{Condition, RegisterChange};
+use meridian_control_replication::store::OperationError;
+use meridian_control_wire::DiskHistory;
 use serde_json::Value;
 use tokio::task::JoinSet;
-use meridian_config::control::consistency::DataClass;
-use meridian_control_wire::DiskHistory;
-use meridian_control_replication::command::{RegisterChange, Condition};
-use meridian_control_replication::store::OperationError;
 
 use crate::context::Context;
 
@@ -102,7 +102,8 @@ impl HistoryWriter {
         if self.pending.is_empty() || !self.task.is_empty() {
             return;
         }
-        let (context, pending) = (Arc::clone(context), mem::take(&mut self.pending));
+        let context = Arc::clone(context);
+        let pending = mem::take(&mut self.pending);
         self.task.spawn(async move {
             for (edge, disk) in pending {
                 save(&context, &edge, Some(disk)).await;
@@ -116,7 +117,11 @@ impl HistoryWriter {
     }
 }
 
-async fn write_register(context: &Context, key: String, value: Option<Value>) -> Result<(), OperationError> {
+async fn write_register(
+    context: &Context,
+    key: String,
+    value: Option<Value>,
+) -> Result<(), OperationError> {
     let by = context.config.name.to_string();
     let change = RegisterChange { key, value, condition: Condition::Any, by };
     context.store(DataClass::Health).change_register(change).await.map(drop)
@@ -135,7 +140,8 @@ fn list_registers(context: &Context) -> Vec<(String, u64)> {
 /// Retains at most as many histories as edges may be registered, and leaves most of the capacity to
 /// other registers: edge names may change with each deployment.
 async fn prune_oldest(context: &Context) {
-    let (limits, journal) = (&context.config.limits, &context.config.journal);
+    let limits = &context.config.limits;
+    let journal = &context.config.journal;
     let size = |limit: NonZeroU32| usize::try_from(limit.get()).unwrap_or(usize::MAX);
     let (mut histories, others): (Vec<_>, Vec<_>) =
         list_registers(context).into_iter().partition(|(key, _)| key.starts_with(PREFIX));

@@ -9,12 +9,12 @@
 
 pub(crate) mod ack_gossip;
 pub(crate) mod delivery;
+pub(crate) mod edge_registry;
+pub(crate) mod edge_table;
 pub(crate) mod feed;
 mod health;
 mod leases;
-pub(crate) mod edge_registry;
 pub(crate) mod limit_relay;
 pub(crate) mod rejections;
-pub(crate) mod edge_table;
 pub(crate) mod seed_schedule;
 mod verdict;

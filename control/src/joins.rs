@@ -16,20 +16,22 @@ use std::fmt::Display;
 use std::fs;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use serde_json::{Value, json};
 use meridian_config::control::Control;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
+use meridian_control_replication::command::{
+    CommandRejection, Condition, RegisterChange, Revision,
+};
+use meridian_control_replication::error::RunError;
+use meridian_control_replication::store::{ControlStore, OperationError, ReadLevel};
 use meridian_control_tls::authority::Authority;
 use meridian_control_tls::certificate::{read_file, read_secret};
-use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::JoinRole;
-use meridian_control_replication::error::RunError;
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use meridian_control_replication::store::{ControlStore, OperationError, ReadLevel};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory};
 use crate::joins::roster::{JoinError, Roster};
@@ -74,7 +76,8 @@ impl Joins {
         directory: NodeDirectory,
         config: &mut Control,
     ) -> Result<Self, Box<dyn std::error::Error>> {
-        let (certificate, key) = (directory.secret("ca.pem"), directory.secret("ca.key"));
+        let certificate = directory.secret("ca.pem");
+        let key = directory.secret("ca.key");
         let authority = Authority::from_pem(&read_file(&certificate)?, &read_secret(&key)?)?;
         let keyring = Keyring::read(&directory.secret("join-key"))?;
         let mut others = directory.read_replicas()?;
@@ -125,7 +128,12 @@ impl Joins {
             let condition =
                 stored.map_or(Condition::Absent, |stored| Condition::Revisions(vec![stored.seq]));
             match store
-                .change_register(RegisterChange { key: ROSTER.to_owned(), value, condition, by: by.to_owned() })
+                .change_register(RegisterChange {
+                    key: ROSTER.to_owned(),
+                    value,
+                    condition,
+                    by: by.to_owned(),
+                })
                 .await
             {
                 Err(OperationError::Rejected(CommandRejection::Conflict { .. })) => {}
@@ -144,7 +152,8 @@ impl Joins {
         issued: u64,
     ) -> Result<String, JoinError> {
         let role: NodeRole = role.as_str().parse().map_err(internal_error)?;
-        let (names, issued) = ([name.as_str(), role.name()], Duration::from_secs(issued));
+        let names = [name.as_str(), role.name()];
+        let issued = Duration::from_secs(issued);
         let certificate =
             self.authority.issue_for_public_key(public_key, &names, CERTIFICATE_LIFETIME, issued);
         certificate.map_err(|error| JoinError::Invalid(format!("public_key: {error}")))
@@ -161,12 +170,15 @@ impl Joins {
             JoinRole::Front => names.retain(|name| name != "edge-token"),
             JoinRole::Control => {
                 for entry in fs::read_dir(self.directory.secret("")).map_err(internal_error)? {
-                    names.push(entry.map_err(internal_error)?.file_name().to_string_lossy().into_owned());
+                    names.push(
+                        entry.map_err(internal_error)?.file_name().to_string_lossy().into_owned(),
+                    );
                 }
             }
         }
         let read = |name: String| {
-            let text = directory::read_text(&self.directory.secret(&name)).map_err(internal_error)?;
+            let text =
+                directory::read_text(&self.directory.secret(&name)).map_err(internal_error)?;
             Ok((name, text))
         };
         names.into_iter().map(read).collect()

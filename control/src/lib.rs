@@ -35,9 +35,9 @@ pub mod joins;
 mod membership;
 mod metrics;
 mod observers;
+mod reencryption;
 pub mod replica;
 mod rollout_plan;
-mod reencryption;
 mod seeding;
 mod site_history;
 

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_wire::join::JoinRole;
-use meridian_control_wire::members::MemberChange;
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::raft::members::MembershipError;
+use meridian_control_wire::join::JoinRole;
+use meridian_control_wire::members::MemberChange;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::joins::directory::write_text;
@@ -45,7 +45,8 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     };
     let renew = async {
         loop {
-            let (joins, name) = (Arc::clone(joins), context.config.name.clone());
+            let joins = Arc::clone(joins);
+            let name = context.config.name.clone();
             if let Ok(Err(error)) = sys::blocking(move || renew_certificate(&joins, &name)).await {
                 tracing::error!(%error, "cannot renew the node certificate");
             }
@@ -94,14 +95,13 @@ impl ReplicaList {
         let voters = members.iter().filter(|member| member.voter);
         context.registry.set_replicas(voters.map(|member| member.name.clone()).collect());
         let mut replicas = self.joined.clone();
-        replicas.extend(
-            members
-                .iter()
-                .filter_map(|replica| Some((replica.name.clone(), context.peers.address(&replica.name)?))),
-        );
+        replicas.extend(members.iter().filter_map(|replica| {
+            Some((replica.name.clone(), context.peers.address(&replica.name)?))
+        }));
         if replicas != self.saved {
             joins.replicas.lock().clone_from(&replicas);
-            let (directory, list) = (joins.directory.clone(), replicas.clone());
+            let directory = joins.directory.clone();
+            let list = replicas.clone();
             sys::blocking(move || directory.save_replicas(&list))
                 .await
                 .map_err(internal_error)?
@@ -125,11 +125,13 @@ async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
         let waiting = list_waiting();
         sleep(if waiting.is_empty() { FOLLOW_INTERVAL } else { VOTE_DELAY }).await;
         for name in waiting {
-            if context.store(DataClass::Config).leader_term().is_none() || !list_waiting().contains(&name) {
+            if context.store(DataClass::Config).leader_term().is_none()
+                || !list_waiting().contains(&name)
+            {
                 continue;
             }
-            let (add, limit) =
-                (MemberChange::Add(name.clone()), context.config.raft.snapshot_timeout.get());
+            let add = MemberChange::Add(name.clone());
+            let limit = context.config.raft.snapshot_timeout.get();
             match timeout(limit, raft.try_change_members(&add)).await {
                 Ok(Ok(())) => tracing::info!(target: "event", replica = %name, "replica added"),
                 Ok(Err(MembershipError::Unreachable(_))) | Err(_) => {

@@ -6,28 +6,28 @@
 //! - Everything is exported from the start, as zero, except the cost of consistency, which has a
 //!   row per observed case.
 
-pub(crate) mod pacelc;
 mod consistency_cost;
+pub(crate) mod pacelc;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
+use meridian_control_client::traces;
+use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::response::ApiResponse;
+use meridian_control_replication::metrics::RaftMetrics;
+use meridian_control_wire::frame::ByeReason;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::replica_status::CertificateStatus;
+use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use meridian_control_node::metrics::{CertificateGauge, render_metrics};
-use meridian_control_node::response::ApiResponse;
-use meridian_control_client::traces;
-use meridian_control_wire::frame::ByeReason;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
-use meridian_control_replication::metrics::RaftMetrics;
 
 use crate::metrics::consistency_cost::CostMetrics;
 

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_wire::observation::Observations;
 use meridian_control_replication::net::replica_client::CallError;
+use meridian_control_wire::observation::Observations;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 

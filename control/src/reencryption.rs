@@ -12,15 +12,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::sys;
-use meridian_control_tls::error::EncryptionError;
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::encrypted_sites::reencrypt_secrets;
-use meridian_control_wire::frame::Mode;
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection};
+use meridian_control_replication::command::{CommandRejection, Condition, RegisterChange};
 use meridian_control_replication::store::{ControlStore, OperationError};
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_wire::frame::Mode;
+use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::site_history::HistoryReencryptor;
@@ -70,7 +70,8 @@ fn warn_once(has_failed: &mut bool, error: &EncryptionError) {
 }
 
 async fn encrypt_all(context: &Context, keyring: &Keyring) {
-    let (mut done, mut unreadable) = (None, BTreeSet::new());
+    let mut done = None;
+    let mut unreadable = BTreeSet::new();
     let mut histories = HistoryReencryptor::default();
     loop {
         tokio::time::sleep(sys::jittered(CHECK_INTERVAL)).await;
@@ -83,8 +84,8 @@ async fn encrypt_all(context: &Context, keyring: &Keyring) {
         if done == Some(version) {
             continue;
         }
-        let (mut is_complete, mut failed) =
-            (histories.reencrypt_all(context, keyring).await, BTreeSet::new());
+        let mut is_complete = histories.reencrypt_all(context, keyring).await;
+        let mut failed = BTreeSet::new();
         for (key, value) in store.sites(u64::MAX) {
             let (Some(site), Some(value)) = (key.strip_prefix(SITE), value) else { continue };
             match reencrypt_secrets(keyring, site, &value) {
@@ -128,16 +129,25 @@ async fn encrypt_site(context: &Context, keyring: &Keyring, key: &str) -> bool {
         let Some(Ok(Some(value))) = encrypted else { return Ok(()) };
         let condition = Condition::Revisions(vec![stored.seq]);
         let by = context.config.name.to_string();
-        store.change_register(RegisterChange { key: key.to_owned(), value: Some(value), condition, by }).await?;
+        store
+            .change_register(RegisterChange {
+                key: key.to_owned(),
+                value: Some(value),
+                condition,
+                by,
+            })
+            .await?;
         tracing::info!(key, "encrypted the secrets of a site");
         Ok(())
     };
     match encrypted.await {
         Ok(()) => true,
         // Another replica has not yet announced that it reads encrypted secrets, or it wrote first.
-        Err(OperationError::OlderVersion(_) | OperationError::Rejected(CommandRejection::Conflict { .. }) | OperationError::NotLeader) => {
-            false
-        }
+        Err(
+            OperationError::OlderVersion(_)
+            | OperationError::Rejected(CommandRejection::Conflict { .. })
+            | OperationError::NotLeader,
+        ) => false,
         Err(denied) => {
             tracing::warn!(key, %denied, "cannot encrypt the secrets of a site; retrying");
             false

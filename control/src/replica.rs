@@ -11,56 +11,58 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{DataClass, Engine as Choice};
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Address;
 use meridian_control_node::error::NodeError;
-use meridian_edge_http::start::{require_token_or_loopback, join_tasks, listener_limits, listen, with_progress_log};
-use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_node::identity::Identity;
-use meridian_edge_http::listener::api::{ApiHandler, serve_api};
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::loopback::Guarded;
 use meridian_control_node::sys::{self, TcpListener};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
-use meridian_control_tls::node_role::NodeRole;
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_wire::EdgeState;
-use meridian_control_wire::frame::ByeReason;
-use meridian_control_wire::secret::Secret;
-use meridian_control_replication::error::{RunError, RunFuture};
-use meridian_control_replication::net::replica_client::ReplicaClient;
-use meridian_control_replication::{ap, raft};
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::ap::writer::Writer as ApWriter;
 use meridian_control_replication::data_classes::Stores;
 use meridian_control_replication::edge_observer::FilteredWatcher;
+use meridian_control_replication::error::{RunError, RunFuture};
+use meridian_control_replication::net::replica_client::ReplicaClient;
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::raft::open::{RaftDependencies, RaftTasks};
 use meridian_control_replication::single::{self, SingleStore, Writer};
 use meridian_control_replication::store::ControlStore;
+use meridian_control_replication::{ap, raft};
+use meridian_control_steering::settings::SteeringSettings;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::EdgeState;
+use meridian_control_wire::frame::ByeReason;
+use meridian_control_wire::secret::Secret;
+use meridian_edge_http::listener::api::{ApiHandler, serve_api};
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::loopback::Guarded;
+use meridian_edge_http::start::{
+    join_tasks, listen, listener_limits, require_token_or_loopback, with_progress_log,
+};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
 use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ReplicaApi;
 use crate::api::routes::resource_labels;
-use crate::{certificates, membership, reencryption, seeding};
 use crate::context::Context;
 use crate::disk_histories::HistoryWriter;
 use crate::edges::ack_gossip::AckGossip;
-use crate::edges::feed::Broadcaster;
 use crate::edges::edge_registry::EdgeRegistry;
-use crate::edges::limit_relay::LimitRelay;
 use crate::edges::edge_table::{Member, StateChange};
+use crate::edges::feed::Broadcaster;
+use crate::edges::limit_relay::LimitRelay;
 use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::observers::poll_replicas;
+use crate::{certificates, membership, reencryption, seeding};
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
 const CP_DIR: &str = "agreed";
@@ -130,7 +132,8 @@ impl LoadedConfig {
             read_secret(file).and_then(Secret::new).map_err(to_error)
         });
         let keyring = config.encryption_key_file().map(|file| Keyring::read(file).map(Arc::new));
-        let (secret, keyring) = (secret.transpose()?, keyring.transpose()?);
+        let secret = secret.transpose()?;
+        let keyring = keyring.transpose()?;
         Ok(Self { config, identity, joins, tokens, steering, registry, secret, keyring })
     }
 }
@@ -170,15 +173,23 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         secret: secret.clone(),
         bounds: single::state_limits(&config),
     };
-    let OpenedStores { stores, engines, raft, ap } = with_progress_log(open_stores(&config, parts)).await?;
-    let (name, limits) = (config.name.clone(), config.stream.clone());
-    let (lease, purges) = (config.health.lease.get(), Arc::clone(stores.get(DataClass::Purges)));
+    let OpenedStores { stores, engines, raft, ap } =
+        with_progress_log(open_stores(&config, parts)).await?;
+    let name = config.name.clone();
+    let limits = config.stream.clone();
+    let lease = config.health.lease.get();
+    let purges = Arc::clone(stores.get(DataClass::Purges));
     let site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
     let site_store = ap.clone().filter(|_| site_store);
-    let broadcaster = Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
+    let broadcaster =
+        Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
     registry.set_broadcaster(&broadcaster);
     if let (Some(store), Choice::Ap) = (&ap, config.consistency.purges) {
-        store.exchange.set_ack_exchange(Arc::new(AckGossip::new(&registry, &broadcaster, &store.log)));
+        store.exchange.set_ack_exchange(Arc::new(AckGossip::new(
+            &registry,
+            &broadcaster,
+            &store.log,
+        )));
     }
     let context = Arc::new(Context {
         config,
@@ -230,7 +241,10 @@ fn raft_client(config: &Control, identity: Identity, idle_timeout: Duration) -> 
 }
 
 /// Opens the stores for the classes of data.
-async fn open_stores(config: &Control, parts: impl Fn(Choice) -> RaftDependencies) -> Result<OpenedStores, RunError> {
+async fn open_stores(
+    config: &Control,
+    parts: impl Fn(Choice) -> RaftDependencies,
+) -> Result<OpenedStores, RunError> {
     let classes = config.consistency;
     if !classes.uses(Choice::Ap) {
         return open_cp_store(config, parts(Choice::Cp)).await;
@@ -252,9 +266,13 @@ async fn open_stores(config: &Control, parts: impl Fn(Choice) -> RaftDependencie
 }
 
 /// Opens the store for `cp` data, or that of a single replica.
-async fn open_cp_store(config: &Control, parts: RaftDependencies) -> Result<OpenedStores, RunError> {
+async fn open_cp_store(
+    config: &Control,
+    parts: RaftDependencies,
+) -> Result<OpenedStores, RunError> {
     if is_standalone(config) {
-        let (config, watcher) = (config.clone(), parts.watcher);
+        let config = config.clone();
+        let watcher = parts.watcher;
         let opened = sys::blocking(move || single::open(&config, watcher));
         let (single, writer) = opened.await??;
         let single = Arc::new(single);
@@ -297,7 +315,8 @@ impl BoundReplica {
         tracing::info!(name = %context.config.name, %address, "control replica ready");
         let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
-        let (stopped, limits) = (stop.clone(), listener_limits(&context.config.limits));
+        let stopped = stop.clone();
+        let limits = listener_limits(&context.config.limits);
         // Change streams have their own time limit for edges that do not read.
         let send_timeout = limits.send_timeout.max(context.config.stream.send_timeout.get());
         let limits = Limits { send_timeout, tls: context.identity.tls(), ..limits };
@@ -354,7 +373,10 @@ fn with_guard(
     let peers = [&config.peers, &config.raft.peers].into_iter();
     let own_hosts = peers.filter_map(|peers| peers.get(&config.name)).map(Address::as_str);
     let own_hosts = own_hosts.chain([config.name.as_str()]);
-    Arc::new(Guarded::new(LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own_hosts), handler))
+    Arc::new(Guarded::new(
+        LoopbackGuard::new(address).with_hosts(&config.admin_hosts, own_hosts),
+        handler,
+    ))
 }
 
 impl Engine {
@@ -431,7 +453,8 @@ async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
     // depend on this.
     let period =
         (context.config.health.heartbeat_timeout.get() / 4).clamp(MIN_INTERVAL, MAX_INTERVAL);
-    let (mut term, mut histories) = (None, HistoryWriter::default());
+    let mut term = None;
+    let mut histories = HistoryWriter::default();
     let forever = async {
         loop {
             tokio::time::sleep(period).await;
@@ -456,13 +479,14 @@ async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
 }
 
 async fn persist_edge_states(context: &Context, histories: &mut HistoryWriter) {
-    let (changes, expired) = match context.registry.persist_states(context.store(DataClass::Health)).await {
-        Ok(persisted) => persisted,
-        Err(denied) => {
-            tracing::warn!(%denied, "cannot record the edge states");
-            return;
-        }
-    };
+    let (changes, expired) =
+        match context.registry.persist_states(context.store(DataClass::Health)).await {
+            Ok(persisted) => persisted,
+            Err(denied) => {
+                tracing::warn!(%denied, "cannot record the edge states");
+                return;
+            }
+        };
     for StateChange { edge, region, state, silent_for } in changes {
         context.metrics.count_transition(state);
         match state {

@@ -201,8 +201,8 @@ impl StageMonitor {
         if let Some(decision) = self.judge_traffic(&reports, remaining.is_zero(), now) {
             return decision;
         }
-        let (requests, min) =
-            (reports.count_requests(&self.start, rollout.stage), rollout.min_requests);
+        let requests = reports.count_requests(&self.start, rollout.stage);
+        let min = rollout.min_requests;
         let has_edges = staged().any(|edge| rollout.find_stage(&edge.region) == rollout.stage);
         let has_outage = self.outages.keys().any(|signal| self.is_in_outage(*signal, now));
         let note = if has_outage { "; restarted after a rise in other regions too" } else { "" };
@@ -223,8 +223,8 @@ impl StageMonitor {
     }
 
     fn list_rises(&self, reports: &Reports<'_>, is_hold_over: bool) -> Vec<Rise> {
-        let (Rollout { stage: current, min_requests: min, .. }, mut rises) =
-            (reports.rollout, Vec::new());
+        let Rollout { stage: current, min_requests: min, .. } = reports.rollout;
+        let mut rises = Vec::new();
         for stage in
             (0..=*current).filter(|stage| reports.count_requests(&self.start, *stage) >= *min)
         {

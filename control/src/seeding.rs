@@ -13,15 +13,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_wire::EdgeState;
-use meridian_control_wire::seed::{Digest, Timestamp, SeedOrder, SeedState, SeedView};
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
+use meridian_control_replication::command::{
+    CommandRejection, Condition, RegisterChange, Revision,
+};
 use meridian_control_replication::store::OperationError;
+use meridian_control_wire::EdgeState;
+use meridian_control_wire::seed::{Digest, SeedOrder, SeedState, SeedView, Timestamp};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::context::Context;
 use crate::edges::edge_table::EdgeTable;
@@ -72,9 +74,19 @@ pub(crate) fn fingerprint(order: &SeedOrder) -> Digest {
 }
 
 /// The change that stores `record` in the register of the seed `id`.
-pub(crate) fn build_change(id: &str, record: &SeedRecord, condition: Condition, by: &str) -> RegisterChange {
+pub(crate) fn build_change(
+    id: &str,
+    record: &SeedRecord,
+    condition: Condition,
+    by: &str,
+) -> RegisterChange {
     let value = serde_json::to_value(record).unwrap_or(Value::Null);
-    RegisterChange { key: format!("{PREFIX}{id}"), value: Some(value), condition, by: by.to_owned() }
+    RegisterChange {
+        key: format!("{PREFIX}{id}"),
+        value: Some(value),
+        condition,
+        by: by.to_owned(),
+    }
 }
 
 /// Adds running seeds to the scheduler, with tasks for all current edges.
@@ -133,7 +145,8 @@ pub(crate) async fn maintain_seeds(context: &Context) {
     sync_scheduler(context);
     let ended = context.scheduler().finished_jobs();
     for (job, view) in ended {
-        let (id, state) = (job.id.clone(), view.state.as_str());
+        let id = job.id.clone();
+        let state = view.state.as_str();
         let [stored, failed] = [
             view.edges.iter().map(|edge| edge.stored).sum::<u64>(),
             view.edges.iter().map(|edge| edge.failed).sum::<u64>(),
@@ -151,10 +164,18 @@ pub(crate) async fn maintain_seeds(context: &Context) {
 }
 
 /// Stores the result of a seed, unless it has already ended.
-pub(crate) async fn store_result(context: &Context, job: &SeedJob, view: SeedView) -> Result<(), OperationError> {
+pub(crate) async fn store_result(
+    context: &Context,
+    job: &SeedJob,
+    view: SeedView,
+) -> Result<(), OperationError> {
     let record = SeedRecord::Ended { view, order: fingerprint(&job.order) };
     let condition = Condition::Revisions(vec![job.revision]);
-    match context.store(DataClass::Config).change_register(build_change(&job.id, &record, condition, &job.by)).await {
+    match context
+        .store(DataClass::Config)
+        .change_register(build_change(&job.id, &record, condition, &job.by))
+        .await
+    {
         Ok(_) | Err(OperationError::Rejected(CommandRejection::Conflict { .. })) => Ok(()),
         Err(denied) => Err(denied),
     }
@@ -172,7 +193,10 @@ async fn prune_oldest(context: &Context) -> Result<(), OperationError> {
     for (key, revision) in ended.take(excess) {
         let condition = Condition::Revisions(vec![revision.seq]);
         let by = context.config.name.to_string();
-        match context.store(DataClass::Config).change_register(RegisterChange { key, value: None, condition, by }).await
+        match context
+            .store(DataClass::Config)
+            .change_register(RegisterChange { key, value: None, condition, by })
+            .await
         {
             Ok(_) | Err(OperationError::Rejected(_)) => {}
             Err(denied) => return Err(denied),
@@ -182,15 +206,21 @@ async fn prune_oldest(context: &Context) -> Result<(), OperationError> {
 }
 
 /// Cancels a seed. `None`: it has already ended, or does not exist.
-pub(crate) async fn cancel(context: &Context, id: &str) -> Result<Option<SeedView>, OperationError> {
+pub(crate) async fn cancel(
+    context: &Context,
+    id: &str,
+) -> Result<Option<SeedView>, OperationError> {
     sync_scheduler(context);
     let Some(mut view) = context.scheduler().view(id) else { return Ok(None) };
     view.state = SeedState::Cancelled;
-    let Some(revision) = context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await?
+    let Some(revision) =
+        context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await?
     else {
         return Ok(None);
     };
-    let Some(SeedRecord::Running { order, by, at }) = SeedRecord::from_revision(&revision) else { return Ok(None) };
+    let Some(SeedRecord::Running { order, by, at }) = SeedRecord::from_revision(&revision) else {
+        return Ok(None);
+    };
     let job = SeedJob { id: id.to_owned(), revision: revision.seq, order, by, at };
     store_result(context, &job, view.clone()).await?;
     sync_scheduler(context);

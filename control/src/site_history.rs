@@ -13,16 +13,16 @@ pub(crate) mod revisions;
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
-use tokio::sync::MutexGuard;
 use meridian_config::control::consistency::DataClass;
+use meridian_control_replication::ap::draft::WriteCondition;
+use meridian_control_replication::ap::vector::Vector;
+use meridian_control_replication::command::{Condition, RegisterChange};
+use meridian_control_replication::store::OperationError;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
-use meridian_control_replication::ap::draft::WriteCondition;
-use meridian_control_replication::ap::vector::Vector;
-use meridian_control_replication::command::{RegisterChange, Condition};
-use meridian_control_replication::store::OperationError;
+use serde_json::json;
+use tokio::sync::MutexGuard;
 
 use crate::context::Context;
 use crate::site_history::revisions::Revisions;
@@ -53,8 +53,9 @@ impl<'c> History<'c> {
             Some(lock) => Some(lock.lock().await),
             None => None,
         };
-        let (key, mut condition, mut observed) =
-            (format!("{HISTORY_PREFIX}{site}"), Condition::Absent, None);
+        let key = format!("{HISTORY_PREFIX}{site}");
+        let mut condition = Condition::Absent;
+        let mut observed = None;
         let revisions = if let Some(store) = context.ap_store(DataClass::Config) {
             let register = store.log.register(&key).unwrap_or_default();
             observed = register.exists().then(|| register.seen().clone());
@@ -70,14 +71,16 @@ impl<'c> History<'c> {
 
     /// Writes the history within its limits.
     pub(crate) async fn save(&mut self) -> Result<(), OperationError> {
-        let (context, config) = (self.context, &self.context.config);
+        let context = self.context;
+        let config = &self.context.config;
         if let Some(keyring) = &context.keyring {
             self.revisions.reencrypt(keyring, self.site);
         }
         // Raft messages and `meridian restore` are limited by `limits.body_size`.
         let max_size = MAX_SIZE.min(config.limits.body_size.to_usize() / 2);
         self.revisions.trim(config.journal.site_revisions.get(), max_size);
-        let (key, by) = (format!("{HISTORY_PREFIX}{}", self.site), config.name.to_string());
+        let key = format!("{HISTORY_PREFIX}{}", self.site);
+        let by = config.name.to_string();
         let value = Some(json!(self.revisions));
         if let Some(store) = context.ap_store(DataClass::Config) {
             let (register, _) =
@@ -97,7 +100,8 @@ impl<'c> History<'c> {
 
 /// Deletes the oldest histories of removed sites beyond [`MAX_REMOVED`], with their last rollouts.
 pub(crate) async fn prune_removed(context: &Context) -> Result<(), OperationError> {
-    let (store, mut removed) = (context.store(DataClass::Config), Vec::new());
+    let store = context.store(DataClass::Config);
+    let mut removed = Vec::new();
     for (key, history) in context.list_config(HISTORY_PREFIX) {
         if store.register(&key.replacen(HISTORY_PREFIX, "site/", 1)).await?.is_none() {
             removed.push((history.seq, key));
@@ -107,11 +111,15 @@ pub(crate) async fn prune_removed(context: &Context) -> Result<(), OperationErro
     // A few at a time keep the request short.
     removed.truncate(removed.len().saturating_sub(MAX_REMOVED).min(2));
     for (seq, key) in removed {
-        let (condition, by) = (Condition::Revisions(vec![seq]), context.config.name.to_string());
+        let condition = Condition::Revisions(vec![seq]);
+        let by = context.config.name.to_string();
         let rollout = key.replacen(HISTORY_PREFIX, ROLLOUT_PREFIX, 1);
         if store.register(&rollout).await?.is_some() {
-            let (condition, by) = (Condition::Any, by.clone());
-            store.change_register(RegisterChange { key: rollout, value: None, condition, by }).await?;
+            let condition = Condition::Any;
+            let by = by.clone();
+            store
+                .change_register(RegisterChange { key: rollout, value: None, condition, by })
+                .await?;
         }
         store.change_register(RegisterChange { key, value: None, condition, by }).await?;
     }
@@ -144,7 +152,11 @@ impl HistoryReencryptor {
     }
 }
 
-async fn reencrypt_history(context: &Context, keyring: &Keyring, site: &str) -> Result<(), OperationError> {
+async fn reencrypt_history(
+    context: &Context,
+    keyring: &Keyring,
+    site: &str,
+) -> Result<(), OperationError> {
     let mut history = History::open(context, site).await?;
     if history.revisions.reencrypt(keyring, site) { history.save().await } else { Ok(()) }
 }

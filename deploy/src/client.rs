@@ -17,9 +17,6 @@ use http::header::{
     ACCEPT, AsHeaderName, CONTENT_RANGE, ETAG, HOST, HeaderName, IF_MATCH, USER_AGENT,
 };
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 use meridian_control_client::client::error_body::ErrorBody;
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
@@ -29,6 +26,9 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
@@ -422,11 +422,13 @@ impl Client {
             (Some(site_tls), _) => return Ok(ApiClient::with_connector(address, site_tls.clone())),
             (None, Some(ca)) => ca.clone(),
             (None, None) if !self.base.is_https => return Ok(ApiClient::plain(address)),
-            (None, None) => load_cluster_ca().map_err(|rule| self.url_error(rule))?.ok_or_else(|| {
-                self.url_error(format!(
-                    "https requires the cluster CA: set {CA_VARIABLE} to the path of its ca.pem"
-                ))
-            })?,
+            (None, None) => {
+                load_cluster_ca().map_err(|rule| self.url_error(rule))?.ok_or_else(|| {
+                    self.url_error(format!(
+                        "https requires the cluster CA: set {CA_VARIABLE} to the path of its ca.pem"
+                    ))
+                })?
+            }
         };
         Ok(ApiClient::with_ca(address, ca, self.role.server_name()))
     }

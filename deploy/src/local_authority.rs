@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::atomic_file::{OWNER_ONLY, write_atomically};
-use meridian_control_tls::authority::{Authority, Scope, CaInfo};
+use meridian_control_tls::authority::{Authority, CaInfo, Scope};
 use meridian_control_tls::certificate::read_secret;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::local_ca::{CA_CERT_FILE, CA_KEY_FILE};
@@ -82,7 +82,8 @@ impl CaDir {
         let dir = &self.0;
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(dir);
-        created.and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o700)))
+        created
+            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o700)))
             .map_err(LocalAuthorityError::file("create", dir))?;
         // Keeps two processes from creating the CA concurrently. Best effort: some file systems
         // have no locks.
@@ -102,9 +103,10 @@ impl CaDir {
         }
         let name = format!("Meridian localhost {:08x}", rand::random::<u32>());
         let authority = Authority::new(&name, Scope::Loopback, now)?;
-        for (name, mode, text) in
-            [(CA_KEY_FILE, OWNER_ONLY, &authority.key), (CA_CERT_FILE, 0o644, &authority.certificate)]
-        {
+        for (name, mode, text) in [
+            (CA_KEY_FILE, OWNER_ONLY, &authority.key),
+            (CA_CERT_FILE, 0o644, &authority.certificate),
+        ] {
             let path = dir.join(name);
             write_atomically(&path, text.as_bytes(), mode)
                 .map_err(LocalAuthorityError::file("write", &path))?;
@@ -181,7 +183,8 @@ mod tests {
 
         let second = folder.ensure(NOW + YEAR * 9).unwrap();
         assert_ne!(second.name, first.name);
-        let names: Vec<_> = folder.list_all().unwrap().into_iter().map(|known| known.name).collect();
+        let names: Vec<_> =
+            folder.list_all().unwrap().into_iter().map(|known| known.name).collect();
         assert_eq!(names, [second.name, first.name], "stores may have the first one");
         folder.remove_replaced().unwrap();
         assert_eq!(folder.list_all().unwrap().len(), 1);

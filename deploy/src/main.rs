@@ -14,12 +14,12 @@ mod cli;
 mod client;
 mod cluster;
 mod commands;
+mod discovery;
 mod error;
 mod local_authority;
 mod numbers;
 mod output;
 mod reachable;
-mod discovery;
 #[cfg(test)]
 mod scripted;
 mod service_manager;
@@ -37,17 +37,17 @@ use meridian_control_node::reload::Reloader;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
-use crate::commands::start::{up, status, explain, purge, manual};
-use crate::commands::local::{browse, logs, stop, trust};
-use crate::commands::content::{site, config, publish, seed, function, access};
-use crate::commands::node::{run, edge_flags, console};
-use crate::commands::cluster::{identity, check, region, backup, reload, upgrade};
-use crate::commands::measure::{traffic, load, net, demo};
-use crate::commands::other::{api, install};
-use crate::error::{CommandError, error_chain};
 use crate::commands::cluster::identity::join;
-use crate::output::{print_notice, write_text};
+use crate::commands::cluster::{backup, check, identity, region, reload, upgrade};
+use crate::commands::content::{access, config, function, publish, seed, site};
+use crate::commands::local::{browse, logs, stop, trust};
+use crate::commands::measure::{demo, load, net, traffic};
 use crate::commands::node::run::reload::load_config;
+use crate::commands::node::{console, edge_flags, run};
+use crate::commands::other::{api, install};
+use crate::commands::start::{explain, manual, purge, status, up};
+use crate::error::{CommandError, error_chain};
+use crate::output::{print_notice, write_text};
 
 /// Faster than glibc's.
 #[global_allocator]
@@ -83,13 +83,17 @@ fn main() -> ExitCode {
 fn dispatch(command: Command) -> Result<(), CommandError> {
     match command {
         Command::Up(args) => up::run_up(&args),
-        Command::Edge(args) => run::run_node(edge_config(&args)?, &args.process, run::edge::run_edge),
+        Command::Edge(args) => {
+            run::run_node(edge_config(&args)?, &args.process, run::edge::run_edge)
+        }
         Command::Origin(args) => {
             run::run_node(load_config(&args.config)?, &args.process, meridian_origin::run_reloading)
         }
-        Command::Control(args) => {
-            run::run_node(load_config(&args.config)?, &args.process, meridian_control::run_reloading)
-        }
+        Command::Control(args) => run::run_node(
+            load_config(&args.config)?,
+            &args.process,
+            meridian_control::run_reloading,
+        ),
         Command::Front(args) => {
             run::run_node(load_config(&args.config)?, &args.process, run::joined::run_front)
         }
@@ -139,7 +143,9 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
 fn edge_config(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, CommandError> {
     match (&args.config, &args.site.origin, args.files.as_slice()) {
         (Some(file), ..) => load_config(file),
-        (None, Some(origin), _) => Ok(Reloader::new(edge_flags::edge_for_origin(origin, &args.site)?, None)),
+        (None, Some(origin), _) => {
+            Ok(Reloader::new(edge_flags::edge_for_origin(origin, &args.site)?, None))
+        }
         (None, None, _) => edge_flags::load_site_files(args),
     }
 }

@@ -95,7 +95,9 @@ static IS_READY: AtomicBool = AtomicBool::new(false);
 pub(crate) fn notify_reloading() {
     if IS_READY.load(Ordering::Relaxed) {
         let since = NotifyState::monotonic_usec_now();
-        notify(&[Some(NotifyState::Reloading), since.ok()].into_iter().flatten().collect::<Vec<_>>());
+        notify(
+            &[Some(NotifyState::Reloading), since.ok()].into_iter().flatten().collect::<Vec<_>>(),
+        );
     }
 }
 

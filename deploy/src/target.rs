@@ -20,8 +20,8 @@ use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
 use crate::client::{Client, TARGET_CA};
 use crate::cluster::{self, Cluster, ClusterError};
-use crate::error::CommandError;
 use crate::discovery;
+use crate::error::CommandError;
 
 /// The environment variable with the token for `--control`.
 pub(crate) const TOKEN_VARIABLE: &str = "MERIDIAN_TOKEN";
@@ -64,8 +64,9 @@ impl Target {
         if let Some(url) = &args.control {
             let base = BaseAddress::parse(url)
                 .map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
-            let local_token =
-                || Cluster::read(&args.dir).ok().and_then(|cluster| token_for_replica(&cluster, &base));
+            let local_token = || {
+                Cluster::read(&args.dir).ok().and_then(|cluster| token_for_replica(&cluster, &base))
+            };
             let token = env::var(TOKEN_VARIABLE).ok().or_else(local_token);
             let token = token.or_else(|| env::var(READ_TOKEN_VARIABLE).ok());
             let control = Client::new(url, token.clone())?;
@@ -88,16 +89,18 @@ impl Target {
 
     /// The cluster of the replica in `dir`, which is tried first.
     pub(crate) fn from_replica(dir: &Path) -> Result<Self, CommandError> {
-        let (directory, dir) = (NodeDirectory::new(dir), dir.to_owned());
+        let directory = NodeDirectory::new(dir);
+        let dir = dir.to_owned();
         let failed = |error: &dyn std::error::Error| CommandError::Failed(error.to_string());
-        let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
+        let trusted =
+            ClusterCa::read(&directory.secret("ca.pem")).map_err(|error| failed(&error))?;
         TARGET_CA.get_or_init(|| trusted);
         let config: Control = load(&directory.config(JoinRole::Control))?;
         let Some(address) = config.peers.get(&config.name) else {
             return Err(ClusterError::NoControl { dir }.into());
         };
-        let (control_url, token) =
-            (format!("https://{address}"), read_secret(&directory.secret("token")).ok());
+        let control_url = format!("https://{address}");
+        let token = read_secret(&directory.secret("token")).ok();
         let mut control = Client::new(&control_url, token.clone())?;
         let replicas = directory.read_replicas().map_err(|error| failed(&error))?;
         for other in replicas.values().filter(|other| *other != address) {
@@ -115,7 +118,8 @@ impl Target {
         // Reads may work without the token; a replica rejects everything else.
         let token = cluster_token(&cluster);
         let control = Client::new(&url, token.clone())?;
-        let control = others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?;
+        let control =
+            others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?;
         Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, replica: None })
     }
 
@@ -213,7 +217,8 @@ fn cluster_token(cluster: &Cluster) -> Option<String> {
 /// The token of `cluster`, if `url` is one of its replicas: no other listener may see it.
 fn token_for_replica(cluster: &Cluster, url: &BaseAddress) -> Option<String> {
     let address = |base: &BaseAddress| base.address().replace("localhost:", "127.0.0.1:");
-    let replicas = cluster.controls.iter().filter_map(|replica| BaseAddress::parse(&replica.url).ok());
+    let replicas =
+        cluster.controls.iter().filter_map(|replica| BaseAddress::parse(&replica.url).ok());
     let mut matching = replicas.filter(|replica| address(replica) == address(url));
     matching.next().and_then(|_replica| cluster_token(cluster))
 }

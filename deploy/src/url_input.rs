@@ -141,7 +141,10 @@ fn is_host(text: &str) -> bool {
     let Some((name, suffix)) = text.rsplit_once('.') else { return false };
     let suffix = suffix.to_ascii_lowercase();
     let is_domain = suffix.starts_with("xn--") || suffix.bytes().all(|b| b.is_ascii_alphabetic());
-    !name.is_empty() && is_domain && !suffix.is_empty() && !FILE_EXTENSIONS.contains(&suffix.as_str())
+    !name.is_empty()
+        && is_domain
+        && !suffix.is_empty()
+        && !FILE_EXTENSIONS.contains(&suffix.as_str())
 }
 
 /// Percent-encodes what browsers encode in every part of a URL. Control characters are left as they
@@ -164,7 +167,7 @@ fn percent_encode(text: &str) -> String {
 mod tests {
     use meridian_control_wire::selector::Selector;
 
-    use super::{selector_warning, prefix_selectors, tag_selector, parse_url, url_selectors};
+    use super::{parse_url, prefix_selectors, selector_warning, tag_selector, url_selectors};
     use crate::commands::start::purge::format::format_selectors;
 
     /// What `meridian purge` prints for the selectors, or the error.

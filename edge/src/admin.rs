@@ -39,20 +39,20 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
-use meridian_edge_http::interim::Interims;
-use meridian_edge_http::loopback;
 use meridian_control_node::tokens::Denied;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Endpoint, RouteMatch};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::interim::Interims;
+use meridian_edge_http::loopback;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::downstream::connection::Connection;
 use meridian_edge_proxy::downstream::serve::Handler;
 use meridian_edge_proxy::request::response_future::ResponseFuture;
 use meridian_edge_proxy::respond::problem;
 
-use crate::admin::handlers::{Admin, SyncCall, AsyncCall, auth_error_response};
+use crate::admin::handlers::{Admin, AsyncCall, SyncCall, auth_error_response};
 use crate::admin::routes::{Handler as RouteHandler, ROUTES};
 
 impl Handler for Admin {
@@ -69,7 +69,8 @@ impl Handler for Admin {
     ) -> Self::Future {
         let busy = connection.begin_request();
         let accepts_tokens = self.edge.certificate.accepts_tokens(connection.node(), peer.ip());
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         let mut response = match loopback::check_request(&self.guard, &request) {
             Err(reason) => problem(method, StatusCode::FORBIDDEN, "foreign_request", &reason),
             Ok(()) if !accepts_tokens && request.headers().contains_key(header::AUTHORIZATION) => {
@@ -88,7 +89,8 @@ impl Handler for Admin {
                         read(self, &SyncCall { method, name, query, headers: request.headers() })
                     }
                     RouteHandler::Async(handler) => {
-                        let (name, rate) = (name.to_owned(), Arc::clone(&connection.rate));
+                        let name = name.to_owned();
+                        let rate = Arc::clone(&connection.rate);
                         let future = handler(self.clone(), AsyncCall { request, name, rate });
                         return ResponseFuture::Pending(Box::pin(async move {
                             let mut response = future.await;
@@ -97,7 +99,9 @@ impl Handler for Admin {
                         }));
                     }
                 },
-                RouteMatch::MethodNotAllowed(_, allowed) => method_not_allowed(method, path, &allowed),
+                RouteMatch::MethodNotAllowed(_, allowed) => {
+                    method_not_allowed(method, path, &allowed)
+                }
                 RouteMatch::NotFound => {
                     let detail = format!("no endpoint at {path}");
                     problem(method, StatusCode::NOT_FOUND, "not_found", &detail)
@@ -118,7 +122,8 @@ impl Admin {
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<(), Denied> {
-        let role = connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
+        let role =
+            connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
         let is_replica = role == Some(NodeRole::Control) && endpoint.path == "/v1/explain";
         if !self.require_read_token || !endpoint.is_plain_read() || is_replica {
             return Ok(());

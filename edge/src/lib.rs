@@ -20,11 +20,11 @@ pub fn openapi() -> serde_json::Value {
     admin::routes::build_openapi()
 }
 
-pub use meridian_edge_proxy::functions::code_store::suggest_bundling;
-pub use meridian_edge_proxy::functions::{code_parts, standalone};
 pub use crate::run::preflight::check_files;
 #[cfg(feature = "simulation")]
 pub use crate::run::run;
 pub use crate::run::site_model::{CachePrediction, SiteModel};
-pub use crate::run::test_bench::{TestBench, EdgeTotals};
+pub use crate::run::test_bench::{EdgeTotals, TestBench};
 pub use crate::run::{Addresses, BoundEdge, EdgeFuture, bind};
+pub use meridian_edge_proxy::functions::code_store::suggest_bundling;
+pub use meridian_edge_proxy::functions::{code_parts, standalone};

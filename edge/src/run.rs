@@ -8,43 +8,44 @@ use std::time::Duration;
 use std::{io, thread};
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
-use tracing::info;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::shield::default_max_cursors;
 use meridian_config::loopback::LoopbackGuard;
-use meridian_edge_http::http3::Server;
-use meridian_edge_http::http3::misrouted::MisroutedQueues;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::open_files::clamp_to_limit;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{self, ReservedListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_edge_proxy::collapse::Collapser;
-use meridian_edge_cache::disk;
-use meridian_edge_proxy::downstream::accept::{Listener, listen};
-use meridian_edge_proxy::downstream::access_log::AccessLog;
-use meridian_edge_proxy::downstream::connection_limit::ConnectionSlots;
-use meridian_edge_proxy::downstream::connection::CoreLoad;
-use meridian_edge_proxy::downstream::counters::EdgeCounters;
-use meridian_edge_proxy::downstream::tls_acceptor::ClientTlsAcceptor;
-use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
-use meridian_edge_proxy::downstream::tunnel::Tunnels;
 use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
-use meridian_edge_proxy::http3::{self, QuicListener};
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use meridian_edge_base::sys::memory_file::MemoryFiles;
+use meridian_edge_base::sys::{net, open_files};
+use meridian_edge_cache::disk;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::EpochLimits;
 use meridian_edge_cache::purge::staleness::Staleness;
+use meridian_edge_cache::store::Store;
+use meridian_edge_cache::store::compressor::{Compressor, lower_priority};
+use meridian_edge_cache::store::hit_estimate::{CacheSizes, HitEstimator};
+use meridian_edge_cache::store::memory::MemoryTracker;
+use meridian_edge_cache::store::not_stored::NotStoredLog;
+use meridian_edge_http::http3::Server;
+use meridian_edge_http::http3::misrouted::MisroutedQueues;
+use meridian_edge_proxy::collapse::Collapser;
+use meridian_edge_proxy::downstream::accept::{Listener, listen};
+use meridian_edge_proxy::downstream::access_log::AccessLog;
+use meridian_edge_proxy::downstream::connection::CoreLoad;
+use meridian_edge_proxy::downstream::connection_limit::ConnectionSlots;
+use meridian_edge_proxy::downstream::counters::EdgeCounters;
+use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
+use meridian_edge_proxy::downstream::tls_acceptor::ClientTlsAcceptor;
+use meridian_edge_proxy::downstream::tunnel::Tunnels;
+use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
+use meridian_edge_proxy::http3::{self, QuicListener};
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::purge_selectors::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
@@ -53,16 +54,15 @@ use meridian_edge_proxy::state::limit_log::LimitLog;
 use meridian_edge_proxy::state::password_checks::PasswordChecks;
 use meridian_edge_proxy::state::seed_queue::SeedQueue;
 use meridian_edge_proxy::state::{Core, Edge};
-use meridian_edge_cache::store::Store;
-use meridian_edge_cache::store::compressor::{Compressor, lower_priority};
-use meridian_edge_cache::store::hit_estimate::{HitEstimator, CacheSizes};
-use meridian_edge_cache::store::memory::MemoryTracker;
-use meridian_edge_cache::store::not_stored::NotStoredLog;
-use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
-use meridian_edge_base::sys::memory_file::MemoryFiles;
-use meridian_edge_base::sys::{net, open_files};
 use meridian_edge_proxy::tls::Tls;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::info;
 
 use crate::admin::handlers::Admin;
 use crate::control_plane::purge_stream::ChangeStream;
@@ -70,17 +70,17 @@ use crate::control_plane::registration::Registrar;
 use crate::control_plane::resume::resume;
 use crate::control_plane::seeder;
 use crate::control_plane::site_updates::SiteRegistry;
-use crate::run::public_addresses::{list_authorities, https_port};
+use crate::run::public_addresses::{https_port, list_authorities};
 use crate::run::registrar::build_registrar;
 use crate::run::test_bench::TestBench;
 use crate::upkeep::memory::MemoryMonitor;
-use crate::upkeep::sweep::Sweeper;
 use crate::upkeep::run_maintenance;
+use crate::upkeep::sweep::Sweeper;
 
 mod certificates;
 mod log_flush;
-mod public_addresses;
 pub(crate) mod preflight;
+mod public_addresses;
 mod registrar;
 pub(crate) mod reload;
 #[cfg(test)]
@@ -157,7 +157,8 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let misrouted = MisroutedQueues::new(cores);
     let mut core_sockets: Vec<CoreSockets> = Vec::new();
     for _ in 0..cores {
-        let plain = bind_tcp(&mut config.listen, core_sockets.first().map(|sockets| &sockets.plain))?;
+        let plain =
+            bind_tcp(&mut config.listen, core_sockets.first().map(|sockets| &sockets.plain))?;
         let first = core_sockets.first().and_then(|sockets| sockets.tls.as_ref());
         let tls = config.tls.as_mut().map(|tls| bind_tcp(&mut tls.listen, first)).transpose()?;
         let udp = config.tls.as_ref().filter(|tls| tls.http3);
@@ -177,8 +178,14 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     let guard = LoopbackGuard::new(addresses.admin).with_hosts(&config.admin_hosts, own_names);
     let registrar = match &config.control {
         Some(control) => {
-            let (ack_interval, lag_timeout) = (control.ack_pause.get(), control.lag_timeout.get());
-            let stream = ChangeStream::new(Arc::clone(&edge), Arc::clone(&registry), ack_interval, lag_timeout);
+            let ack_interval = control.ack_pause.get();
+            let lag_timeout = control.lag_timeout.get();
+            let stream = ChangeStream::new(
+                Arc::clone(&edge),
+                Arc::clone(&registry),
+                ack_interval,
+                lag_timeout,
+            );
             Some(build_registrar(config, control, &edge, stream, config.listen, config.admin)?)
         }
         None => None,
@@ -203,12 +210,16 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
 
 /// Binds `address`, and updates it with the actual port. `first` is the listener of the first core,
 /// whose port is shared.
-fn bind_tcp(address: &mut SocketAddr, first: Option<&ReservedListener>) -> Result<ReservedListener, RunError> {
+fn bind_tcp(
+    address: &mut SocketAddr,
+    first: Option<&ReservedListener>,
+) -> Result<ReservedListener, RunError> {
     if let Some(first) = first {
         return first.share().map_err(|source| RunError::Listen { address: *address, source });
     }
     let socket = listen(*address)?;
-    let bound = socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
+    let bound =
+        socket.address().map_err(|source| RunError::Listen { address: *address, source })?;
     *address = bound;
     Ok(socket)
 }
@@ -233,14 +244,17 @@ pub(crate) fn build_edge(
     lag: Arc<ControlLag>,
 ) -> Result<Arc<Edge>, RunError> {
     let certificate = Identity::read(config.identity.as_ref(), NodeRole::Edge)?;
-    let (shield, accept) = (config.shield.as_ref(), &config.accept);
+    let shield = config.shield.as_ref();
+    let accept = &config.accept;
     let settings = EdgeSettings::read(config, &certificate, cores, &clock)?;
     let sites = registry.build_initial_sites(&settings.upstreams, &clock)?;
     let settings = settings.extend_stall_timeouts(sites.site_upstreams()).unwrap_or(settings);
-    let (max_selectors, name) = (to_usize(config.purge.max_selectors), config.name.to_string());
+    let max_selectors = to_usize(config.purge.max_selectors);
+    let name = config.name.to_string();
     let limits = EpochLimits { selectors: max_selectors, shards: EPOCH_SHARDS };
     let (journal, disk) = disk::open(config, limits, &clock);
-    let (epochs, disk_validity) = (Arc::clone(&journal.epochs), Arc::clone(&journal.validity));
+    let epochs = Arc::clone(&journal.epochs);
+    let disk_validity = Arc::clone(&journal.validity);
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
     let memory = MemoryTracker::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
@@ -256,7 +270,9 @@ pub(crate) fn build_edge(
         tls: Tls::new(config, clock.now().wall)?,
         https_port: https_port(config),
         sites: ArcSwap::from_pointee(sites),
-        shield_protocol: shield.map(|shield| ShieldProtocol::new(config.name.as_str(), shield)).transpose()?,
+        shield_protocol: shield
+            .map(|shield| ShieldProtocol::new(config.name.as_str(), shield))
+            .transpose()?,
         cursors: Cursors::new(to_usize(max_cursors)),
         store: Store::new(&config.cache, settings.pin_capacity, Arc::clone(&epochs))
             .with_lower_tier(disk.as_ref())
@@ -336,7 +352,8 @@ impl BoundEdge {
         self.memory.start(&edge);
         let Addresses { listen, tls, admin } = self.addresses;
         info!(%listen, tls = tls.map(display), %admin, "listening");
-        let (mut tasks, serving) = (Tasks::new(), TaskTracker::new());
+        let mut tasks = Tasks::new();
+        let serving = TaskTracker::new();
         serving.close();
         for (index, sockets) in self.core_sockets.into_iter().enumerate() {
             let load = edge.loads.get(index).map_or_else(Arc::<CoreLoad>::default, Arc::clone);
@@ -350,12 +367,19 @@ impl BoundEdge {
                 tls_acceptor: None,
                 node_acceptor: node_acceptor.clone(),
             };
-            let drain = Drain { stop: stop.clone(), core_token: serving.token(), all_cores: serving.clone() };
+            let drain = Drain {
+                stop: stop.clone(),
+                core_token: serving.token(),
+                all_cores: serving.clone(),
+            };
             let name = format!("edge-{index}");
             let finished = spawn_core(name.clone(), listener, sockets, drain)?;
             tasks.spawn(async move {
                 let panicked = |_| RunError::Panicked("a serving thread".into());
-                finished.await.map_err(panicked)?.map_err(|source| RunError::Thread { name, source })
+                finished
+                    .await
+                    .map_err(panicked)?
+                    .map_err(|source| RunError::Thread { name, source })
             });
         }
         spawn_compressors(&edge, self.compressors, &stop, &mut tasks)?;
@@ -370,9 +394,11 @@ impl BoundEdge {
             node_acceptor,
             handler: Admin::new(&edge, self.guard, self.reloader, stop.clone()),
         };
-        let (socket, address) = (self.admin, self.addresses.admin);
+        let socket = self.admin;
+        let address = self.addresses.admin;
         // The admin listener stops last, so that operators can watch the drain.
-        let (background_stop, drained) = (stop.child_token(), CancellationToken::new());
+        let background_stop = stop.child_token();
+        let drained = CancellationToken::new();
         let admin_stop = drained.clone();
         let mut admin_task = Tasks::new();
         admin_task.spawn(async move {
@@ -385,9 +411,14 @@ impl BoundEdge {
             tasks.spawn(run_registrar(registrar, background_stop.clone(), serving));
         }
         tasks.spawn(run_maintenance(Arc::clone(&edge), background_stop.clone()));
-        tasks.spawn(self.memory.run(Arc::clone(&edge), Arc::clone(&slots.permits), background_stop.clone()));
+        tasks.spawn(self.memory.run(
+            Arc::clone(&edge),
+            Arc::clone(&slots.permits),
+            background_stop.clone(),
+        ));
         tasks.spawn(takeover::take_over(Arc::clone(&edge), background_stop.clone()));
-        let (sweeper, interval) = (Sweeper(edge), self.sweep_interval);
+        let sweeper = Sweeper(edge);
+        let interval = self.sweep_interval;
         tasks.spawn(async move { sweeper.run(interval, background_stop).await });
         let outcome = join_tasks(&mut tasks, &stop).await;
         drained.cancel();
@@ -431,7 +462,8 @@ fn spawn_compressors(
         };
         spawn_thread(format!("compress-{index}"), work, std::future::pending(), tasks)?;
     }
-    let (edge, stop) = (Arc::clone(edge), stop.clone());
+    let edge = Arc::clone(edge);
+    let stop = stop.clone();
     tasks.spawn(async move {
         stop.cancelled().await;
         edge.compressor.close();
@@ -453,10 +485,13 @@ fn spawn_disk_writer(
         worker.disk.iter().for_each(|disk| disk.run_writer());
         worker.journal.close(); // releases the cache directory
     };
-    let deadline = disk::wait_for_close_timeout(stop.clone(), edge.settings().accept.drain_timeout.get());
+    let deadline =
+        disk::wait_for_close_timeout(stop.clone(), edge.settings().accept.drain_timeout.get());
     spawn_thread("disk-keeper".to_owned(), work, deadline, tasks)?;
-    let (edge, disk) = (Arc::clone(edge), Arc::clone(disk));
-    let (stop, serving) = (stop.clone(), serving.clone());
+    let edge = Arc::clone(edge);
+    let disk = Arc::clone(disk);
+    let stop = stop.clone();
+    let serving = serving.clone();
     tasks.spawn(async move {
         stop.cancelled().await;
         serving.wait().await; // running requests may read bodies from disk
@@ -518,7 +553,8 @@ fn build_http3_server(
     misrouted: Arc<MisroutedQueues>,
 ) -> Option<Server<QuicListener<ClientHandler>>> {
     let core = &listener.handler.0;
-    let (shared, edge) = (core.edge.tls.as_ref()?.http3.as_ref()?, core.edge.name.clone());
+    let shared = core.edge.tls.as_ref()?.http3.as_ref()?;
+    let edge = core.edge.name.clone();
     let core = u8::try_from(core.index).ok()?;
     Some(http3::build_server(listener.clone(), shared, core, misrouted, edge))
 }
@@ -544,7 +580,8 @@ fn spawn_core(
         };
         let tls_listener = tls.zip(core.edge.tls.as_ref()).map(|(socket, tls)| {
             let edge = Arc::clone(&core.edge);
-            let tls_acceptor = Some(Arc::new(ClientTlsAcceptor::new(tls, move || edge.sites.load())));
+            let tls_acceptor =
+                Some(Arc::new(ClientTlsAcceptor::new(tls, move || edge.sites.load())));
             (socket, Listener { tls_acceptor, ..listener.clone() })
         });
         let serve_tls = async {

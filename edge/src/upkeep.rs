@@ -12,15 +12,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
-use meridian_control_node::sys::{self};
 use meridian_control_node::sys::handover::{self, Step};
+use meridian_control_node::sys::{self};
 use meridian_control_node::tasks::Tasks;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::functions::file_watcher::watch_function_files;
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::upkeep::origin_checks::OriginChecks;
 
@@ -36,8 +36,12 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Never: failing upstreams do not stop the edge.
-pub(crate) async fn run_maintenance(edge: Arc<Edge>, stop: CancellationToken) -> Result<(), RunError> {
-    let (mut tasks, mut health_checks) = (Tasks::new(), OriginChecks::default());
+pub(crate) async fn run_maintenance(
+    edge: Arc<Edge>,
+    stop: CancellationToken,
+) -> Result<(), RunError> {
+    let mut tasks = Tasks::new();
+    let mut health_checks = OriginChecks::default();
     let reloading = watch_files(Arc::clone(&edge));
     tasks.spawn(stop.clone().run_until_cancelled_owned(reloading));
     let refreshing = error_pages::refresh_error_pages(Arc::clone(&edge));
@@ -51,7 +55,8 @@ pub(crate) async fn run_maintenance(edge: Arc<Edge>, stop: CancellationToken) ->
     if edge.disk.is_some() {
         tasks.spawn(stop.clone().run_until_cancelled_owned(rewrite_popular(Arc::clone(&edge))));
     }
-    let (mut is_watching, mut minute) = (false, 0);
+    let mut is_watching = false;
+    let mut minute = 0;
     health_checks.sync_with(&edge, &edge.list_upstreams());
     while stop.run_until_cancelled(sleep(TICK_INTERVAL)).await.is_some() {
         let now = edge.clock.mono();
@@ -75,7 +80,10 @@ pub(crate) async fn run_maintenance(edge: Arc<Edge>, stop: CancellationToken) ->
         traffic::maintain_traffic(&edge, &mut minute).await;
         let functions = &edge.functions;
         if !is_watching && !functions.code_store.files().is_empty() {
-            let watching = watch_function_files(Arc::clone(&functions.code_store), Arc::clone(&functions.loader));
+            let watching = watch_function_files(
+                Arc::clone(&functions.code_store),
+                Arc::clone(&functions.loader),
+            );
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching));
             is_watching = true;
         }
@@ -89,7 +97,10 @@ fn has_reloadable_files(edge: &Edge) -> bool {
     edge.tls.is_some()
         || edge.certificate.server_config().is_some()
         || settings.geoip.has_file()
-        || edge.list_upstreams().iter().any(|upstream| upstream.tls.is_some() || upstream.bucket.is_some())
+        || edge
+            .list_upstreams()
+            .iter()
+            .any(|upstream| upstream.tls.is_some() || upstream.bucket.is_some())
 }
 
 /// Acquires the disk cache directory once another process has released it, and offers it the

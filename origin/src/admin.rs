@@ -10,29 +10,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, SERVER};
 use http::{Method, Request, Response};
-use prometheus_client::encoding::text::encode;
-use serde::Serialize;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::origin::Origin;
 use meridian_config::shared::Scope;
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::TimeoutKind;
-use meridian_edge_http::loopback;
-use meridian_control_node::{metrics_format, upgrade};
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::{Reloader, build_reload_response};
+use meridian_control_node::{metrics_format, upgrade};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::TimeoutKind;
+use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::loopback;
+use prometheus_client::encoding::text::encode;
+use serde::Serialize;
 
 use crate::body::Body;
 use crate::faults::{FaultError, FaultList};
-use crate::request_body::read_body;
 use crate::releases;
 use crate::releases::api::Authorized;
-use crate::serve::{SERVER_NAME, OriginState};
+use crate::request_body::read_body;
+use crate::serve::{OriginState, SERVER_NAME};
 
 /// State of the admin listener.
 #[derive(Debug)]
@@ -84,14 +84,21 @@ impl Admin {
     async fn route(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
         let checked = loopback::check_request(&self.guard, &request);
         checked.map_err(|reason| Problem::new(Code::ForeignRequest, reason))?;
-        let (path, method) = (request.uri().path().to_owned(), request.method().clone());
+        let path = request.uri().path().to_owned();
+        let method = request.method().clone();
         match (&*path, &method) {
             ("/healthz", &(Method::GET | Method::HEAD)) => Ok(text_response("ok\n")),
             ("/readyz", &(Method::GET | Method::HEAD)) => self.check_ready().await,
             ("/metrics", &(Method::GET | Method::HEAD)) => self.get_metrics(&request),
-            ("/v1/requests", &(Method::GET | Method::HEAD)) => self.get_requests(request.uri().query()),
-            ("/v1/paths", &(Method::GET | Method::HEAD)) => self.get_paths(request.uri().query()).await,
-            ("/v1/faults", &(Method::GET | Method::HEAD)) => json_response(&self.site.faults.list()),
+            ("/v1/requests", &(Method::GET | Method::HEAD)) => {
+                self.get_requests(request.uri().query())
+            }
+            ("/v1/paths", &(Method::GET | Method::HEAD)) => {
+                self.get_paths(request.uri().query()).await
+            }
+            ("/v1/faults", &(Method::GET | Method::HEAD)) => {
+                json_response(&self.site.faults.list())
+            }
             ("/v1/faults", &Method::PUT) => self.put_faults(request).await,
             ("/v1/faults", &Method::DELETE) => self.delete_faults(&request),
             ("/v1/reload", &Method::POST) => {
@@ -154,7 +161,10 @@ impl Admin {
     }
 
     /// Releases need a token even on loopback.
-    async fn handle_releases(&self, request: Request<ClientBody>) -> Result<Response<Body>, Problem> {
+    async fn handle_releases(
+        &self,
+        request: Request<ClientBody>,
+    ) -> Result<Response<Body>, Problem> {
         let releases = self.site.releases.as_ref().ok_or_else(|| {
             let detail = "nothing can be published here: releases.folder is not set";
             Problem::new(Code::NotOffered, detail)

@@ -80,7 +80,10 @@ impl Body {
     }
 
     /// A body of several segments of `source`.
-    pub(crate) fn from_segments(source: Source, segments: impl IntoIterator<Item = Segment>) -> Self {
+    pub(crate) fn from_segments(
+        source: Source,
+        segments: impl IntoIterator<Item = Segment>,
+    ) -> Self {
         let segments: VecDeque<Segment> =
             segments.into_iter().filter(|segment| segment.length() > 0).collect();
         let remaining = segments.iter().map(Segment::length).fold(0, u64::saturating_add);
@@ -123,7 +126,8 @@ impl Body {
                     continue;
                 }
                 Segment::Range { offset, length } => {
-                    let (start, chunk) = (*offset, CHUNK_SIZE.min(*length));
+                    let start = *offset;
+                    let chunk = CHUNK_SIZE.min(*length);
                     *offset += chunk;
                     *length -= chunk;
                     (start, usize::try_from(chunk).unwrap_or_default())
@@ -135,7 +139,9 @@ impl Body {
                     let end = start.saturating_add(length);
                     let in_bounds = end <= bytes.len();
                     let bytes = in_bounds.then(|| bytes.slice(start..end));
-                    return Poll::Ready(Some(bytes.ok_or_else(|| invalid_data("the body ended early"))));
+                    return Poll::Ready(Some(
+                        bytes.ok_or_else(|| invalid_data("the body ended early")),
+                    ));
                 }
                 Source::Generated(pattern) => {
                     let mut buffer = vec![0; length];
@@ -143,7 +149,8 @@ impl Body {
                     return Poll::Ready(Some(Ok(buffer.into())));
                 }
                 Source::File(file, version) => {
-                    let (file, version) = (Arc::clone(file), *version);
+                    let file = Arc::clone(file);
+                    let version = *version;
                     self.reading =
                         Some(spawn_blocking(move || read_chunk(&file, version, start, length)));
                 }

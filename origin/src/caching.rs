@@ -80,7 +80,8 @@ impl CacheHeaders {
     /// Adjusts the headers for a file of a release. Edges cache pages like any other response,
     /// because purges reach them. Rules apply to pages, but not to versioned names.
     pub(crate) fn apply_release(&self, path: &str, is_immutable: bool, headers: &mut HeaderMap) {
-        let has_override = |rule: &HeaderRule| rule.cache_control.is_some() && rule.path.matches(path);
+        let has_override =
+            |rule: &HeaderRule| rule.cache_control.is_some() && rule.path.matches(path);
         if is_immutable {
             headers.insert(CACHE_CONTROL, IMMUTABLE);
         } else if !self.rules.iter().any(has_override) {

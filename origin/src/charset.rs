@@ -172,7 +172,7 @@ fn parse_label(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{HEAD_LEN, Language, MAX_EXAMINED, CharsetDetector};
+    use super::{CharsetDetector, HEAD_LEN, Language, MAX_EXAMINED};
 
     fn charset(language: Language, text: &[u8]) -> Option<String> {
         CharsetDetector::from_bytes(text).charset(language)

@@ -108,7 +108,8 @@ impl RequestCounts {
             if let Some((_, counters)) = existing {
                 return Arc::clone(counters);
             }
-            let counters = Arc::new(Counters { total: Some(Arc::clone(&total)), ..Counters::default() });
+            let counters =
+                Arc::new(Counters { total: Some(Arc::clone(&total)), ..Counters::default() });
             by_edge.push((edge, Arc::clone(&counters)));
             counters
         });
@@ -165,7 +166,11 @@ impl Table {
         (index, total.unwrap_or_default())
     }
 
-    fn path_entry(&mut self, target: &str, max: usize) -> Option<&mut Vec<(EdgeIndex, Arc<Counters>)>> {
+    fn path_entry(
+        &mut self,
+        target: &str,
+        max: usize,
+    ) -> Option<&mut Vec<(EdgeIndex, Arc<Counters>)>> {
         if !self.paths.contains_key(target) {
             if self.paths.len() >= max {
                 self.overflowed = true;
@@ -176,9 +181,13 @@ impl Table {
         self.paths.get_mut(target)
     }
 
-    fn entries_for<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Vec<(EdgeIndex, Arc<Counters>)>> {
+    fn entries_for<'t>(
+        &'t self,
+        path: &str,
+    ) -> impl Iterator<Item = &'t Vec<(EdgeIndex, Arc<Counters>)>> {
         let queries = (!path.contains('?')).then(|| {
-            let (first, end) = (format!("{path}?"), format!("{path}@")); // '@' follows '?' in ASCII
+            let first = format!("{path}?");
+            let end = format!("{path}@"); // '@' follows '?' in ASCII
             let bounds = (Bound::Included(&*first), Bound::Excluded(&*end));
             self.paths.range::<str, _>(bounds).map(|(_, by_edge)| by_edge)
         });
@@ -201,7 +210,8 @@ impl Report {
 /// The pseudonym in the last member of `Via`, added by the sender of the request.
 fn last_pseudonym(headers: &HeaderMap) -> Option<&str> {
     let line = headers.get_all(VIA).iter().next_back()?.to_str().ok()?;
-    let (mut depth, mut last) = (0_u32, 0); // comments may be nested and contain commas
+    let mut depth = 0_u32;
+    let mut last = 0; // comments may be nested and contain commas
     for (index, byte) in line.bytes().enumerate() {
         match byte {
             b'(' => depth += 1,
@@ -222,7 +232,7 @@ mod tests {
     use http::HeaderMap;
     use http::header::VIA;
 
-    use super::{RequestCounts, NotCounted, last_pseudonym};
+    use super::{NotCounted, RequestCounts, last_pseudonym};
 
     fn via(lines: &[&str]) -> HeaderMap {
         let mut headers = HeaderMap::new();

@@ -17,16 +17,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::Validators;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use crate::body::Source;
-use crate::error::RunError;
-use crate::directory::hashes::{FileInfo, HashError, HashCache};
+use crate::directory::hashes::{FileInfo, HashCache, HashError};
 use crate::directory::walk::walk;
-use crate::listing::{PageCollector, Listing};
+use crate::error::RunError;
+use crate::listing::{Listing, PageCollector};
 use crate::metrics::Metrics;
 use crate::private_key::{LoggedKeys, is_private_key_file};
 use crate::representation::{Lookup, Representation};
@@ -113,7 +113,8 @@ impl Directory {
 
     async fn open_representation(&self, relative: &RelativePath) -> Result<Lookup, Problem> {
         for _ in 0..MAX_ATTEMPTS {
-            let (root, requested) = (Arc::clone(&self.root), relative.clone());
+            let root = Arc::clone(&self.root);
+            let requested = relative.clone();
             let located = spawn_blocking(move || locate(&root, &requested)).await;
             let found =
                 match located.map_err(io::Error::other).flatten().map_err(|e| to_problem(&e))? {
@@ -143,7 +144,8 @@ impl Directory {
 
     /// A page of the list of files.
     pub(crate) async fn list(&self, after: Option<String>) -> Result<Listing, Problem> {
-        let (root, keys) = (Arc::clone(&self.root), Arc::clone(&self.keys));
+        let root = Arc::clone(&self.root);
+        let keys = Arc::clone(&self.keys);
         let listed = spawn_blocking(move || {
             let mut collector = PageCollector::new(after.as_deref());
             walk(&root, |path| resolve_links(&root, path), &keys, &mut collector)?;

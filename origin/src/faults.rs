@@ -130,7 +130,10 @@ impl FaultList {
     pub(crate) fn parse(body: &[u8], max: usize) -> Result<Self, FaultError> {
         let json = &mut serde_json::Deserializer::from_slice(body);
         let list: Self = serde_path_to_error::deserialize(&mut *json).map_err(|error| {
-            FaultError::Malformed { path: error.path().to_string(), reason: error.inner().to_string() }
+            FaultError::Malformed {
+                path: error.path().to_string(),
+                reason: error.inner().to_string(),
+            }
         })?;
         json.end().map_err(|error| FaultError::Malformed {
             path: "behind the list".to_owned(),
@@ -168,8 +171,10 @@ impl Faults {
 
     /// Replaces all faults, and resets the counts for `first`.
     pub(crate) fn replace(&self, list: &FaultList) {
-        let active =
-            |fault: &Fault| ActiveFault { fault: Arc::new(fault.clone()), matched: AtomicU64::new(0) };
+        let active = |fault: &Fault| ActiveFault {
+            fault: Arc::new(fault.clone()),
+            matched: AtomicU64::new(0),
+        };
         *self.list.write() = list.faults.iter().map(active).collect();
     }
 

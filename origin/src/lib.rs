@@ -23,10 +23,10 @@ mod request_limits;
 
 mod serve;
 
-mod request_tracker;
 mod counts;
 mod faults;
 mod metrics;
+mod request_tracker;
 pub mod target;
 
 mod content;
@@ -49,15 +49,15 @@ mod representation;
 pub mod synthetic;
 mod version;
 
-mod response;
 mod body;
 mod caching;
+mod response;
 
 mod idempotency;
-mod timestamp;
+mod key_locks;
 mod orders;
 mod request_body;
-mod key_locks;
+mod timestamp;
 
 mod admin;
 
@@ -67,31 +67,31 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use meridian_config::loopback::LoopbackGuard;
+use meridian_config::origin;
+use meridian_control_node::identity::Identity;
+use meridian_control_node::reload::Reloader;
+use meridian_control_node::sys::{self, TcpListener, handover};
+use meridian_control_node::tasks::Tasks;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_edge_http::listener;
+use meridian_edge_http::listener::limits::Limits;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
-use meridian_config::loopback::LoopbackGuard;
-use meridian_config::origin;
-use meridian_control_node::identity::Identity;
-use meridian_edge_http::listener;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_control_node::reload::Reloader;
-use meridian_control_node::sys::{self, TcpListener, handover};
-use meridian_control_node::tasks::Tasks;
-use meridian_control_tls::node_role::NodeRole;
 
 use crate::admin::{Admin, AdminService};
-use crate::request_limits::{to_usize, connection_limits};
 use crate::counts::RequestCounts;
 use crate::error::RunError;
 use crate::faults::Faults;
 use crate::metrics::Metrics;
 use crate::orders::OrderService;
 use crate::releases::Releases;
+use crate::request_limits::{connection_limits, to_usize};
 use crate::serve::{DataService, OriginState};
-use crate::settings::{SharedSettings, Settings};
+use crate::settings::{Settings, SharedSettings};
 
 /// The future of a running origin. Boxed, so that callers do not compile it again.
 pub type ServeFuture = Pin<Box<dyn Future<Output = Result<(), RunError>> + Send>>;
@@ -260,14 +260,18 @@ impl Prepared {
     }
 }
 
-fn open_orders(config: &origin::Origin, metrics: &Arc<Metrics>) -> Result<Option<OrderService>, RunError> {
+fn open_orders(
+    config: &origin::Origin,
+    metrics: &Arc<Metrics>,
+) -> Result<Option<OrderService>, RunError> {
     let Some(path) = &config.orders.file else { return Ok(None) };
     let open = OrderService::open(path, &config.orders, &config.limits, metrics);
     open.map(Some).map_err(|source| RunError::Orders { path: path.clone(), source })
 }
 
 fn build_site(config: &origin::Origin, rng: Box<dyn Rng + Send>) -> Result<OriginState, RunError> {
-    let (limits, metrics) = (&config.limits, Arc::new(Metrics::new()));
+    let limits = &config.limits;
+    let metrics = Arc::new(Metrics::new());
     let settings = Settings::load(config, &metrics, None)?;
     let releases = config.releases.folder.as_deref();
     Ok(OriginState {

@@ -81,7 +81,8 @@ mod tests {
             want.sort();
             let (mut got, mut after, mut turned) = (Vec::new(), None::<String>, 0);
             loop {
-                let mut collector = PageCollector { page_size: 3, ..PageCollector::new(after.as_deref()) };
+                let mut collector =
+                    PageCollector { page_size: 3, ..PageCollector::new(after.as_deref()) };
                 for path in &offered {
                     collector.offer(path, 1);
                 }

@@ -101,7 +101,8 @@ impl Manifest {
     pub fn changed_paths(&self, before: &Self) -> Vec<String> {
         let paths: BTreeSet<&String> = self.files.keys().chain(before.files.keys()).collect();
         let differs = |path: &&String| {
-            let (old, new) = (before.files.get(*path), self.files.get(*path));
+            let old = before.files.get(*path);
+            let new = self.files.get(*path);
             let is_immutable = old.into_iter().chain(new).all(|entry| entry.immutable);
             !is_immutable && old.map(|old| &old.sha256) != new.map(|new| &new.sha256)
         };
@@ -111,7 +112,10 @@ impl Manifest {
     /// An immutable path whose content differs in `other`.
     pub fn find_conflict(&self, other: &Self) -> Option<&str> {
         let differs = |(path, entry): &(&String, &Entry)| {
-            let other_entry = other.files.get(*path).filter(|other_entry| other_entry.immutable && entry.immutable);
+            let other_entry = other
+                .files
+                .get(*path)
+                .filter(|other_entry| other_entry.immutable && entry.immutable);
             other_entry.is_some_and(|other_entry| other_entry.sha256 != entry.sha256)
         };
         self.files.iter().find(differs).map(|(path, _)| path.as_str())

@@ -3,7 +3,7 @@
 use http::header::HeaderValue;
 use mime_guess::{Mime, mime};
 
-use crate::charset::{Language, CharsetDetector};
+use crate::charset::{CharsetDetector, Language};
 
 /// Whether the `Content-Type` of the file depends on its bytes.
 pub(crate) fn is_text(name: &str) -> bool {

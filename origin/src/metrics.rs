@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_control_client::traces;
+use meridian_edge_http::listener::limits::TimeoutKind;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
-use meridian_edge_http::listener::limits::TimeoutKind;
-use meridian_control_client::traces;
 
 /// Outcomes of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -15,8 +15,8 @@
 //! # Invariants
 //! - An order and its key are on disk before the response is sent.
 
-pub(crate) mod store;
 mod database;
+pub(crate) mod store;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,23 +25,23 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use meridian_config::hex;
+use meridian_config::origin::{Duplicates, Limits, Orders as OrdersConfig};
+use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_http::client_body::ClientBody;
 use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use meridian_config::hex;
-use meridian_config::origin::{Duplicates, Limits, Orders as OrdersConfig};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_control_node::problem::{Code, Problem};
 
 use crate::body::Body;
 use crate::idempotency::parse_key;
-use crate::metrics::{Metrics, OrderResult};
-use crate::timestamp::{now_ms, rfc3339};
-use crate::orders::store::{OrderStore, OrderStoreError, Order, PlaceResult, OrderRequest};
-use crate::request_body::read_body;
 use crate::key_locks::{KeyGuard, KeyLocks};
+use crate::metrics::{Metrics, OrderResult};
+use crate::orders::store::{Order, OrderRequest, OrderStore, OrderStoreError, PlaceResult};
+use crate::request_body::read_body;
+use crate::timestamp::{now_ms, rfc3339};
 
 /// Path of the API.
 pub(crate) const PATH: &str = "/v1/orders";
@@ -127,7 +127,8 @@ impl OrderService {
         let order = parse_order(&body)?;
         let expiry = u64::try_from(self.config.key_expiry.get().as_millis()).unwrap_or(u64::MAX);
         let fingerprint = hex::encode(&Sha256::digest(&body));
-        let request = OrderRequest { key, fingerprint, order, now_ms: now_ms(), key_ttl_ms: expiry };
+        let request =
+            OrderRequest { key, fingerprint, order, now_ms: now_ms(), key_ttl_ms: expiry };
         let placed = self.place(request).await?;
         let (order, kind) = match placed {
             PlaceResult::Created(order) => (order, OrderResult::Placed),
@@ -171,9 +172,13 @@ impl OrderService {
         }
     }
 
-    async fn find_earlier(&self, request: OrderRequest) -> Result<(OrderRequest, Option<PlaceResult>), Problem> {
+    async fn find_earlier(
+        &self,
+        request: OrderRequest,
+    ) -> Result<(OrderRequest, Option<PlaceResult>), Problem> {
         let request = request.with_time(now_ms());
-        self.with_store(move |store| store.find_earlier(&request).map(|earlier| (request, earlier))).await
+        self.with_store(move |store| store.find_earlier(&request).map(|earlier| (request, earlier)))
+            .await
     }
 
     async fn process(&self, request: OrderRequest) -> Result<PlaceResult, Problem> {

@@ -10,11 +10,11 @@
 //!   it again replaces it.
 
 pub(crate) mod api;
+mod blob_store;
+mod content_types;
 mod format;
 mod history;
 mod integrity;
-mod blob_store;
-mod content_types;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -23,27 +23,27 @@ use std::path::Path;
 use std::sync::Arc;
 
 use http::header::HeaderValue;
+use meridian_config::origin::Releases as ReleasesConfig;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_semantics::validate::{EntityTag, Validators};
 use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
-use meridian_config::origin::Releases as ReleasesConfig;
-use meridian_control_node::problem::{Code, Problem};
-use meridian_edge_semantics::validate::{EntityTag, Validators};
 
 use crate::body::Source;
-use crate::request_limits::to_usize;
 use crate::error::RunError;
-use crate::listing::{PageCollector, Listing};
-use crate::manifest::{Entry, Manifest, UNVERSIONED, file_tag, encode_path};
-use crate::timestamp::{now_ms, rfc3339};
-use crate::releases::format::LoadError;
-use crate::releases::history::{History, ChangeMeta};
+use crate::key_locks::{KeyGuard, KeyLocks};
+use crate::listing::{Listing, PageCollector};
+use crate::manifest::{Entry, Manifest, UNVERSIONED, encode_path, file_tag};
 use crate::releases::blob_store::BlobStore;
 use crate::releases::content_types::ContentTypes;
+use crate::releases::format::LoadError;
+use crate::releases::history::{ChangeMeta, History};
 use crate::representation::{Lookup, Representation};
+use crate::request_limits::to_usize;
 use crate::target::Target;
-use crate::key_locks::{KeyGuard, KeyLocks};
+use crate::timestamp::{now_ms, rfc3339};
 use crate::version::FileVersion;
 
 /// The index file of a directory.
@@ -118,7 +118,8 @@ pub fn withdraw(dir: &Path, by: &str) -> io::Result<Option<String>> {
         return Ok(None);
     }
     let store = BlobStore::open(dir)?;
-    let mut history = store.read_history().map_err(|error| io::Error::other(describe_history_error(&error)))?;
+    let mut history =
+        store.read_history().map_err(|error| io::Error::other(describe_history_error(&error)))?;
     let Some(release) = history.current().map(|(release, _)| release.to_owned()) else {
         return Ok(None);
     };
@@ -178,7 +179,11 @@ impl Releases {
             };
             // An asset of a page that is still open in a browser.
             let found = self.open_file(&snapshot, path, asset, Lookup::Found).await;
-            return Some(ReleaseLookup { found, is_immutable: true, tags: purge_tags(true, [path]) });
+            return Some(ReleaseLookup {
+                found,
+                is_immutable: true,
+                tags: purge_tags(true, [path]),
+            });
         };
         let index = format!("{path}{}{INDEX}", if path.ends_with('/') { "" } else { "/" });
         let file_path = if path.ends_with('/') { index.as_str() } else { path };
@@ -217,8 +222,10 @@ impl Releases {
         entry: &Entry,
         wrap: impl FnOnce(Representation) -> Lookup,
     ) -> Lookup {
-        let (store, sha256) = (Arc::clone(&self.store), entry.sha256.clone());
-        let (snapshot, name) = (Arc::clone(snapshot), path.to_owned());
+        let store = Arc::clone(&self.store);
+        let sha256 = entry.sha256.clone();
+        let snapshot = Arc::clone(snapshot);
+        let name = path.to_owned();
         let guard = self.lock_for_hashing(&sha256).await;
         let opened = spawn_blocking(move || {
             let _guard = guard; // held even if the client disconnects

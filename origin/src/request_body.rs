@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use tokio::time::timeout;
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_http::client_body::ClientBody;
+use tokio::time::timeout;
 
 /// Reads all of `body`. `limit` is the configuration key of `size`.
 pub(crate) async fn read_body(

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use meridian_config::origin;
-use meridian_edge_http::listener::limits::Limits;
 use meridian_control_node::open_files;
+use meridian_edge_http::listener::limits::Limits;
 
 /// Max headers per request: twice the limit of edges, because they add headers.
 const MAX_HEADERS: usize = 256;
@@ -19,7 +19,11 @@ pub(crate) fn connection_limits(config: &origin::Limits) -> Limits {
     let configured = to_usize(config.max_connections.get());
     Limits {
         // Each connection may have a file open, and the admin listener needs descriptors too.
-        connections: open_files::clamp_to_limit("limits.max_connections", configured, open_files::limit() / 3),
+        connections: open_files::clamp_to_limit(
+            "limits.max_connections",
+            configured,
+            open_files::limit() / 3,
+        ),
         head_size: config.max_header_size.to_usize(),
         max_headers: MAX_HEADERS,
         streams: config.max_streams.get(),

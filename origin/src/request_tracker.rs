@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::{Method, StatusCode};
-use tokio::time::Instant;
-use meridian_edge_http::listener::connection::Connection;
 use meridian_control_client::traces::span::Span;
+use meridian_edge_http::listener::connection::Connection;
+use tokio::time::Instant;
 
 use crate::counts::Counters;
 use crate::metrics::{Metrics, Outcome};
@@ -41,7 +41,16 @@ impl RequestTracker {
         span: Option<Span>,
     ) -> Self {
         let started_at = Instant::now();
-        Self { connection, counters, metrics, started_at, body_bytes: 0, status: None, log_entry, span }
+        Self {
+            connection,
+            counters,
+            metrics,
+            started_at,
+            body_bytes: 0,
+            status: None,
+            log_entry,
+            span,
+        }
     }
 
     pub(crate) fn connection(&self) -> &Connection {
@@ -70,7 +79,8 @@ impl Drop for RequestTracker {
         self.metrics.record_request(Outcome::from_status(self.status), elapsed);
         if let Some(LoggedRequest { method, path }) = &self.log_entry {
             let status = self.status.map(|status| status.as_u16());
-            let (body_bytes, seconds) = (self.body_bytes, elapsed.as_secs_f64());
+            let body_bytes = self.body_bytes;
+            let seconds = elapsed.as_secs_f64();
             tracing::info!(%method, %path, status, body_bytes, seconds, "request");
         }
     }

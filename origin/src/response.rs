@@ -14,7 +14,9 @@ use http::{Method, Response, StatusCode};
 use meridian_config::hex;
 use meridian_edge_semantics::ranges::{self, ByteRange, Multipart, RangeSelection, select_ranges};
 use meridian_edge_semantics::time::HttpDate;
-use meridian_edge_semantics::validate::{Precondition, Validators, not_modified_headers, precondition_at_origin};
+use meridian_edge_semantics::validate::{
+    Precondition, Validators, not_modified_headers, precondition_at_origin,
+};
 
 use crate::body::{Body, Segment, Source};
 use crate::representation::Representation;
@@ -55,7 +57,13 @@ pub(crate) fn build_response(
         }
     }
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    match select_ranges(request.method, request.headers, &validators, content.length, request.max_ranges) {
+    match select_ranges(
+        request.method,
+        request.headers,
+        &validators,
+        content.length,
+        request.max_ranges,
+    ) {
         RangeSelection::Full => full_response(request, StatusCode::OK, content, headers),
         RangeSelection::Single(range) => range_response(content, range, headers),
         RangeSelection::Multiple(list) => {
@@ -113,19 +121,33 @@ fn full_response(
     with_body(status, headers, Body::from_segments(source, [Segment::Range { offset: 0, length }]))
 }
 
-fn range_response(content: Representation, range: ByteRange, mut headers: HeaderMap) -> Response<Body> {
+fn range_response(
+    content: Representation,
+    range: ByteRange,
+    mut headers: HeaderMap,
+) -> Response<Body> {
     let Representation { content_type, length, source, .. } = content;
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(CONTENT_RANGE, range.content_range(length));
     headers.insert(CONTENT_LENGTH, range.length().into());
-    with_body(StatusCode::PARTIAL_CONTENT, headers, Body::from_segments(source, [range_segment(range)]))
+    with_body(
+        StatusCode::PARTIAL_CONTENT,
+        headers,
+        Body::from_segments(source, [range_segment(range)]),
+    )
 }
 
-fn multipart_response(content: Representation, parts: &Multipart, mut headers: HeaderMap) -> Response<Body> {
+fn multipart_response(
+    content: Representation,
+    parts: &Multipart,
+    mut headers: HeaderMap,
+) -> Response<Body> {
     headers.insert(CONTENT_TYPE, parts.content_type());
     headers.insert(CONTENT_LENGTH, parts.content_length().into());
     let segments = parts.segments().map(|part| match part {
-        ranges::BodySegment::Head(text) | ranges::BodySegment::Tail(text) => Segment::Text(Bytes::from(text)),
+        ranges::BodySegment::Head(text) | ranges::BodySegment::Tail(text) => {
+            Segment::Text(Bytes::from(text))
+        }
         ranges::BodySegment::Body(range) => range_segment(range),
     });
     let source: Source = content.source;

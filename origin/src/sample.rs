@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 use meridian_config::hex;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
+use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::charset::CharsetDetector;
-use crate::listing::{PageCollector, Listing};
+use crate::listing::{Listing, PageCollector};
 use crate::media::content_type;
 use crate::representation::{Lookup, Representation};
 use crate::target::Target;
@@ -33,7 +33,8 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) fn new() -> Self {
-        let files = FILES.into_iter().map(|(path, content)| (path, to_representation(path, content)));
+        let files =
+            FILES.into_iter().map(|(path, content)| (path, to_representation(path, content)));
         Self { files: files.collect() }
     }
 

@@ -9,29 +9,29 @@ use std::time::{Duration, SystemTime};
 
 use http::header::{CACHE_CONTROL, HeaderMap, HeaderValue, LOCATION, SERVER};
 use http::{Method, Request, Response, StatusCode};
+use meridian_control_client::traces::span::Span;
+use meridian_control_client::traces::tracer;
+use meridian_control_node::identity::Identity;
+use meridian_control_node::problem::{Code, Problem, ProblemBody, bare_response};
+use meridian_control_tls::node_role::NodeRole;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::TimeoutKind;
+use meridian_edge_http::listener::service::HttpService;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_control_node::identity::Identity;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::TimeoutKind;
-use meridian_control_node::problem::{Code, ProblemBody, Problem, bare_response};
-use meridian_control_client::traces::span::Span;
-use meridian_control_client::traces::tracer;
-use meridian_control_tls::node_role::NodeRole;
 
-use crate::request_tracker::{RequestTracker, LoggedRequest};
-use crate::response::{ContentRequest, build_response, error_page_response};
 use crate::body::Body;
 use crate::caching::{CacheHeaders, NOT_FOUND_TTL, add_tags};
 use crate::counts::RequestCounts;
 use crate::faults::{Fault, Faults};
 use crate::metrics::{FaultEffect, Metrics};
 use crate::orders::{self, OrderService};
-use crate::releases::{Releases, ReleaseLookup};
+use crate::releases::{ReleaseLookup, Releases};
 use crate::representation::Lookup;
+use crate::request_tracker::{LoggedRequest, RequestTracker};
+use crate::response::{ContentRequest, build_response, error_page_response};
 use crate::settings::SharedSettings;
 use crate::target::Target;
 use crate::versioned_name::announce_dictionary;
@@ -138,7 +138,13 @@ impl OriginState {
             .get()
             .access_log
             .then(|| LoggedRequest { method: request.method().clone(), path: target.path.clone() });
-        RequestTracker::new(Arc::clone(connection), counters, Arc::clone(&self.metrics), log_entry, span)
+        RequestTracker::new(
+            Arc::clone(connection),
+            counters,
+            Arc::clone(&self.metrics),
+            log_entry,
+            span,
+        )
     }
 
     /// Applies the steps of `fault`, in order.
@@ -230,9 +236,12 @@ impl OriginState {
         let settings = self.settings.get();
         match release {
             Some(release) => release_response(&settings.caching, &content_request, target, release),
-            None => {
-                lookup_response(&settings.caching, &content_request, target, settings.content.find(target).await)
-            }
+            None => lookup_response(
+                &settings.caching,
+                &content_request,
+                target,
+                settings.content.find(target).await,
+            ),
         }
     }
 }

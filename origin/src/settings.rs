@@ -6,12 +6,12 @@ use meridian_config::origin;
 use meridian_control_node::tokens::Tokens;
 use parking_lot::RwLock;
 
-use crate::request_limits::to_usize;
 use crate::caching::{self, CacheHeaders};
 use crate::content::Content;
-use crate::error::RunError;
 use crate::directory::Directory;
+use crate::error::RunError;
 use crate::metrics::Metrics;
+use crate::request_limits::to_usize;
 use crate::sample::Sample;
 use crate::trace::{self, Trace};
 

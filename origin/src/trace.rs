@@ -7,17 +7,17 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use http::header::HeaderValue;
-use sha2::{Digest, Sha256};
 use meridian_config::hex;
 use meridian_config::units::ByteSize;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_edge_semantics::validate::{EntityTag, Validators};
 use meridian_origin_trace::error::TraceError;
-use meridian_origin_trace::reader::{SkippedLines, Reader};
+use meridian_origin_trace::reader::{Reader, SkippedLines};
+use sha2::{Digest, Sha256};
 
 use crate::body::Source;
 use crate::error::RunError;
-use crate::listing::{PageCollector, Listing};
+use crate::listing::{Listing, PageCollector};
 use crate::representation::{Lookup, Representation};
 use crate::synthetic::Generator;
 use crate::target::Target;
@@ -59,12 +59,12 @@ impl Trace {
             RunError::Trace { path: path.to_owned(), reason }
         };
         let mut reader = Reader::open(path).map_err(to_error)?;
-        let (mut objects, mut resized) = (HashMap::<Box<str>, Object>::new(), 0_u64);
+        let mut objects = HashMap::<Box<str>, Object>::new();
+        let mut resized = 0_u64;
         while let Some(row) = reader.next_row().map_err(to_error)? {
             let ttl = row.ttl.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
-            let object = objects
-                .entry(row.path.as_str().into())
-                .or_insert(Object { size: row.size, ttl });
+            let object =
+                objects.entry(row.path.as_str().into()).or_insert(Object { size: row.size, ttl });
             match row.size {
                 None => object.size = object.size.max(row.sent),
                 size if object.size.is_none() => object.size = size,
@@ -104,7 +104,8 @@ impl Trace {
         let exact = self.objects.get_key_value(target);
         let (key, object) = exact.or_else(|| {
             let normalized = normalize(target);
-            let spelling = self.spellings.get(&*normalized).map_or(&*normalized, |spelling| spelling);
+            let spelling =
+                self.spellings.get(&*normalized).map_or(&*normalized, |spelling| spelling);
             self.objects.get_key_value(spelling)
         })?;
         Some((key, *object))
@@ -124,7 +125,8 @@ impl Trace {
             let detail = "the trace has no object with this path and query";
             return Lookup::Failed(Problem::new(Code::NotFound, detail));
         };
-        let (size, ttl) = (object.size.unwrap_or(self.default_size), object.ttl);
+        let size = object.size.unwrap_or(self.default_size);
+        let ttl = object.ttl;
         let mut tag = Sha256::new();
         tag.update(key.as_bytes());
         tag.update(b" "); // no key contains a space, so keys and sizes cannot be confused

@@ -15,7 +15,8 @@ const EXTENSIONS: [&str; 6] = [".css", ".js", ".json", ".mjs", ".svg", ".wasm"];
 pub fn split_at_hash(path: &str) -> Option<[&str; 2]> {
     let (stem, extension) = path.split_at(path.rfind('.')?);
     let hash_start = stem.trim_end_matches(|c: char| c.is_ascii_alphanumeric()).len();
-    let (before, hash) = stem.split_at_checked(hash_start.min(stem.len().checked_sub(MIN_HASH)?))?;
+    let (before, hash) =
+        stem.split_at_checked(hash_start.min(stem.len().checked_sub(MIN_HASH)?))?;
     let is_hash = hash.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     (is_hash && before.ends_with(['.', '-']) && EXTENSIONS.contains(&extension))
         .then_some([before, extension])

@@ -5,13 +5,15 @@ use std::path::Path;
 use meridian_config::load::parse_site;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
 use crate::access::fixtures::{cacheable, get, rule, site};
 
 /// Answers with the cookies of the request, without any caching header.
 fn echo_cookies(origin: &ScriptedOrigin, path: &str) {
-    origin.script_fn(path, |seen: &ReceivedRequest| ok(seen.header("cookie").unwrap_or("none").to_owned()));
+    origin.script_fn(path, |seen: &ReceivedRequest| {
+        ok(seen.header("cookie").unwrap_or("none").to_owned())
+    });
 }
 
 #[tokio::test]

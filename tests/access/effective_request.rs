@@ -3,7 +3,7 @@
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{

@@ -63,7 +63,8 @@ async fn a_stored_rule_that_protects_nothing_refuses_all() {
     let token = state.path().join("token");
     std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
     let mut edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers.insert("down".parse().unwrap(), bound_address(&replica).to_string().parse().unwrap());
+        edge.peers
+            .insert("down".parse().unwrap(), bound_address(&replica).to_string().parse().unwrap());
         let control = format!(
             "replicas = ['down']\nready_after = '100ms'\ntoken_file = {token:?}\nstate = {:?}",
             state.path()

@@ -5,8 +5,8 @@ use std::path::Path;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok};
+use meridian_tests::process::{Process, ProcessOutput};
 use tempfile::NamedTempFile;
 
 pub(crate) const PASSWORDS: &str = "basic_auth = { htpasswd = 'anna:$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu' }";
@@ -63,7 +63,9 @@ pub(crate) fn cacheable(body: impl Into<String>) -> Script {
 
 /// Answers requests for `path` with the value of a header, or `none`.
 pub(crate) fn echo_header(origin: &ScriptedOrigin, path: &str, name: &'static str) {
-    origin.script_fn(path, move |seen: &ReceivedRequest| cacheable(seen.header(name).unwrap_or("none")));
+    origin.script_fn(path, move |seen: &ReceivedRequest| {
+        cacheable(seen.header(name).unwrap_or("none"))
+    });
 }
 
 pub(crate) async fn get(edge: &EdgeProcess, path: &str, headers: &[(&str, &str)]) -> Reply {

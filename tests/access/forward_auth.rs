@@ -3,7 +3,7 @@
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 
 use crate::access::fixtures::{cacheable, check_edge, echo_header, function, get, rule, site};
 
@@ -78,7 +78,12 @@ async fn only_the_service_sets_the_identity() {
         );
     }
     assert_eq!(origin.all_requests().len(), 4);
-    assert!(origin.all_requests().iter().all(|seen| !seen.headers.values().any(|value| value == "root")));
+    assert!(
+        origin
+            .all_requests()
+            .iter()
+            .all(|seen| !seen.headers.values().any(|value| value == "root"))
+    );
     let purged = Client::request(
         Method::POST,
         &format!("{}/v1/purges", edge.admin()),

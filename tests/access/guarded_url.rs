@@ -2,7 +2,7 @@
 
 use meridian_tests::client::{self, Client};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
 use crate::access::fixtures::{
     ANNA, NETWORKS, OFFICE, PASSWORDS, cacheable, function, get, rule, site,

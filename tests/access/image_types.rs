@@ -2,7 +2,7 @@
 
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin};
 
 use crate::access::fixtures::{cacheable, get, rule, site, start_shielded};
 

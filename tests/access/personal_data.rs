@@ -6,7 +6,7 @@ use std::path::Path;
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 

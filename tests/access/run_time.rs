@@ -84,8 +84,10 @@ async fn a_new_rule_protects_what_is_stored_at_every_listener() {
 /// Waits until the URL gets this status.
 async fn becomes(url: &str, status: u16) {
     let what = format!("{url} is answered with {status}");
-    eventually(what, WAIT_TIMEOUT, async || (Client::get(url).await.status == status).then_some(()))
-        .await;
+    eventually(what, WAIT_TIMEOUT, async || {
+        (Client::get(url).await.status == status).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

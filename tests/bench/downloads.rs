@@ -19,7 +19,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::process::{measure_memory, raise_open_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;

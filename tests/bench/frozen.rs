@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::process::freeze;
 use tokio::time::interval;
 

@@ -138,7 +138,8 @@ async fn deaths(mut cluster: Cluster, out: &mut impl Write) -> std::io::Result<(
     for death in 0..5 {
         let controls = Control::all(&cluster);
         let (leader, other) = roles(&controls).await;
-        let node = cluster.file().controls.into_iter().find(|node| leader.has_url(&node.url)).unwrap();
+        let node =
+            cluster.file().controls.into_iter().find(|node| leader.has_url(&node.url)).unwrap();
         let begun = Instant::now();
         let killed = cluster.kill(&node.name);
         let key = format!("death-{death}");

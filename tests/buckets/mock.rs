@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use sha2::{Digest, Sha256};
 
 /// The first is valid until [`MockS3::rotate_key`], and the second after that.

@@ -71,8 +71,10 @@ async fn each_request_has_a_line() {
     }
     let mut leaving = TcpStream::connect(edge.address()).await.unwrap();
     leaving.write_all(b"GET /slow HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();
-    eventually("the origin is asked", WAIT_TIMEOUT, async || (origin.count("/slow") > 0).then_some(()))
-        .await;
+    eventually("the origin is asked", WAIT_TIMEOUT, async || {
+        (origin.count("/slow") > 0).then_some(())
+    })
+    .await;
     drop(leaving);
     eventually("the edge notices that its client has left", WAIT_TIMEOUT, async || {
         (edge.metric("edge_requests_in_flight").await == 0.0).then_some(())
@@ -100,7 +102,8 @@ async fn each_request_has_a_line() {
         ("edge_sent_bytes_total", 600_024.0),
         ("edge_access_log_lost_total", 0.0),
     ] {
-        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == count).then_some(())).await;
+        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == count).then_some(()))
+            .await;
     }
     edge.process().signal(Signal::TERM);
     assert_eq!(edge.process().wait().await.status.code(), Some(0));

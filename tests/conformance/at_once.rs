@@ -10,7 +10,7 @@ use meridian_config::units::HumanDuration;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
-use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent, RawResponse};
 use meridian_tests::raw_origin::{RawOrigin, send_and_close};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 
@@ -194,7 +194,9 @@ async fn answers_clients_that_close_their_side() {
     pause(Duration::from_secs(1)).await; // several checks of the edge
     gate.open();
     for (mut client, request) in clients.into_iter().zip(requests) {
-        let RawEvent::Response(answer) = client.next_event().await else { panic!("{request}: no answer") };
+        let RawEvent::Response(answer) = client.next_event().await else {
+            panic!("{request}: no answer")
+        };
         assert_eq!((answer.status, answer.text().as_str()), (200, "late"), "{request}");
         assert!(answer.head.starts_with("HTTP/1.1 200 OK\r\n"), "{request}: {}", answer.head);
         assert_eq!(client.next_event().await, RawEvent::End(Vec::new()), "{request}");

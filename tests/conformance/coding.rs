@@ -14,7 +14,7 @@ use meridian_config::edge::compression::Coding;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// A text that is worth compressing.

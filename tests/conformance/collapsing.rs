@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::raw_h2::RawH2;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
@@ -64,7 +64,11 @@ async fn an_http2_leader_that_stops_reading_does_not_hold_up_followers() {
         let headers =
             [(":method", "GET"), (":scheme", "http"), (":authority", "h"), (":path", path)];
         leader
-            .open_stream(id, &headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())), true)
+            .open_stream(
+                id,
+                &headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())),
+                true,
+            )
             .await;
     }
     eventually("the fetch", WAIT_TIMEOUT, async || (origin.count("/a") > 0).then_some(())).await;
@@ -113,7 +117,8 @@ async fn private_answers_are_not_shared_and_do_not_queue() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let first = crowd(&edge, "/a", 10);
     waits_for_origin(&edge, 10.0).await;
-    eventually("the one fetch", WAIT_TIMEOUT, async || (origin.count("/a") > 0).then_some(())).await;
+    eventually("the one fetch", WAIT_TIMEOUT, async || (origin.count("/a") > 0).then_some(()))
+        .await;
     assert_eq!(origin.count("/a"), 1, "nobody can know yet that it may not be shared");
     gate.open();
     first.join_all().await;
@@ -219,7 +224,8 @@ async fn fetches_continue_without_their_first_client() {
     origin.script("/a", ok("body").header("cache-control", "max-age=60").wait_for(&gate));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let leader = crowd(&edge, "/a", 1);
-    eventually("the fetch began", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(())).await;
+    eventually("the fetch began", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(()))
+        .await;
     drop(leader);
     gate.open();
     eventually("it is stored all the same", WAIT_TIMEOUT, async || {

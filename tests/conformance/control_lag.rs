@@ -7,7 +7,7 @@ use meridian_config::edge::Edge;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -195,7 +195,10 @@ async fn fail_closed_uses_nothing_stored_and_says_why() {
         Some(edge.get("/c").await).filter(|reply| reply.status == 503)
     })
     .await;
-    assert_eq!((reply.problem_code(), reply.header("retry-after")), ("control_lost".to_owned(), Some("1")));
+    assert_eq!(
+        (reply.problem_code(), reply.header("retry-after")),
+        ("control_lost".to_owned(), Some("1"))
+    );
     assert!(says_lag(&reply) && reply.header("proxy-status").is_some(), "{reply:?}");
     assert!(edge.get("/a").await.cache_status().starts_with("fra-1; hit"));
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
-use meridian_tests::raw_client::{RawEvent, RawClient};
-use meridian_tests::raw_origin::{RawOrigin, send_and_close, ok_response};
+use meridian_tests::raw_client::{RawClient, RawEvent};
+use meridian_tests::raw_origin::{RawOrigin, ok_response, send_and_close};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, scaled, timer};
 use tokio::time::timeout;
 
@@ -165,7 +165,8 @@ async fn incomplete_bodies_open_the_breaker() {
         if number == 3 {
             assert_eq!(edge.get("/whole").await.text(), "whole", "and the count begins anew");
         }
-        let RawEvent::End(bytes) = asks(&edge, &format!("/{number}")).await.next_event().await else {
+        let RawEvent::End(bytes) = asks(&edge, &format!("/{number}")).await.next_event().await
+        else {
             panic!("{number}: taken for a whole answer");
         };
         assert!(bytes.starts_with(b"HTTP/1.1 200"), "{number}");

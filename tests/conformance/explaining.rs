@@ -3,7 +3,7 @@
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 
 /// The file.
 #[derive(Clone)]

@@ -474,7 +474,10 @@ async fn a_browser_gets_a_page_when_the_origin_is_gone_and_a_program_json() {
     origin.script("/a", ok("a"));
     let closed = reserve_port();
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers.insert("origin-1".parse().unwrap(), bound_address(&closed).to_string().parse().unwrap());
+        edge.peers.insert(
+            "origin-1".parse().unwrap(),
+            bound_address(&closed).to_string().parse().unwrap(),
+        );
     })
     .await;
     let rows = [

@@ -8,7 +8,7 @@ use flate2::read::{GzDecoder, GzEncoder};
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_tests::client::{Client, get};
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok};
 
 use crate::conformance::functions::{ask, edge};
 

@@ -5,7 +5,7 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::NamedTempFile;
@@ -264,8 +264,10 @@ async fn what_is_saved_counts_if_it_can_be_loaded() {
     let save = |code: &str| std::fs::write(file.path(), code).unwrap();
     let is = async |want: &str| {
         let what = format!("the function answers {want}");
-        eventually(&what, WAIT_TIMEOUT, async || (edge.get("/").await.text() == want).then_some(()))
-            .await;
+        eventually(&what, WAIT_TIMEOUT, async || {
+            (edge.get("/").await.text() == want).then_some(())
+        })
+        .await;
     };
     save(&answer("two"));
     is("two").await;

@@ -32,8 +32,10 @@ async fn sending(edge: &EdgeProcess, bytes: &[u8]) -> TcpStream {
 async fn is_answered(stream: &mut TcpStream) -> bool {
     let mut said = Vec::new();
     while !said.ends_with(BODY.as_bytes()) {
-        if !matches!(timeout(scaled(WAIT_TIMEOUT), stream.read_buf(&mut said)).await.unwrap(), Ok(1..))
-        {
+        if !matches!(
+            timeout(scaled(WAIT_TIMEOUT), stream.read_buf(&mut said)).await.unwrap(),
+            Ok(1..)
+        ) {
             return false;
         }
     }

@@ -10,7 +10,7 @@ use http::Method;
 use meridian_config::edge::{Edge, Profile};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 fn is_hit(reply: &Reply) -> bool {

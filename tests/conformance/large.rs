@@ -13,7 +13,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use rustix::process::Signal;
 
@@ -148,8 +148,10 @@ async fn cuts_clients_that_read_nothing() {
         ask(&mut stuck, "/a", "").await;
         stuck.wait_for_head().await;
         let cut = format!("edge_connections_overdue_total{{limit=\"{limit}\"}}");
-        eventually("it is cut", WAIT_TIMEOUT, async || (edge.metric(&cut).await == 1.0).then_some(()))
-            .await;
+        eventually("it is cut", WAIT_TIMEOUT, async || {
+            (edge.metric(&cut).await == 1.0).then_some(())
+        })
+        .await;
         assert!(matches!(stuck.next_event().await, RawEvent::End(rest) if rest.len() < LARGE));
     }
 }

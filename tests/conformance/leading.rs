@@ -10,7 +10,7 @@ use meridian_config::edge::disk::Disk;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 

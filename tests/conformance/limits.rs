@@ -210,7 +210,8 @@ async fn shutdown_finishes_running_requests() {
     let url = format!("{}/a", edge.url());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(async move { Client::get(&url).await });
-    eventually("it is under way", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(())).await;
+    eventually("it is under way", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(()))
+        .await;
     edge.process().signal(Signal::TERM);
     eventually("no new connections", WAIT_TIMEOUT, async || {
         TcpStream::connect(edge.address()).await.is_err().then_some(())

@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 use meridian_config::units::ByteSize;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::raw;
 use meridian_tests::raw_client::RawClient;
 use meridian_tests::variant::{keep_clients_on_http, keep_origins_on_http1};
@@ -25,7 +25,8 @@ async fn reported(edge: &EdgeProcess, request: &str) -> String {
 async fn telling(paths: &[&str]) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     for path in paths {
-        let tells = |seen: &ReceivedRequest| ok(seen.path.clone()).header("cache-control", "max-age=60");
+        let tells =
+            |seen: &ReceivedRequest| ok(seen.path.clone()).header("cache-control", "max-age=60");
         origin.script_fn(path, tells);
     }
     origin
@@ -414,7 +415,8 @@ async fn forwards_allowed_trailers_to_clients_that_accept_them() {
 
         let mut client = Client::http2(edge.url()).await.unwrap();
         let request = Request::get("/3").body(Bytes::new()).unwrap();
-        let body = client.send_streaming(request).await.unwrap().into_body().collect().await.unwrap();
+        let body =
+            client.send_streaming(request).await.unwrap().into_body().collect().await.unwrap();
         let trailers = body.trailers().unwrap();
         assert_eq!(trailers.get("x-sum").unwrap(), "7", "{lifetime}");
         assert_eq!(trailers.len(), 1, "{lifetime}: {trailers:?}");
@@ -465,7 +467,11 @@ async fn content_length_is_absent_without_a_body_and_equal_for_head() {
                 "{round}"
             );
             assert_eq!(reply.header("transfer-encoding"), None, "{round}");
-            assert_eq!(client.get_path("/some").await.header("content-length"), Some("4"), "{round}");
+            assert_eq!(
+                client.get_path("/some").await.header("content-length"),
+                Some("4"),
+                "{round}"
+            );
             let head = Request::head("/some").body(Bytes::new()).unwrap();
             let reply = client.send(head).await.unwrap();
             assert_eq!(reply.header("content-length"), Some("4"), "{round}");
@@ -492,7 +498,8 @@ async fn a_get_that_never_ends_is_not_held() {
     .await;
     let mut client = RawClient::connect(edge.url()).await;
     client.send(b"GET /open HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n").await;
-    let (mut upstream, _) = timeout(scaled(WAIT_TIMEOUT), listener.accept()).await.unwrap().unwrap();
+    let (mut upstream, _) =
+        timeout(scaled(WAIT_TIMEOUT), listener.accept()).await.unwrap().unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(upstream.read_u8().await.unwrap());

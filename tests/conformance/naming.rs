@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
 use crate::conformance::coding::{coded, page};
 use crate::conformance::site_rules::rules;

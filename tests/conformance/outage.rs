@@ -20,7 +20,7 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::disk::Disk;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::client::{Client, Reply};
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};

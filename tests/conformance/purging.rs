@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 
@@ -158,8 +158,10 @@ async fn requests_after_a_purge_ignore_older_fetches() {
         origin.script("/a", answer("old").wait_for(&gate));
         let url = format!("{}/a", edge.url());
         let before = tokio::task::JoinSet::from_iter([async move { Client::get(&url).await }]);
-        eventually("it is under way", WAIT_TIMEOUT, async || (origin.count("/a") == 1).then_some(()))
-            .await;
+        eventually("it is under way", WAIT_TIMEOUT, async || {
+            (origin.count("/a") == 1).then_some(())
+        })
+        .await;
         origin.script("/a", answer("new"));
         replica.purged("first", selector, false).await;
         let url = format!("{}/a", edge.url());
@@ -191,8 +193,10 @@ async fn a_304_does_not_restore_purged_responses() {
     origin.script("/a", fields(status(304)).wait_for(&gate));
     let url = format!("{}/a", edge.url());
     let before = tokio::task::JoinSet::from_iter([async move { Client::get(&url).await }]);
-    eventually("it is being validated", WAIT_TIMEOUT, async || (origin.count("/a") == 2).then_some(()))
-        .await;
+    eventually("it is being validated", WAIT_TIMEOUT, async || {
+        (origin.count("/a") == 2).then_some(())
+    })
+    .await;
     assert_eq!(origin.requests("/a")[1].header("if-none-match"), Some("\"0\""));
     replica.purged("hard", r#"{"url":"/a"}"#, false).await;
     gate.open();

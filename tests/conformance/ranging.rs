@@ -31,8 +31,10 @@ fn is_hit(reply: &Reply) -> bool {
 
 /// Waits until the complete response is stored.
 async fn stored(edge: &EdgeProcess, path: &str) -> Reply {
-    eventually("the whole is stored", WAIT_TIMEOUT, async || Some(edge.get(path).await).filter(is_hit))
-        .await
+    eventually("the whole is stored", WAIT_TIMEOUT, async || {
+        Some(edge.get(path).await).filter(is_hit)
+    })
+    .await
 }
 
 fn passes(edge: &mut Edge) {
@@ -41,7 +43,9 @@ fn passes(edge: &mut Edge) {
 
 /// The ranges requested from the origin; `-` for the complete response.
 fn asked(origin: &ScriptedOrigin, path: &str) -> Vec<String> {
-    let of = |seen: &meridian_tests::origin::ReceivedRequest| seen.header("range").unwrap_or("-").to_owned();
+    let of = |seen: &meridian_tests::origin::ReceivedRequest| {
+        seen.header("range").unwrap_or("-").to_owned()
+    };
     origin.requests(path).iter().map(of).collect()
 }
 

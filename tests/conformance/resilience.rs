@@ -322,8 +322,10 @@ async fn a_hanging_origin_does_not_block_stored_responses() {
     let url = format!("{}/strict", edge.url());
     let mut strict = tokio::task::JoinSet::new();
     strict.spawn(async move { Client::get(&url).await });
-    eventually("it is asked for", WAIT_TIMEOUT, async || (origin.count("/strict") == 2).then_some(()))
-        .await;
+    eventually("it is asked for", WAIT_TIMEOUT, async || {
+        (origin.count("/strict") == 2).then_some(())
+    })
+    .await;
     gate.open();
     assert_eq!(strict.join_next().await.unwrap().unwrap().text(), "new", "it had to wait");
     eventually("the fetch went on behind the clients' backs", WAIT_TIMEOUT, async || {
@@ -348,8 +350,10 @@ async fn requests_without_a_free_slot_get_stale_responses_or_503() {
     let url = format!("{}/hangs", edge.url());
     let mut hanging = tokio::task::JoinSet::new();
     hanging.spawn(async move { Client::get(&url).await });
-    eventually("it is asked for", WAIT_TIMEOUT, async || (origin.count("/hangs") == 1).then_some(()))
-        .await;
+    eventually("it is asked for", WAIT_TIMEOUT, async || {
+        (origin.count("/hangs") == 1).then_some(())
+    })
+    .await;
     let shed = edge.get("/other").await;
     assert_eq!((shed.status.as_u16(), shed.problem_code().as_str()), (503, FULL));
     assert_eq!(shed.header("retry-after"), Some("1"));

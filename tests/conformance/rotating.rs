@@ -140,7 +140,8 @@ async fn registers_again_only_if_heartbeats_are_rejected() {
     second.refuse("/stream", None);
     first.refuse("/stream", None);
     first.refuse("/ping", Some((401, "unknown_edge")));
-    eventually("it registers", WAIT_TIMEOUT, async || (first.registrations() > 1).then_some(())).await;
+    eventually("it registers", WAIT_TIMEOUT, async || (first.registrations() > 1).then_some(()))
+        .await;
     first.refuse("/ping", None);
     first.pinged().await;
 }

@@ -4,7 +4,7 @@
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
 
 const ALLOWED: &str = "access-control-allow-origin";

@@ -14,7 +14,7 @@ use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::variant::keep_origins_on_http1;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};

@@ -11,7 +11,7 @@ use meridian_config::edge::{Edge, RangeFill};
 use meridian_config::units::ByteSize;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 
 use crate::conformance::file::{File, bytes};

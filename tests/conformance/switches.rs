@@ -4,7 +4,7 @@ use meridian_config::edge::{Edge, Profile};
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
 async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
     Client::get_with(&format!("{}{path}", edge.url()), fields).await

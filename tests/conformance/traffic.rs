@@ -12,7 +12,7 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::traffic::{check_causes, read_traffic, read_trial, start_trial};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -35,7 +35,8 @@ fn answer(seen: &ReceivedRequest) -> Script {
         "streamed" => {
             let gate = Gate::closed();
             gate.open();
-            page("head".to_owned(), FRESH).then_wait_for(&gate, format!("{}", query.ends_with("=49")))
+            page("head".to_owned(), FRESH)
+                .then_wait_for(&gate, format!("{}", query.ends_with("=49")))
         }
         _ => page(path.to_owned(), FRESH),
     }
@@ -149,7 +150,8 @@ async fn evictions_are_told_from_first_requests() {
         for index in 0..180 {
             edge.get(&format!("/large/{}", index % 60)).await;
         }
-        let fetches = origin.all_requests().iter().filter(|seen| seen.path.starts_with("/large")).count();
+        let fetches =
+            origin.all_requests().iter().filter(|seen| seen.path.starts_with("/large")).count();
         let causes = &read_traffic(edge.admin(), "").await["totals"]["causes"];
         let expected = match first {
             Some(first) => json!({ "first": first, "evicted": fetches - first }),

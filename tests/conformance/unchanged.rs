@@ -8,7 +8,7 @@ use http::{Method, Request};
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 
 use crate::conformance::shield::tiers;
 use crate::conformance::site_rules::rules;

@@ -60,7 +60,8 @@ async fn answer(mut client: TcpStream, rest: usize) -> String {
 }
 
 async fn reaches(edge: &EdgeProcess, metric: &str, value: f64) {
-    eventually(metric, WAIT_TIMEOUT, async || (edge.metric(metric).await == value).then_some(())).await;
+    eventually(metric, WAIT_TIMEOUT, async || (edge.metric(metric).await == value).then_some(()))
+        .await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::raw;
 use meridian_tests::variant::{has_http2_origins, keep_origins_direct, keep_origins_on_http1};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};

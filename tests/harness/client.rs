@@ -74,7 +74,8 @@ impl Reply {
     /// with the same idempotency key.
     pub fn is_undecided(&self) -> bool {
         let is_problem = self.header("content-type") == Some("application/problem+json");
-        is_problem && ["no_quorum", "outcome_unknown", "durability_short"].contains(&&*self.problem_code())
+        is_problem
+            && ["no_quorum", "outcome_unknown", "durability_short"].contains(&&*self.problem_code())
     }
 
     /// The `Cache-Status` header, or an empty string.
@@ -158,7 +159,10 @@ impl Client {
     }
 
     /// Sends a request and reads the response head; the caller reads the body.
-    pub async fn send_streaming(&mut self, request: Request<Bytes>) -> Result<Response<Incoming>, ClientError> {
+    pub async fn send_streaming(
+        &mut self,
+        request: Request<Bytes>,
+    ) -> Result<Response<Incoming>, ClientError> {
         let mut request = request.map(Full::new);
         match &mut self.sender {
             Sender::Http1(sender) => {

@@ -8,7 +8,9 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::client::{Client, Reply};
-use crate::process::{ProcessOutput, Process, Signal, wait_for_exits, list_children, is_meridian_process, send_signal};
+use crate::process::{
+    Process, ProcessOutput, Signal, is_meridian_process, list_children, send_signal, wait_for_exits,
+};
 use crate::wait::{WAIT_TIMEOUT, eventually, poll_blocking, timer};
 
 /// A running cluster. Dropping it stops it; the test fails if a process remains.
@@ -407,7 +409,10 @@ impl Drop for Cluster {
             self.up.signal(Signal::TERM);
         }
         let ended = poll_blocking(WAIT_TIMEOUT, || !self.up.is_running());
-        let gone = ended && poll_blocking(WAIT_TIMEOUT, || self.seen.iter().all(|pid| !is_meridian_process(*pid)));
+        let gone = ended
+            && poll_blocking(WAIT_TIMEOUT, || {
+                self.seen.iter().all(|pid| !is_meridian_process(*pid))
+            });
         if !gone {
             for pid in self.seen.iter().filter(|pid| is_meridian_process(**pid)) {
                 send_signal(*pid, Signal::KILL);

@@ -7,7 +7,7 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use prost::Message;
 
-use crate::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use crate::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// The path for traces.

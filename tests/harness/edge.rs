@@ -65,7 +65,11 @@ impl EdgeProcess {
 
     /// Like [`Self::in_front_of`], for clients with this protocol: [`Self::url`] is the listener
     /// for them.
-    pub async fn with_protocol(way: ClientProtocol, origin: &str, change: impl FnOnce(&mut Edge)) -> Self {
+    pub async fn with_protocol(
+        way: ClientProtocol,
+        origin: &str,
+        change: impl FnOnce(&mut Edge),
+    ) -> Self {
         match way {
             ClientProtocol::ClearText => Self::with(origin, &[], change).await,
             ClientProtocol::Tls | ClientProtocol::Http2 => {

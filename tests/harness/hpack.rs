@@ -158,6 +158,9 @@ mod tests {
             ("date", "Mon, 21 Oct 2013 20:13:21 GMT"),
             ("x-own", &long),
         ];
-        assert_eq!(decode_headers(&block), want.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        assert_eq!(
+            decode_headers(&block),
+            want.map(|(name, value)| (name.to_owned(), value.to_owned()))
+        );
     }
 }

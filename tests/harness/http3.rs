@@ -87,7 +87,11 @@ impl Http3 {
     }
 
     /// Like [`Self::connect`], but trusts the CA certificate `authority` (PEM).
-    pub async fn connect_with_ca(authority: &[u8], url: &str, name: &str) -> Result<Self, ClientError> {
+    pub async fn connect_with_ca(
+        authority: &[u8],
+        url: &str,
+        name: &str,
+    ) -> Result<Self, ClientError> {
         let mut settings = for_origins(roots::from_pem(authority)?, None, false)?;
         settings.alpn_protocols = vec![H3.to_vec()];
         let (endpoint, quic) = connect_by(endpoint_with(settings), url, name).await?;
@@ -100,7 +104,8 @@ impl Http3 {
     pub async fn connect_migrating(url: &str, name: &str) -> Result<Self, ClientError> {
         let mut transport = TransportConfig::default();
         transport.keep_alive_interval(Some(Duration::from_millis(500)));
-        let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_config(&[H3]))?));
+        let mut config =
+            ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_config(&[H3]))?));
         config.transport_config(Arc::new(transport));
         let mut endpoint = endpoint();
         endpoint.set_default_client_config(config);
@@ -162,7 +167,10 @@ impl RequestSender {
     }
 
     /// Sends the head of a request; the caller sends the body and reads the response.
-    pub async fn send_head(&mut self, mut request: Request<()>) -> Result<PendingRequest, ClientError> {
+    pub async fn send_head(
+        &mut self,
+        mut request: Request<()>,
+    ) -> Result<PendingRequest, ClientError> {
         let path = request.uri().path_and_query().unwrap().clone();
         let uri = http::Uri::builder().scheme("https").authority(self.authority.as_str());
         *request.uri_mut() = uri.path_and_query(path).build()?;

@@ -181,10 +181,14 @@ impl Register {
     /// this is linearizable if and only if `history` is, because invisible writes need not have
     /// happened. Values must be unique.
     #[must_use]
-    pub fn without_unobserved(history: &[RecordedCall<RegisterCall>]) -> Vec<RecordedCall<RegisterCall>> {
+    pub fn without_unobserved(
+        history: &[RecordedCall<RegisterCall>],
+    ) -> Vec<RecordedCall<RegisterCall>> {
         let read: HashSet<u64> = history.iter().filter_map(Self::value_read).collect();
         let unseen = |call: &RegisterCall| match call {
-            RegisterCall::Write { value, outcome: WriteOutcome::Unknown, .. } => !read.contains(value),
+            RegisterCall::Write { value, outcome: WriteOutcome::Unknown, .. } => {
+                !read.contains(value)
+            }
             RegisterCall::Write { .. } | RegisterCall::Read(_) => false,
         };
         history.iter().filter(|recorded| !unseen(&recorded.call)).cloned().collect()

@@ -235,7 +235,11 @@ impl ScriptedOrigin {
     }
 
     /// Sets a function that builds the responses for `path`.
-    pub fn script_fn(&self, path: &str, answer: impl Fn(&ReceivedRequest) -> Script + Send + Sync + 'static) {
+    pub fn script_fn(
+        &self,
+        path: &str,
+        answer: impl Fn(&ReceivedRequest) -> Script + Send + Sync + 'static,
+    ) {
         self.state.scripts.lock().unwrap().insert(path.to_owned(), Arc::new(answer));
     }
 

@@ -200,7 +200,11 @@ impl RawH2 {
                 RawEvent::Response(RawResponse { status, head, body: came.body })
             }
             (None, End::Reset(PROTOCOL_ERROR) | End::Gone(Some(PROTOCOL_ERROR))) => {
-                RawEvent::Response(RawResponse { status: 400, head: String::new(), body: Vec::new() })
+                RawEvent::Response(RawResponse {
+                    status: 400,
+                    head: String::new(),
+                    body: Vec::new(),
+                })
             }
             (answered, _) => {
                 let head = answered.map(|(_, head)| head).unwrap_or_default();

@@ -59,7 +59,10 @@ pub fn send_and_close(bytes: impl Into<Vec<u8>>) -> RawScript {
 
 /// Responds with 200, `body` and its length, and the header lines in `fields`, each with its CRLF.
 pub fn ok_response(fields: &str, body: &str) -> RawScript {
-    send_and_keep_open(format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{body}", body.len()))
+    send_and_keep_open(format!(
+        "HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    ))
 }
 
 type Answers = Arc<dyn Fn(&RawRequest) -> RawScript + Send + Sync>;

@@ -83,7 +83,11 @@ impl TestAuthority {
     /// A server that requires a client certificate from this CA.
     pub fn mtls_server(&self, name: &str) -> ServerConfig {
         let own = self.authority.issue(&[name], DAY, now()).unwrap();
-        node_server_config(&read(&own), roots::from_pem(self.authority.certificate.as_bytes()).unwrap()).unwrap()
+        node_server_config(
+            &read(&own),
+            roots::from_pem(self.authority.certificate.as_bytes()).unwrap(),
+        )
+        .unwrap()
     }
 }
 

@@ -7,9 +7,11 @@
 //! one plain length to clients, and closes a connection after an answer with both a length and a
 //! coding.
 
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::raw_client::{RawEvent, RawResponse};
-use meridian_tests::raw_origin::{RawScript, RawOrigin, send_and_close, send_and_keep_open, ok_response};
+use meridian_tests::raw_origin::{
+    RawOrigin, RawScript, ok_response, send_and_close, send_and_keep_open,
+};
 
 use crate::hostile::client::Client;
 
@@ -233,7 +235,8 @@ fn bytes(row: &Row, storable: bool) -> RawScript {
 
 /// An edge without retries or breakers, so that each answer shows its effect.
 async fn edge_before(way: ClientProtocol, origin: &RawOrigin) -> EdgeProcess {
-    EdgeProcess::with_protocol(way, &origin.address(), |edge| edge.site[0].resilience = Some(false)).await
+    EdgeProcess::with_protocol(way, &origin.address(), |edge| edge.site[0].resilience = Some(false))
+        .await
 }
 
 fn get(path: &str) -> Vec<u8> {
@@ -242,10 +245,13 @@ fn get(path: &str) -> Vec<u8> {
 
 fn is_wanted(want: Want, next: &RawEvent) -> bool {
     match (want, next) {
-        (Refused, RawEvent::Response(answer)) => answer.status == 502 && !answer.text().contains("evil"),
+        (Refused, RawEvent::Response(answer)) => {
+            answer.status == 502 && !answer.text().contains("evil")
+        }
         (Used(status, body), RawEvent::Response(answer)) => {
             let lengths = answer.head.to_ascii_lowercase().matches("content-length").count();
-            let length = answer.header("content-length").is_none_or(|l| l == body.len().to_string());
+            let length =
+                answer.header("content-length").is_none_or(|l| l == body.len().to_string());
             answer.status == status && answer.text() == body && lengths <= 1 && length
         }
         (BreaksOff, RawEvent::End(rest)) => {
@@ -262,7 +268,9 @@ fn is_wanted(want: Want, next: &RawEvent) -> bool {
 async fn sound(client: &mut Client, path: &str) -> Option<String> {
     client.send(&get(path)).await;
     match client.next().await {
-        RawEvent::Response(RawResponse { status: 200, body, .. }) if body == path.as_bytes() => None,
+        RawEvent::Response(RawResponse { status: 200, body, .. }) if body == path.as_bytes() => {
+            None
+        }
         other => Some(format!("{path}: {other:?}")),
     }
 }
@@ -360,7 +368,9 @@ async fn ambiguous_framing_ends_the_connection(way: ClientProtocol) {
 async fn interim_answers_are_not_final_ones(way: ClientProtocol) {
     let flood = "HTTP/1.1 103 Early Hints\r\nLink: </evil>\r\n\r\n".repeat(2_000);
     let origin = RawOrigin::start(move |request| match request.target() {
-        "/flood" => send_and_keep_open(format!("{flood}HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody")),
+        "/flood" => {
+            send_and_keep_open(format!("{flood}HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nbody"))
+        }
         "/endless" => send_and_close(flood.clone()),
         target => ok_response("", target),
     })
@@ -378,7 +388,9 @@ async fn interim_answers_are_not_final_ones(way: ClientProtocol) {
 
 async fn refuses_oversized_heads_within_limited_memory(way: ClientProtocol) {
     let origin = RawOrigin::start(|request| match request.target() {
-        "/large" => send_and_close(format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(8 << 20))),
+        "/large" => {
+            send_and_close(format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "y".repeat(8 << 20)))
+        }
         "/many" => send_and_close(format!("HTTP/1.1 200 OK\r\n{}\r\n", "X: y\r\n".repeat(10_000))),
         target => ok_response("", target),
     })

@@ -1,9 +1,9 @@
 //! A client for all protocols of the tables. Their requests are written as HTTP/1.1; over HTTP/2 the same is said in
 //! its own words, if it has them.
 
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::hpack::NO_DYNAMIC_TABLE;
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_h2::RawH2;
 
 /// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::hostile::downgrade`] says it all the same.
@@ -28,8 +28,12 @@ impl Client {
     /// Connects the way for which the edge was started.
     pub(crate) async fn of(edge: &EdgeProcess) -> Self {
         match edge.client_protocol() {
-            ClientProtocol::ClearText | ClientProtocol::Tls => Self::Http1(RawClient::connect(edge.url()).await),
-            ClientProtocol::Http2 => Self::Http2(RawH2::connect(edge.url(), NO_DYNAMIC_TABLE).await, 1),
+            ClientProtocol::ClearText | ClientProtocol::Tls => {
+                Self::Http1(RawClient::connect(edge.url()).await)
+            }
+            ClientProtocol::Http2 => {
+                Self::Http2(RawH2::connect(edge.url(), NO_DYNAMIC_TABLE).await, 1)
+            }
         }
     }
 

@@ -5,8 +5,8 @@
 //! or NUL, connection-specific fields, repeated or misplaced pseudo-fields, and wrong lengths. The
 //! edge also requires `Host` to equal `:authority` (`edge/src/request/ambiguous_request.rs`).
 
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_h2::{H2Outcome, RawH2};
 use meridian_tests::raw_origin::{RawOrigin, ok_response};
 

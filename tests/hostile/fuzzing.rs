@@ -10,10 +10,12 @@
 
 use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::HumanDuration;
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::process::read_proc_memory;
-use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
-use meridian_tests::raw_origin::{RawScript, RawOrigin, RawRequest, send_and_close, send_and_keep_open};
+use meridian_tests::raw_client::{RawClient, RawEvent, RawResponse};
+use meridian_tests::raw_origin::{
+    RawOrigin, RawRequest, RawScript, send_and_close, send_and_keep_open,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
@@ -269,7 +271,11 @@ fn reported(request: &RawRequest) -> RawScript {
     let answers =
         if target.is_ascii() { format!("X-Answers: {target}\r\n") } else { String::new() };
     let head = format!("HTTP/1.1 200 OK\r\n{answers}{lifetime}Content-Length: {length}\r\n\r\n");
-    if request.method() == "HEAD" { send_and_keep_open(head) } else { send_and_keep_open(head + &text) }
+    if request.method() == "HEAD" {
+        send_and_keep_open(head)
+    } else {
+        send_and_keep_open(head + &text)
+    }
 }
 
 async fn is_well(edge: &mut EdgeProcess, seed: u64) {

@@ -1,7 +1,7 @@
 //! The tables of [`smuggling`](crate::hostile::smuggling) over HTTP/2, as far as that has words for their rows: the same
 //! requests reach the origin, and the same are refused. A refusal concerns its own stream, or ends the connection.
 
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::raw_client::RawEvent;
 use meridian_tests::raw_origin::RawOrigin;
 
@@ -69,7 +69,8 @@ async fn wrong_with(
 #[tokio::test]
 async fn requests_are_as_unambiguous_as_over_http1() {
     let origin = echo().await;
-    let mut edge = EdgeProcess::with_protocol(ClientProtocol::Http2, &origin.address(), |_| {}).await;
+    let mut edge =
+        EdgeProcess::with_protocol(ClientProtocol::Http2, &origin.address(), |_| {}).await;
     let (mut wrong, mut asked) = (Vec::new(), Vec::new());
     for (table, shapes) in [LENGTHS, CODINGS, CHUNKS, LINES, PLACES].into_iter().enumerate() {
         asked.push(0);

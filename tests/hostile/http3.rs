@@ -14,8 +14,8 @@ use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::{Http3, endpoint};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::read_proc_memory;
-use meridian_tests::raw_client::{RawEvent, RawClient};
-use meridian_tests::raw_h3::{H3Outcome, RawH3, encode_h3_frame, encode_varint, encode_section};
+use meridian_tests::raw_client::{RawClient, RawEvent};
+use meridian_tests::raw_h3::{H3Outcome, RawH3, encode_h3_frame, encode_section, encode_varint};
 use meridian_tests::raw_origin::RawOrigin;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::time::timeout;
@@ -108,7 +108,12 @@ async fn bad_frames_end_as_http3_says() {
         ("a cut head", head[..9].to_vec(), &[true][..], H3Outcome::Closed(0x106)),
         ("no head", vec![], &[true], H3Outcome::Reset(0x10d)),
         ("cut content", [&head[..], &[0, 9, 1]].concat(), &[true], H3Outcome::Closed(0x106)),
-        ("fields that nothing decodes", encode_h3_frame(1, &[0, 0, 0x80]), both, H3Outcome::Closed(0x200)),
+        (
+            "fields that nothing decodes",
+            encode_h3_frame(1, &[0, 0, 0x80]),
+            both,
+            H3Outcome::Closed(0x200),
+        ),
         ("an empty head", encode_h3_frame(1, &[]), both, H3Outcome::Closed(0x200)),
         (
             "an unknown frame that never ends",

@@ -8,10 +8,10 @@
 use meridian_config::edge::Profile;
 use meridian_tests::client;
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::raw_client::{RawEvent, RawResponse};
-use meridian_tests::raw_origin::{RawOrigin, send_and_keep_open, ok_response};
+use meridian_tests::raw_origin::{RawOrigin, ok_response, send_and_keep_open};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::hostile::client::{Client, is_sayable};
@@ -126,7 +126,9 @@ fn is_clean(answer: &RawResponse) -> bool {
 
 /// Whether an attack was handled as expected.
 fn came_to(verdict: Verdict, attacker: &RawEvent, victim: &RawEvent, received: usize) -> bool {
-    let (RawEvent::Response(attacker), RawEvent::Response(victim)) = (attacker, victim) else { return false };
+    let (RawEvent::Response(attacker), RawEvent::Response(victim)) = (attacker, victim) else {
+        return false;
+    };
     let is_stored =
         attacker.header("cache-status").is_some_and(|status| status.contains("; stored"));
     let is_as_told = match verdict {
@@ -207,7 +209,8 @@ async fn attacks_with_credentials_reach_no_other_client(way: ClientProtocol) {
             let mut client = Client::of(&edge).await;
             let victim = ask(&mut client, &path, HEAD).await;
             let is_clean = matches!(&victim, RawEvent::Response(answer) if is_clean(answer));
-            let is_refused = matches!(&attacker, RawEvent::Response(answer) if answer.status >= 400);
+            let is_refused =
+                matches!(&attacker, RawEvent::Response(answer) if answer.status >= 400);
             if !is_clean || is_refused != matches!(verdict, Refused(_)) {
                 wrong.push(format!("{what}, {credentials}: {attacker:?}\n{victim:?}"));
             }

@@ -20,8 +20,8 @@
 //! The edge writes upstream requests anew from the parsed request, so an ambiguity in the client's
 //! bytes does not reach the origin.
 
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
-use meridian_tests::raw_client::{RawEvent, RawResponse, RawClient};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
+use meridian_tests::raw_client::{RawClient, RawEvent, RawResponse};
 use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
 use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
@@ -145,8 +145,8 @@ async fn table(way: ClientProtocol, name: &str, shapes: &[Shape]) {
             let mut client = RawClient::connect(edge.url()).await;
             client.send(next.as_bytes()).await;
             match client.next_event().await {
-                RawEvent::Response(answer) if answer.text() == reported(&format!("/next{path}"), b"") => {
-                }
+                RawEvent::Response(answer)
+                    if answer.text() == reported(&format!("/next{path}"), b"") => {}
                 other => wrong.push(format!("another client, after {}: {other:?}", shape.0)),
             }
         }
@@ -184,8 +184,9 @@ fn detects_smuggled_requests_and_swapped_answers() {
     let seen = |rest: &str| (rest.to_owned(), String::new());
     let want = Want::GoesOn(&[("", "")]);
     let sound = [answer("/a "), answer("/a/follower ")];
-    let judged =
-        |answers: &[RawResponse], seen: &[(String, String)]| judge(&want, "/a", answers, None, seen);
+    let judged = |answers: &[RawResponse], seen: &[(String, String)]| {
+        judge(&want, "/a", answers, None, seen)
+    };
     assert!(judged(&sound, &[seen(""), seen("/follower")]));
     assert!(!judged(&sound, &[seen(""), seen("/smuggled"), seen("/follower")]), "smuggled");
     let swapped = [answer("/a/follower "), answer("/a ")];

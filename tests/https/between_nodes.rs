@@ -75,7 +75,11 @@ impl Network {
             let relay = Capture::in_front_of(bound_address(&port)).await;
             listeners.insert(name, Listener { port, relay });
         }
-        Self { home, listeners, others: [reserve_port(), reserve_port(), reserve_port(), reserve_port()] }
+        Self {
+            home,
+            listeners,
+            others: [reserve_port(), reserve_port(), reserve_port(), reserve_port()],
+        }
     }
 
     fn own(&self, name: &str) -> SocketAddr {
@@ -218,7 +222,8 @@ impl Network {
         })
         .await;
         eventually("each listener is used", WAIT_TIMEOUT, async || {
-            let all = self.listeners.iter().map(|(name, listener)| (*name, listener.relay.captured()));
+            let all =
+                self.listeners.iter().map(|(name, listener)| (*name, listener.relay.captured()));
             let (used, unused): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 all.partition(|(_, seen)| seen.connections() != [0, 0]);
             // Followers need no connection to the replication listener of their first leader.

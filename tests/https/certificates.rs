@@ -13,7 +13,7 @@ use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::http3::{Http3, endpoint};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::Process;
-use meridian_tests::tls::{root_pem, save_certificate, save_rsa, tls_handshake, client_config};
+use meridian_tests::tls::{client_config, root_pem, save_certificate, save_rsa, tls_handshake};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::crypto::CryptoProvider;
@@ -33,7 +33,9 @@ fn offer_schemes(prefix: &str, version: &'static SupportedProtocolVersion) -> Cl
     provider.signature_verification_algorithms.mapping = schemes.leak();
     let builder = ClientConfig::builder_with_provider(Arc::new(provider));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    builder.with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap()).with_no_client_auth()
+    builder
+        .with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap())
+        .with_no_client_auth()
 }
 
 /// The server at `url` has an ECDSA certificate and the chain `rsa` for `localhost`.

@@ -14,10 +14,10 @@ use meridian_control_tls::config::{H2, HTTP11};
 use meridian_control_tls::roots;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::address;
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{root_pem, tls_handshake, client_config};
+use meridian_tests::tls::{client_config, root_pem, tls_handshake};
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
@@ -93,7 +93,8 @@ fn configure_client(
     protocol: &[u8],
     identity: Option<&Identity>,
 ) -> Arc<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(Arc::clone(client_config(&[]).crypto_provider()));
+    let builder =
+        ClientConfig::builder_with_provider(Arc::clone(client_config(&[]).crypto_provider()));
     let builder = builder.with_protocol_versions(&[version]).unwrap();
     let builder = builder.with_root_certificates(roots::from_pem(root_pem().as_bytes()).unwrap());
     let mut config = builder.with_no_client_auth();

@@ -3,7 +3,7 @@
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::tls::{tls_handshake, client_config};
+use meridian_tests::tls::{client_config, tls_handshake};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

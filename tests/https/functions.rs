@@ -5,7 +5,7 @@ use http::Request;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 
 const CODE: &str = "export default { async fetch(request) {
     if (request.method === 'POST') {

@@ -102,7 +102,8 @@ async fn bodies_pass_whole_and_broken_ones_are_not_stored() {
 async fn an_origin_without_http2_gets_http11() {
     let (authority, origin) = (TestAuthority::new(), ScriptedOrigin::start().await);
     origin.script("/a", ok("a"));
-    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
+    let relay =
+        TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, offer(relay.address(), &authority)).await;
     for _ in 0..5 {
         assert_eq!(edge.get("/a").await.text(), "a");
@@ -173,7 +174,8 @@ async fn requests_that_were_not_looked_at_are_sent_again() {
     for (most, each, together) in [(1, usize::MAX, 1), (100, 1, 1), (5, usize::MAX, 30)] {
         let authority = TestAuthority::new();
         let (address, served) = server(&authority, most, each, together).await;
-        let edge = EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
+        let edge =
+            EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
         let mut asking = JoinSet::new();
         for n in 0..30 {
             let url = format!("{}/{n}", edge.url());
@@ -235,14 +237,16 @@ async fn broken_once(authority: &TestAuthority) -> (SocketAddr, JoinSet<()>) {
 async fn a_broken_answer_fails_no_other_request() {
     let authority = TestAuthority::new();
     let (address, _serving) = broken_once(&authority).await;
-    let edge = EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
+    let edge =
+        EdgeProcess::in_front_of("127.0.0.1:1", offer(address.to_string(), &authority)).await;
     let (one, other) = tokio::join!(edge.get("/1"), edge.get("/2"));
     assert_eq!([one.status.as_u16(), other.status.as_u16()], [200; 2], "{one:?} {other:?}");
 }
 
 #[tokio::test]
 async fn a_request_that_the_origin_gives_up_ends_no_connection() {
-    let (authority, origin) = (TestAuthority::new(), RawOrigin::start(|_| send_and_close("")).await);
+    let (authority, origin) =
+        (TestAuthority::new(), RawOrigin::start(|_| send_and_close("")).await);
     let server = with_http2(authority.server(NAME));
     let relay = TlsRelay::in_front_of(&origin.address(), server, CloseMode::Clean).await;
     let offered = offer(relay.address(), &authority);

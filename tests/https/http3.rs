@@ -10,7 +10,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::tls::{tls_handshake, client_config};
+use meridian_tests::tls::{client_config, tls_handshake};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -179,7 +179,8 @@ async fn a_cancelled_request_leaves_the_others_alone() {
     origin.script("/a", ok("a"));
     let edge = edge(&origin, |_| {}).await;
     let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
-    let mut asked = client.requests.send_head(Request::get("/slow").body(()).unwrap()).await.unwrap();
+    let mut asked =
+        client.requests.send_head(Request::get("/slow").body(()).unwrap()).await.unwrap();
     asked.finish().await.unwrap();
     eventually("the origin is asked", WAIT_TIMEOUT, async || {
         (origin.count("/slow") == 1).then_some(())

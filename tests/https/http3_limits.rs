@@ -52,7 +52,8 @@ async fn time_limits_hold_over_http3() {
 
     // The client reads nothing of its response.
     let mut client = Http3::connect(edge.https(), "localhost").await.unwrap();
-    let mut asked = client.requests.send_head(Request::get("/large").body(()).unwrap()).await.unwrap();
+    let mut asked =
+        client.requests.send_head(Request::get("/large").body(()).unwrap()).await.unwrap();
     asked.finish().await.unwrap();
     exceeded(&edge, "least_rate").await;
 }

@@ -9,7 +9,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{Signal, read_proc_memory, raise_open_files};
+use meridian_tests::process::{Signal, raise_open_files, read_proc_memory};
 use meridian_tests::tls::client_config;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use rustls::ClientConnection;

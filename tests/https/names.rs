@@ -9,7 +9,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{save_certificate, tls_handshake, client_config};
+use meridian_tests::tls::{client_config, save_certificate, tls_handshake};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
@@ -24,7 +24,8 @@ fn only(version: &'static SupportedProtocolVersion, protocols: &[&[u8]]) -> Clie
     let provider = Arc::clone(common.crypto_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();
-    let roots = meridian_control_tls::roots::from_pem(meridian_tests::tls::root_pem().as_bytes()).unwrap();
+    let roots =
+        meridian_control_tls::roots::from_pem(meridian_tests::tls::root_pem().as_bytes()).unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = common.alpn_protocols;
     config
@@ -153,7 +154,8 @@ async fn sessions_resume_at_every_core() {
         let settings = Arc::new(only(version, &[]));
         for number in 0..12 {
             let stream = TcpStream::connect(address(edge.https())).await.unwrap();
-            let mut stream = tls_handshake(stream, "localhost", Arc::clone(&settings)).await.unwrap();
+            let mut stream =
+                tls_handshake(stream, "localhost", Arc::clone(&settings)).await.unwrap();
             let kind = stream.get_ref().1.handshake_kind();
             let want = if number == 0 { HandshakeKind::Full } else { HandshakeKind::Resumed };
             assert_eq!(kind, Some(want), "{version:?}, connection {number}");

@@ -81,7 +81,8 @@ async fn a_disabled_table_means_clear_text() {
 async fn new_connections_resume_the_session() {
     let (authority, origin) = (TestAuthority::new(), shop().await);
     origin.script("/order", ok("taken"));
-    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
+    let relay =
+        TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
     let url = format!("{}/order", edge.url());
     for _ in 0..5 {
@@ -102,8 +103,10 @@ async fn a_body_without_length_is_whole_only_with_close_notify() {
     let answer = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\n\r\nhalf or whole";
     for (ending, is_whole) in [(CloseMode::Clean, true), (CloseMode::Abrupt, false)] {
         let (address, _serving) = raw::origin(answer).await;
-        let relay = TlsRelay::in_front_of(&address.to_string(), authority.server(NAME), ending).await;
-        let edge = EdgeProcess::in_front_of("127.0.0.1:1", reach(&relay, authority.origin_tls())).await;
+        let relay =
+            TlsRelay::in_front_of(&address.to_string(), authority.server(NAME), ending).await;
+        let edge =
+            EdgeProcess::in_front_of("127.0.0.1:1", reach(&relay, authority.origin_tls())).await;
         let url = format!("{}/a", edge.url());
         let reply = Client::try_get(&url).await;
         assert_eq!(reply.is_ok(), is_whole, "{ending:?}: {reply:?}");
@@ -126,7 +129,8 @@ async fn links_to_a_tls_origin_lead_back() {
     for (n, (link, _)) in (1..).zip(rows) {
         origin.script(&format!("/{n}"), status(302).header("location", link));
     }
-    let relay = TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
+    let relay =
+        TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
     for (n, (link, want)) in (1..).zip(rows) {
         assert_eq!(edge.get(&format!("/{n}")).await.header("location"), Some(want), "{link}");

@@ -6,7 +6,7 @@ use meridian_config::tls::ClearText;
 use meridian_config::units::HumanDuration;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::tls::client_config;
 
 use crate::https::clients::{LOCAL, ask, open};

@@ -5,7 +5,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::tls::{tls_handshake, client_config};
+use meridian_tests::tls::{client_config, tls_handshake};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -42,7 +42,8 @@ fn read_number(bytes: &[u8]) -> i64 {
 
 impl Http2 {
     pub(super) async fn connect(url: &str) -> Self {
-        let settings = [hpack::NO_DYNAMIC_TABLE, &INITIAL_WINDOW_SIZE[..], &RECEIVE_WINDOW[..]].concat();
+        let settings =
+            [hpack::NO_DYNAMIC_TABLE, &INITIAL_WINDOW_SIZE[..], &RECEIVE_WINDOW[..]].concat();
         let mut raw = RawH2::connect(url, &settings).await;
         raw.send_frame(WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW).await;
         Self {
@@ -126,7 +127,9 @@ impl Http2 {
             RST_STREAM if is_own => {
                 self.end_stream(Err(format!("reset {:#x}", read_number(&payload)).into()));
             }
-            HEADERS if is_own => self.events.push_back(Ok(Event::Headers(hpack::decode_headers(&payload)))),
+            HEADERS if is_own => {
+                self.events.push_back(Ok(Event::Headers(hpack::decode_headers(&payload))))
+            }
             DATA if is_own => self.events.push_back(Ok(Event::Data(payload))),
             _ => {}
         }

@@ -177,14 +177,15 @@ impl Nodes {
         .await;
         // It has no way around the shield, which would hide a failure: its origin refuses connections.
         let closed = reserve_port();
-        let child = EdgeProcess::with_http3(&bound_address(&closed).to_string(), &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, &function, &sites[1]);
-            edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
-            edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
-            let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
-            edge.shield = Some(toml::from_str(&table).unwrap());
-        })
-        .await;
+        let child =
+            EdgeProcess::with_http3(&bound_address(&closed).to_string(), &[&[HOST]], |edge| {
+                configure_edge(edge, origin.protocol, &function, &sites[1]);
+                edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
+                edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
+                let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
+                edge.shield = Some(toml::from_str(&table).unwrap());
+            })
+            .await;
         // A trial must not change any exchange. Only one edge has it, so both ways are compared.
         let proposed = json!({ "default": true, "origins": ["origin-1"], "default_ttl": "1h" });
         start_trial(child.admin(), "default", &proposed).await;
@@ -261,7 +262,10 @@ impl FrontDoor {
         }] });
         let control = ScriptedOrigin::start().await;
         control.script("/v1/edges", ok(edges.to_string()));
-        let (home, ports) = (tempfile::tempdir().unwrap(), [reserve_port(), reserve_port(), reserve_port(), reserve_port()]);
+        let (home, ports) = (
+            tempfile::tempdir().unwrap(),
+            [reserve_port(), reserve_port(), reserve_port(), reserve_port()],
+        );
         let [listen, admin, site, https] = ports.each_ref().map(bound_address);
         let (chain, key) = tls::save_certificate(home.path(), "site", &[HOST]);
         let replica = control.address();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use meridian_tests::client::Client;
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -66,7 +66,9 @@ impl Connections {
             None => RawClient::connect(&format!("http://{address}")).await,
         };
         connection.send(request.to_http1().as_bytes()).await;
-        let RawEvent::Response(answer) = connection.next_event_for(request.method).await else { return None };
+        let RawEvent::Response(answer) = connection.next_event_for(request.method).await else {
+            return None;
+        };
         let headers = answer.head.lines().filter_map(|line| line.split_once(':'));
         let headers: Vec<_> = headers
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))

@@ -247,7 +247,11 @@ impl Node {
     /// `format_config` gets the addresses for clients and for the admin listener.
     fn start(role: &str, format_config: impl FnOnce(SocketAddr, SocketAddr) -> String) -> Self {
         let (home, listen, admin) = (tempfile::tempdir().unwrap(), reserve_port(), reserve_port());
-        std::fs::write(config_path(&home), format_config(bound_address(&listen), bound_address(&admin))).unwrap();
+        std::fs::write(
+            config_path(&home),
+            format_config(bound_address(&listen), bound_address(&admin)),
+        )
+        .unwrap();
         std::fs::write(home.path().join("secret"), "a-secret-of-the-nodes\n").unwrap();
         std::fs::write(home.path().join("function.js"), include_str!("function.js")).unwrap();
         Self { process: start_process(role, &home), listen, admin, home }

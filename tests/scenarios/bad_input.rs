@@ -104,7 +104,11 @@ async fn unknown_hosts_are_misdirected() {
     let url = format!("{}/", edge.url());
     for host in ["other.example", "shop.example.evil", "127.0.0.1"] {
         let reply = Client::get_with(&url, &[("host", host)]).await;
-        assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (421, "misdirected"), "{host}");
+        assert_eq!(
+            (reply.status.as_u16(), reply.problem_code().as_str()),
+            (421, "misdirected"),
+            "{host}"
+        );
     }
     assert_eq!(origin.count("/"), 0);
     for host in ["shop.example", "SHOP.example:8080"] {

@@ -6,7 +6,7 @@ use meridian_tests::client::{Client, get};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_h2::{H2Outcome, RawH2};
 use meridian_tests::site::Site;
 use serde_json::json;
@@ -105,7 +105,9 @@ async fn cut_chunked_bodies_have_no_last_chunk() {
     origin.script("/cut", half().then_wait_for(&open, "more"));
     let mut client = RawClient::connect(edge.url()).await;
     client.send(&request("/cut")).await;
-    let RawEvent::Response(whole) = client.next_event().await else { panic!("the control is whole") };
+    let RawEvent::Response(whole) = client.next_event().await else {
+        panic!("the control is whole")
+    };
     assert_eq!((whole.status, whole.text().as_str()), (200, "halfmore"));
     assert_eq!(origin.count("/cut"), 3);
     assert_eq!(over_h2(edge.url(), "/cut").await, H2Outcome::Response(200, b"halfmore".to_vec()));

@@ -158,7 +158,10 @@ async fn every_mix_of_engines_accepts_all_changes() {
         let order = json!({"urls": ["/"]}).to_string();
         let reply = controls[1].call(Method::POST, "/v1/seeds", &[], order).await;
         if classes.contains("config=ap") {
-            assert_eq!((reply.status.as_u16(), reply.problem_code()), (501, "not_offered".to_owned()));
+            assert_eq!(
+                (reply.status.as_u16(), reply.problem_code()),
+                (501, "not_offered".to_owned())
+            );
             continue;
         }
         assert_eq!(reply.status, 202, "{}", reply.text());

@@ -95,7 +95,9 @@ impl Stream {
                 }
             }
         };
-        timeout(scaled(WAIT_TIMEOUT), found).await.unwrap_or_else(|_| panic!("no such event {name}"))
+        timeout(scaled(WAIT_TIMEOUT), found)
+            .await
+            .unwrap_or_else(|_| panic!("no such event {name}"))
     }
 }
 

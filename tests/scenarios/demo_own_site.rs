@@ -3,8 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use meridian_tests::process::{ProcessOutput, Process};
-use meridian_tests::raw_origin::{RawScript, RawOrigin, RawRequest, send_and_keep_open, ok_response};
+use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::raw_origin::{
+    RawOrigin, RawRequest, RawScript, ok_response, send_and_keep_open,
+};
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay};
 use serde_json::{Value, json};
 
@@ -13,7 +15,9 @@ fn send_page(cache_control: &str, body: &str) -> RawScript {
 }
 
 fn send_status(status: u16, location: &str) -> RawScript {
-    send_and_keep_open(format!("HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"))
+    send_and_keep_open(format!(
+        "HTTP/1.1 {status} X\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n"
+    ))
 }
 
 /// Returns the report page too.
@@ -57,9 +61,10 @@ fn serve_shop(request: &RawRequest) -> RawScript {
             "<link rel=stylesheet href='css/a.css?v=1&amp;w=2'><a href=fresh></a><a href=bare></a><a href=private></a>\
              <a href=cookie></a><a href=missing></a>",
         ),
-        "/css/a.css?v=1&w=2" => {
-            ok_response("Content-Type: text/css\r\nCache-Control: max-age=600\r\n", "@import 'b.css';")
-        }
+        "/css/a.css?v=1&w=2" => ok_response(
+            "Content-Type: text/css\r\nCache-Control: max-age=600\r\n",
+            "@import 'b.css';",
+        ),
         "/css/b.css" => ok_response("Content-Type: text/css\r\nCache-Control: no-cache\r\n", "a{}"),
         "/fresh" => send_page("max-age=3000, must-revalidate", "fresh"),
         "/bare" => ok_response("Content-Type: text/html\r\n", "bare"),
@@ -164,7 +169,8 @@ async fn stays_on_the_host_and_obeys_robots_txt() {
         origin
             .requests()
             .iter()
-            .all(|request| request.method() == "GET" && request.header_values("host") == ["shop.test"])
+            .all(|request| request.method() == "GET"
+                && request.header_values("host") == ["shop.test"])
     );
     expect_failure(&format!("{url}/secret"), &[], 1, "robots.txt disallows").await;
     expect_failure(&format!("{url}/out"), &[], 1, "redirects to").await;
@@ -204,7 +210,8 @@ async fn bounds_the_crawl() {
 async fn verifies_an_https_site() {
     let (origin, authority) = (RawOrigin::start(serve_shop).await, TestAuthority::new());
     let relay =
-        TlsRelay::in_front_of(&origin.address(), authority.server("localhost"), CloseMode::Clean).await;
+        TlsRelay::in_front_of(&origin.address(), authority.server("localhost"), CloseMode::Clean)
+            .await;
     let url = format!("https://{}", relay.address().replace("127.0.0.1", "localhost"));
     let stranger = TestAuthority::new();
     expect_failure(

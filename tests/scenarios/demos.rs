@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{ProcessOutput, Process, Signal, wait_for_exits, list_children, list_descendants};
+use meridian_tests::process::{
+    Process, ProcessOutput, Signal, list_children, list_descendants, wait_for_exits,
+};
 use meridian_tests::wait::eventually;
 use serde_json::{Value, json};
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 

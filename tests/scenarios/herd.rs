@@ -13,8 +13,10 @@ async fn five_hundred_misses_cost_one_origin_request() {
     let body: Vec<u8> =
         (0_u32..100_000).map(|at| at.to_le_bytes()[0] ^ at.to_le_bytes()[1]).collect();
     let (origin, gate) = (ScriptedOrigin::start().await, Gate::closed());
-    origin
-        .script("/herd.bin", ok(body.clone()).header("cache-control", "max-age=600").wait_for(&gate));
+    origin.script(
+        "/herd.bin",
+        ok(body.clone()).header("cache-control", "max-age=600").wait_for(&gate),
+    );
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra"]).await;
 
     let edge = cluster.edge("fra");

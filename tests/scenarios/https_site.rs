@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay, with_http2};
 

@@ -10,7 +10,7 @@ use meridian_config::edge::Upstream;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::{FrozenProcess, freeze};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::time::timeout;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::{Cluster, Node, address};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, timer};
 use serde_json::Value;

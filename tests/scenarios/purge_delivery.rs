@@ -130,7 +130,10 @@ async fn a_hundred_requests_with_one_key_create_one_purge() {
     let quoted = control.try_purge(&json!({"tag": "a"}), "", Some("\"one-key\"")).await.unwrap();
     assert_eq!(quoted.json()["id"], first[0]["id"], "{quoted:?}");
     let other = control.try_purge(&json!({"tag": "b"}), "", Some("one-key")).await.unwrap();
-    assert_eq!((other.status.as_u16(), other.problem_code()), (422, "idempotency_mismatch".to_owned()));
+    assert_eq!(
+        (other.status.as_u16(), other.problem_code()),
+        (422, "idempotency_mismatch".to_owned())
+    );
     assert_eq!(control.history().await.len(), 1);
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use meridian_tests::client::{Client, Reply, get, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};

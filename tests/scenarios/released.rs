@@ -210,7 +210,8 @@ async fn encrypts_the_secrets_that_a_released_up_stored_in_clear_text() {
     assert_secrets_work(&cluster, &key_file).await;
 
     let site =
-        Client::get(&format!("{}/v1/config/site/default", Control::for_cluster(&cluster).url())).await;
+        Client::get(&format!("{}/v1/config/site/default", Control::for_cluster(&cluster).url()))
+            .await;
     let at_edge = Client::get(&format!("{}/v1/sites/default", cluster.edge("fra").admin())).await;
     for reply in [&site, &at_edge] {
         let is_shown = secrets.iter().any(|secret| reply.text().contains(secret));
@@ -295,7 +296,8 @@ async fn edges_get_the_purges_that_a_release_folded() {
 
 #[tokio::test]
 async fn edges_start_with_the_sites_that_a_release_kept() {
-    let (home, origin, silent) = (unpacked("cp").await, ScriptedOrigin::start().await, reserve_port());
+    let (home, origin, silent) =
+        (unpacked("cp").await, ScriptedOrigin::start().await, reserve_port());
     let dir = home.path().join("meridian");
     let (token, state) = (dir.join("token"), dir.join("data/fra-1"));
     fs::write(&token, "a-token-of-scope-edge").unwrap();
@@ -303,8 +305,10 @@ async fn edges_start_with_the_sites_that_a_release_kept() {
         "replicas = [\"control-1\"]\ntoken_file = {token:?}\nstate = {state:?}\nready_after = \"10ms\""
     );
     let edge = EdgeProcess::start(&origin, |edge| {
-        edge.peers
-            .insert("control-1".parse().unwrap(), bound_address(&silent).to_string().parse().unwrap());
+        edge.peers.insert(
+            "control-1".parse().unwrap(),
+            bound_address(&silent).to_string().parse().unwrap(),
+        );
         edge.control = Some(toml::from_str(&follow).unwrap());
     })
     .await;

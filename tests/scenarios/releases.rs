@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::site::Site;
 use meridian_tests::wait::pause;
 use serde_json::{Value, json};

@@ -237,7 +237,11 @@ async fn refuses(control: &Control) {
     reads_nothing(control).await;
     let order = json!({"tag": "refused"});
     let reply = control.try_purge(&order, "", None).await.unwrap();
-    assert_eq!((reply.status.as_u16(), reply.problem_code()), (503, "no_quorum".to_owned()), "{reply:?}");
+    assert_eq!(
+        (reply.status.as_u16(), reply.problem_code()),
+        (503, "no_quorum".to_owned()),
+        "{reply:?}"
+    );
     assert!(reply.header("retry-after").is_some(), "{reply:?}");
 }
 
@@ -332,7 +336,11 @@ async fn use_register(
                 history.push(RecordedCall { call: call(outcome), sent, answered: moment });
             }
             Some(reply) if reply.status == 404 => {
-                history.push(RecordedCall { call: RegisterCall::Read(None), sent, answered: moment });
+                history.push(RecordedCall {
+                    call: RegisterCall::Read(None),
+                    sent,
+                    answered: moment,
+                });
             }
             Some(reply) => {
                 let found = (revision(&reply), reply.json()["value"].as_u64().unwrap());
@@ -340,7 +348,11 @@ async fn use_register(
                 history.push(RecordedCall { call, sent, answered: moment });
             }
             None if writes => {
-                history.push(RecordedCall { call: call(WriteOutcome::Unknown), sent, answered: None });
+                history.push(RecordedCall {
+                    call: call(WriteOutcome::Unknown),
+                    sent,
+                    answered: None,
+                });
             }
             None => {}
         }

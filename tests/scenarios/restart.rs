@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
-use meridian_tests::process::{FrozenProcess, wait_for_exits, freeze};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
+use meridian_tests::process::{FrozenProcess, freeze, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -286,7 +286,11 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     assert_eq!(put(&[("meridian-fill-cursor", place)]).await.status, 201);
     Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/news"})).await;
     let late = put(&[("meridian-fill-cursor", place)]).await;
-    assert_eq!((late.status.as_u16(), late.problem_code()), (422, "not_stored".to_owned()), "{late:?}");
+    assert_eq!(
+        (late.status.as_u16(), late.problem_code()),
+        (422, "not_stored".to_owned()),
+        "{late:?}"
+    );
     let ask = async || Client::get(&format!("{}/news", edge.url)).await;
     assert_eq!(ask().await.status, 404, "the origin's word");
     // Without a time of creation the content counts as new.
@@ -301,7 +305,11 @@ async fn content_from_before_a_purge_is_not_stored_after_it() {
     ];
     for (field, status, code) in rows {
         let reply = put(&[field]).await;
-        assert_eq!((reply.status.as_u16(), reply.problem_code().as_str()), (status, code), "{reply:?}");
+        assert_eq!(
+            (reply.status.as_u16(), reply.problem_code().as_str()),
+            (status, code),
+            "{reply:?}"
+        );
     }
     assert_eq!(ask().await.text(), "old");
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
-use meridian_tests::origin::{Gate, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -187,7 +187,8 @@ async fn clients_notice_nothing_of_an_edge_that_is_killed() {
         clients.spawn(async move {
             let mut connection = Client::http1(&site).await.unwrap();
             for n in 0.. {
-                let reply = connection.get_path(&format!("/styles.css?n={client}-{}", n % 50)).await;
+                let reply =
+                    connection.get_path(&format!("/styles.css?n={client}-{}", n % 50)).await;
                 if reply.status != 200 {
                     failures.lock().unwrap().push(reply);
                 }

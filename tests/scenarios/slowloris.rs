@@ -11,7 +11,7 @@ use meridian_config::units::ByteSize;
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{read_proc_memory, raise_open_files};
+use meridian_tests::process::{raise_open_files, read_proc_memory};
 use meridian_tests::wait::{eventually, timer};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

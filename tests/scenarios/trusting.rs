@@ -13,7 +13,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::http3::Http3;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::tls::tls_handshake;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
@@ -114,7 +114,8 @@ async fn over_tls(cluster: &Cluster, url: &str, host: &str) -> Reply {
     let authority = cluster.home().join(".local/share/meridian/ca/ca.pem");
     let roots = roots::from_pem(&fs::read(authority).unwrap()).unwrap();
     let stream = TcpStream::connect(address(url)).await.unwrap();
-    let stream = tls_handshake(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
+    let stream =
+        tls_handshake(stream, host, for_origins(roots, None, false).unwrap()).await.unwrap();
     let mut client = Client::http1_over("https", host, stream).await.unwrap();
     client.send(get("/")).await.unwrap()
 }

@@ -3,7 +3,7 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -72,8 +72,9 @@ async fn seeds_take_paths_with_a_wildcard() {
     let (typed, prefix) = (["seed", "/*", "--json"], ["seed", "--prefix", "/", "--json"]);
     let typed = run(&cluster, &typed).await;
     let prefix = run(&cluster, &prefix).await;
-    let urls =
-        |ended: &ProcessOutput| serde_json::from_str::<Value>(&ended.stdout).unwrap()["urls"].clone();
+    let urls = |ended: &ProcessOutput| {
+        serde_json::from_str::<Value>(&ended.stdout).unwrap()["urls"].clone()
+    };
     assert!(typed.status.success(), "{typed:?}");
     assert!(urls(&typed) == urls(&prefix) && urls(&typed) != json!(0), "{typed:?}");
 }

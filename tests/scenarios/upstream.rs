@@ -82,7 +82,8 @@ async fn followers_get_bytes_while_the_leader_receives_them() {
     let mut clients = Vec::new();
     for _ in 0..3 {
         let mut client = Client::http1(edge.url()).await.unwrap();
-        let mut answer = client.send_streaming(meridian_tests::client::get("/stream")).await.unwrap();
+        let mut answer =
+            client.send_streaming(meridian_tests::client::get("/stream")).await.unwrap();
         let mut said = Vec::new();
         while said.len() < "first ".len() {
             let frame = http_body_util::BodyExt::frame(answer.body_mut()).await.unwrap().unwrap();

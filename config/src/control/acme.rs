@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::{check_path, check_timeout};
 use crate::control::consistency::{Consistency, Engine};
 use crate::control::steering::check_domain;
 use crate::host_pattern::HostPattern;
-use crate::checks::{check_path, check_timeout};
 use crate::role::resolve;
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
@@ -131,7 +131,8 @@ impl Acme {
         self.check_ca(&at, errors);
         check_path(&at.key("encryption_key_file"), &self.encryption_key_file, errors);
         if let Some(dns) = &self.dns {
-            let (at, max) = (at.key("dns"), HumanDuration::secs(300));
+            let at = at.key("dns");
+            let max = HumanDuration::secs(300);
             check_domain(&at.key("zone"), &dns.zone, errors);
             check_timeout(&at.key("propagation_delay"), dns.propagation_delay, max, errors);
         } else if self.challenge == Challenge::Dns01 {

@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_timeout, check_range};
+use crate::checks::{check_range, check_timeout};
 use crate::renamed::to_stored_path;
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
@@ -77,7 +77,7 @@ impl Default for Ap {
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             quorum_timeout: HumanDuration::millis(800), // reported within a second
             message_size: ByteSize::mib(4),       // a few milliseconds at a gigabit
-            keep_absent: count(1_000_000),         // one night at tens per second
+            keep_absent: count(1_000_000),        // one night at tens per second
             keep_absent_size: ByteSize::mib(128), // fits a copy with `journal.keep_size`
             copy_size: ByteSize::mib(256),        // brief memory use after a long outage
             merge: BTreeMap::new(),
@@ -100,7 +100,8 @@ impl Ap {
         check_timeout(&key("interval"), self.interval, minute, errors);
         check_timeout(&key("rpc_timeout"), self.rpc_timeout, minute, errors);
         check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        let min = ByteSize::kib(64);
+        let max = ByteSize::mib(64);
         check_range(&key("message_size"), self.message_size, min, max, errors);
         check_range(&key("keep_absent"), self.keep_absent, count(1), count(100_000_000), errors);
         let max = ByteSize::gib(4);

@@ -3,13 +3,14 @@
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
+use crate::checks::{
+    check_admin_port, check_listener, check_listener_auth, check_path, check_peer,
+    check_proxy_protocol, check_range, check_read_token, check_replicas, check_timeout,
+    check_tokens, check_unique, reject_site_tokens,
+};
 use crate::control::consistency::Engine;
 use crate::control::etcd::CpEngine;
 use crate::control::{Control, Front, Health, Journal, Limits, Prefix, Stream};
-use crate::checks::{
-    check_listener_auth, check_listener, check_admin_port, check_path, check_proxy_protocol, check_peer, check_read_token,
-    reject_site_tokens, check_replicas, check_timeout, check_tokens, check_unique, check_range,
-};
 use crate::load::parse_role;
 use crate::reload;
 use crate::role::{Role, resolve};
@@ -64,8 +65,9 @@ impl Role for Control {
             check_path(&here, file, errors);
             if self.acme.as_ref().is_some_and(|acme| acme.encryption_key_file != *file) {
                 let rule = "must equal acme.encryption_key_file or be omitted: all nodes share one key file";
-                errors
-                    .push(here.invalid(file, rule).with(&at.key("acme").key("encryption_key_file")));
+                errors.push(
+                    here.invalid(file, rule).with(&at.key("acme").key("encryption_key_file")),
+                );
             }
         }
         if let Some(acme) = &self.acme {
@@ -128,7 +130,10 @@ impl Control {
         let rules = [
             (is_raft, "needs the Raft engine, and \"cp\" for all of [consistency]"),
             (self.raft.secret.is_some(), "needs raft.secret"),
-            (self.identity.as_ref().is_some_and(|identity| identity.strict), "needs identity.strict = true"),
+            (
+                self.identity.as_ref().is_some_and(|identity| identity.strict),
+                "needs identity.strict = true",
+            ),
             (is_listed, "needs this replica in replicas and in [peers]"),
         ];
         let violated = rules.into_iter().filter(|(is_met, _)| !is_met);
@@ -189,7 +194,13 @@ impl Health {
         let hour = HumanDuration::secs(3_600); // slower failover would be useless
         check_timeout(&at.key("heartbeat_timeout"), self.heartbeat_timeout, hour, errors);
         check_range(&at.key("lease"), self.lease, HumanDuration::millis(100), hour, errors);
-        check_range(&at.key("edge_recovery"), self.edge_recovery, HumanDuration::millis(0), hour, errors);
+        check_range(
+            &at.key("edge_recovery"),
+            self.edge_recovery,
+            HumanDuration::millis(0),
+            hour,
+            errors,
+        );
         let max = HumanDuration::secs(365 * 86_400); // the edge registry would only grow
         check_timeout(&at.key("edge_expiry"), self.edge_expiry, max, errors);
         if self.edge_expiry <= self.heartbeat_timeout {
@@ -207,7 +218,8 @@ impl Journal {
         let key = |name: &str| at.key(name);
         let one = NonZeroU32::MIN;
         check_range(&key("keep"), self.keep, one, count(10_000_000), errors); // gigabytes of disk
-        let (min, max) = (ByteSize::mib(1), ByteSize::gib(16));
+        let min = ByteSize::mib(1);
+        let max = ByteSize::gib(16);
         check_range(&key("keep_size"), self.keep_size, min, max, errors);
         check_range(&key("max_folded"), self.max_folded, one, count(1_000_000), errors); // in memory
         let max = HumanDuration::secs(365 * 86_400);
@@ -216,10 +228,17 @@ impl Journal {
         check_range(&key("max_registers"), self.max_registers, one, count(100_000), errors);
         check_range(&key("site_revisions"), self.site_revisions, count(2), count(1_000), errors);
         // A value must fit into one frame of the change stream, together with its key.
-        let (min, max) = (ByteSize::kib(1), ByteSize::mib(1));
+        let min = ByteSize::kib(1);
+        let max = ByteSize::mib(1);
         check_range(&key("register_size"), self.register_size, min, max, errors);
         check_range(&key("max_queue"), self.max_queue, one, count(65_536), errors);
-        check_range(&key("page_cache"), self.page_cache, ByteSize::mib(1), ByteSize::gib(4), errors);
+        check_range(
+            &key("page_cache"),
+            self.page_cache,
+            ByteSize::mib(1),
+            ByteSize::gib(4),
+            errors,
+        );
         check_range(&key("min_free"), self.min_free, ByteSize::bytes(0), ByteSize::tib(1), errors);
     }
 }
@@ -250,19 +269,32 @@ impl Limits {
         let one = NonZeroU32::MIN;
         let key = |name: &str| at.key(name);
         check_range(&key("max_connections"), self.max_connections, one, count(1_000_000), errors);
-        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
+        let min = ByteSize::kib(8);
+        let max = ByteSize::mib(1); // same as for an edge
         check_range(&key("max_header_size"), self.max_header_size, min, max, errors);
         let max = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
         check_range(&key("max_headers"), self.max_headers, NonZeroU16::MIN, max, errors);
         check_range(&key("max_streams"), self.max_streams, one, count(65_536), errors);
-        check_timeout(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), errors);
+        check_timeout(
+            &key("header_timeout"),
+            self.header_timeout,
+            HumanDuration::secs(300),
+            errors,
+        );
         // A registration must fit; larger bodies are content and belong to an origin.
-        let (min, max) = (ByteSize::kib(4), ByteSize::mib(64));
+        let min = ByteSize::kib(4);
+        let max = ByteSize::mib(64);
         check_range(&key("body_size"), self.body_size, min, max, errors);
         check_range(&key("max_edges"), self.max_edges, one, count(100_000), errors);
         check_timeout(&key("call_timeout"), self.call_timeout, HumanDuration::secs(300), errors);
         let max = HumanDuration::secs(3_600);
-        check_range(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, errors);
+        check_range(
+            &key("drain_timeout"),
+            self.drain_timeout,
+            HumanDuration::millis(0),
+            max,
+            errors,
+        );
         if self.lame_duck > self.drain_timeout {
             let rule = format!("must be at most limits.drain_timeout = \"{}\"", self.drain_timeout);
             let violation = key("lame_duck").invalid(&self.lame_duck, rule);
@@ -296,7 +328,8 @@ impl Role for Front {
         let site = self.site.map(|site| ("site", site));
         let listeners = [Some(("listen", self.listen)), Some(("admin", self.admin)), site];
         let listeners: Vec<_> = listeners.into_iter().flatten().collect();
-        let (tls, has_encryption_key) = (self.tls.as_ref(), self.encryption_key_file.is_some());
+        let tls = self.tls.as_ref();
+        let has_encryption_key = self.encryption_key_file.is_some();
         tls::check(
             at,
             tls,
@@ -314,8 +347,18 @@ impl Role for Front {
             }
         }
         check_range(&at.key("cores"), self.cores.get(), 1, 1_024, errors);
-        check_timeout(&at.key("site_timeout"), self.site_timeout, HumanDuration::secs(3_600), errors);
-        check_timeout(&at.key("probe_timeout"), self.probe_timeout, HumanDuration::secs(3_600), errors);
+        check_timeout(
+            &at.key("site_timeout"),
+            self.site_timeout,
+            HumanDuration::secs(3_600),
+            errors,
+        );
+        check_timeout(
+            &at.key("probe_timeout"),
+            self.probe_timeout,
+            HumanDuration::secs(3_600),
+            errors,
+        );
         if let Some(secret_file) = &self.secret_file {
             check_path(&at.key("secret_file"), secret_file, errors);
         }

@@ -129,7 +129,7 @@ const SYNTAX_ERROR: &str = "must be cp, ap, or classes such as purges=ap,config=
 
 #[cfg(test)]
 mod tests {
-    use super::{DataClass, Consistency, Engine};
+    use super::{Consistency, DataClass, Engine};
 
     #[test]
     fn mixed_engines_round_trip() {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_path, check_timeout, check_range};
+use crate::checks::{check_path, check_range, check_timeout};
 use crate::units::{Address, ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation};
 
@@ -131,11 +131,19 @@ impl Etcd {
         let minute = HumanDuration::secs(60);
         check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
         check_range(&key("lease"), self.lease, HumanDuration::secs(1), minute, errors);
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        let min = ByteSize::kib(64);
+        let max = ByteSize::mib(64);
         check_range(&key("request_size"), self.request_size, min, max, errors);
-        check_range(&key("snapshot_every"), self.snapshot_every, count(1), count(1_000_000), errors);
+        check_range(
+            &key("snapshot_every"),
+            self.snapshot_every,
+            count(1),
+            count(1_000_000),
+            errors,
+        );
         check_range(&key("keep_entries"), self.keep_entries, count(1), count(1_000_000), errors);
-        let (min, max) = (ByteSize::mib(1), ByteSize::mib(1024));
+        let min = ByteSize::mib(1);
+        let max = ByteSize::mib(1024);
         check_range(&key("log_size"), self.log_size, min, max, errors);
     }
 }

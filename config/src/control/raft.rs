@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_path, check_timeout, check_range};
+use crate::checks::{check_path, check_range, check_timeout};
 use crate::shared::Peers;
 use crate::units::{ByteSize, HumanDuration, deserialize_optional_listen};
 use crate::violation::{KeyPath, Violation};
@@ -68,7 +68,10 @@ pub struct Raft {
     /// replication.
     /// Default: the replica's `listen`.
     /// Example: `"127.0.0.1:8190"`
-    #[serde(deserialize_with = "deserialize_optional_listen", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        deserialize_with = "deserialize_optional_listen",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub listen: Option<SocketAddr>,
     /// The addresses of these listeners, by name. For replicas without an entry, `[peers]` is used.
     /// Example: `{ control-2 = "127.0.0.1:8191" }`
@@ -88,8 +91,8 @@ impl Default for Raft {
             message_size: ByteSize::mib(4),        // a few milliseconds at a gigabit
             batch_size: ByteSize::mib(1),          // one disk write without delay
             allow_local_reads: false,              // stale reads are opt-in
-            snapshot_every: count(50_000),          // a minute at a thousand writes per second
-            keep_entries: count(10_000),            // a restarted replica needs no snapshot
+            snapshot_every: count(50_000),         // a minute at a thousand writes per second
+            keep_entries: count(10_000),           // a restarted replica needs no snapshot
             log_size: ByteSize::mib(64),           // a snapshot is about as large
             secret: None,
             listen: None,
@@ -120,16 +123,36 @@ impl Raft {
         let minute = HumanDuration::secs(60);
         check_timeout(&key("heartbeat"), self.heartbeat, minute, errors);
         check_above(at, "election_min", self.election_min, "heartbeat", self.heartbeat, errors);
-        check_above(at, "election_max", self.election_max, "election_min", self.election_min, errors);
-        check_range(&key("election_max"), self.election_max, HumanDuration::millis(0), minute, errors);
+        check_above(
+            at,
+            "election_max",
+            self.election_max,
+            "election_min",
+            self.election_min,
+            errors,
+        );
+        check_range(
+            &key("election_max"),
+            self.election_max,
+            HumanDuration::millis(0),
+            minute,
+            errors,
+        );
         check_timeout(&key("quorum_timeout"), self.quorum_timeout, minute, errors);
         check_timeout(&key("rpc_timeout"), self.rpc_timeout, minute, errors);
         let hour = HumanDuration::secs(3_600);
         check_timeout(&key("snapshot_timeout"), self.snapshot_timeout, hour, errors);
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64));
+        let min = ByteSize::kib(64);
+        let max = ByteSize::mib(64);
         check_range(&key("message_size"), self.message_size, min, max, errors);
         check_range(&key("batch_size"), self.batch_size, ByteSize::kib(4), max, errors);
-        check_range(&key("snapshot_every"), self.snapshot_every, count(1), count(10_000_000), errors);
+        check_range(
+            &key("snapshot_every"),
+            self.snapshot_every,
+            count(1),
+            count(10_000_000),
+            errors,
+        );
         check_range(&key("keep_entries"), self.keep_entries, count(1), count(10_000_000), errors);
         check_range(&key("log_size"), self.log_size, ByteSize::mib(1), ByteSize::gib(16), errors);
         if let Some(secret) = &self.secret {

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_timeout, check_range};
+use crate::checks::{check_range, check_timeout};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -32,9 +32,9 @@ impl Default for Seeds {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_urls: count(10_000),                // one log entry: 1 MiB with the hashes
-            keep: count(100),                       // each uses one of the limited registers
-            tries: count(10),                       // tolerates half a minute without the origin
+            max_urls: count(10_000),               // one log entry: 1 MiB with the hashes
+            keep: count(100),                      // each uses one of the limited registers
+            tries: count(10),                      // tolerates half a minute without the origin
             edge_timeout: HumanDuration::secs(30), // a restarted node is back by then
         }
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_path, check_timeout, check_range};
+use crate::checks::{check_path, check_range, check_timeout};
 use crate::role::resolve;
 use crate::units::{HumanDuration, deserialize_listen};
 use crate::violation::{KeyPath, Violation};
@@ -84,7 +84,12 @@ fn default_answers() -> NonZeroU32 {
 
 impl Dns {
     /// `http_listen` is the front door's HTTP listener.
-    pub(crate) fn check(&self, http_listen: SocketAddr, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    pub(crate) fn check(
+        &self,
+        http_listen: SocketAddr,
+        at: &KeyPath<'_>,
+        errors: &mut Vec<Violation>,
+    ) {
         check_domain(&at.key("zone"), &self.zone, errors);
         check_domain(&at.key("server"), &self.server, errors);
         if self.server == self.zone || self.server.ends_with(&format!(".{}", self.zone)) {

@@ -104,7 +104,7 @@ impl Default for Accept {
             max_requests: count(1_000_000), // rare enough to cost nothing, but clients move eventually
             max_streams: count(128),        // RFC 9113 §6.5.2 advises no less than 100
             max_header_size: ByteSize::kib(32), // twice what large cookies need
-            target_size: ByteSize::kib(8), // RFC 9112 §3 advises no less than 8000 bytes
+            target_size: ByteSize::kib(8),  // RFC 9112 §3 advises no less than 8000 bytes
             max_headers: NonZeroU16::new(100).unwrap_or(NonZeroU16::MIN), // browsers send about 20
             max_ranges: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // document viewers request a few
             header_timeout: HumanDuration::secs(10), // tolerates a slow phone, but not a slowloris attack
@@ -119,7 +119,7 @@ impl Default for Accept {
             proxy_protocol: ProxyProtocol::Optional,
             max_tunnels: count(1_024), // each needs two connections
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings
-            trace: false,             // it reveals headers that proxies have added
+            trace: false,              // it reveals headers that proxies have added
         }
     }
 }

@@ -8,8 +8,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::edge::access_log::platform::SYSLOG;
 use crate::checks::{check_path, check_range};
+use crate::edge::access_log::platform::SYSLOG;
 use crate::role::resolve;
 use crate::units::{ByteSize, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
@@ -66,7 +66,8 @@ impl AccessLog {
             let rule = "must be above 0: to turn the log off, remove [access_log]";
             errors.push(at.key("sample").invalid(&self.sample, rule));
         }
-        let (min, max) = (ByteSize::mib(1), ByteSize::gib(1));
+        let min = ByteSize::mib(1);
+        let max = ByteSize::gib(1);
         check_range(&at.key("buffer"), self.buffer, min, max, errors);
     }
 
@@ -190,8 +191,11 @@ fn parse_template(text: &str) -> Result<Vec<Part>, String> {
     if text.contains(|c: char| c.is_control() && c != '\t') {
         return Err("must be one line, without control characters".to_owned());
     }
-    let (mut parts, mut literal, mut rest) = (Vec::new(), String::new(), text);
-    let (mut quoted, mut has_fields) = (false, false);
+    let mut parts = Vec::new();
+    let mut literal = String::new();
+    let mut rest = text;
+    let mut quoted = false;
+    let mut has_fields = false;
     while let Some(offset) = rest.find(['{', '}']) {
         let (head, tail) = rest.split_at(offset);
         literal.push_str(head);

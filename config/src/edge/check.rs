@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU16, NonZeroU32};
 use std::path::Path;
 
+use crate::checks::{
+    check_admin_port, check_listener_auth, check_path, check_peer, check_proxy_protocol,
+    check_range, check_read_token, check_replicas, check_timeout, check_tokens, check_unique,
+};
 use crate::edge::purge::Purge;
 use crate::edge::resilience::FirstByte;
-use crate::edge::{Accept, Cache, Edge, ControlPlane, MAX_RANGES, Site, Upstream};
-use crate::checks::{
-    check_listener_auth, check_admin_port, check_path, check_proxy_protocol, check_peer, check_read_token, check_replicas, check_timeout,
-    check_tokens, check_unique, check_range,
-};
+use crate::edge::{Accept, Cache, ControlPlane, Edge, MAX_RANGES, Site, Upstream};
 use crate::load::parse_role;
 use crate::origin_url::Transport;
 use crate::places::find_place;
@@ -70,7 +70,8 @@ impl Role for Edge {
         let listeners = [("listen", self.listen), ("admin", self.admin)];
         let has_encryption_key =
             self.control.as_ref().is_some_and(|control| control.encryption_key_file.is_some());
-        let (tls, encryption_key_file) = (self.tls.as_ref(), "control.encryption_key_file");
+        let tls = self.tls.as_ref();
+        let encryption_key_file = "control.encryption_key_file";
         tls::check(
             at,
             tls,
@@ -87,7 +88,8 @@ impl Role for Edge {
         self.memory.check(&at.key("memory"), errors);
         self.cache.check(&at.key("cache"), errors);
         if let Some(disk) = &self.disk {
-            let state = self.control.as_ref().and_then(|control_plane| control_plane.state.as_deref());
+            let state =
+                self.control.as_ref().and_then(|control_plane| control_plane.state.as_deref());
             disk.check(at, state, errors);
         }
         self.compression.check(&at.key("compression"), errors);
@@ -116,7 +118,8 @@ impl Role for Edge {
         self.geoip.resolve(dir);
         if let Some(control_plane) = &mut self.control {
             resolve(&mut control_plane.token_file, dir);
-            for path in control_plane.state.iter_mut().chain(&mut control_plane.encryption_key_file) {
+            for path in control_plane.state.iter_mut().chain(&mut control_plane.encryption_key_file)
+            {
                 resolve(path, dir);
             }
         }
@@ -209,7 +212,12 @@ impl Edge {
         }
     }
 
-    fn check_control(&self, control_plane: &ControlPlane, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    fn check_control(
+        &self,
+        control_plane: &ControlPlane,
+        at: &KeyPath<'_>,
+        errors: &mut Vec<Violation>,
+    ) {
         let here = at.key("control");
         check_replicas(at, &here.key("replicas"), &control_plane.replicas, &self.peers, errors);
         check_path(&here.key("token_file"), &control_plane.token_file, errors);
@@ -225,16 +233,28 @@ impl Edge {
             HumanDuration::secs(60),
             errors,
         );
-        let (min, max) = (HumanDuration::secs(0), HumanDuration::secs(1));
+        let min = HumanDuration::secs(0);
+        let max = HumanDuration::secs(1);
         check_range(&here.key("ack_pause"), control_plane.ack_pause, min, max, errors);
-        let (min, max) = (HumanDuration::millis(100), HumanDuration::secs(60));
+        let min = HumanDuration::millis(100);
+        let max = HumanDuration::secs(60);
         check_range(&here.key("lag_timeout"), control_plane.lag_timeout, min, max, errors);
-        check_timeout(&here.key("ready_after"), control_plane.ready_after, HumanDuration::secs(3_600), errors);
+        check_timeout(
+            &here.key("ready_after"),
+            control_plane.ready_after,
+            HumanDuration::secs(3_600),
+            errors,
+        );
     }
 
     fn check_origins(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let here = at.key("origin");
-        check_unique(&here, Some("name"), self.origin.iter().map(|origin| origin.name.as_str()), errors);
+        check_unique(
+            &here,
+            Some("name"),
+            self.origin.iter().map(|origin| origin.name.as_str()),
+            errors,
+        );
         for (index, origin) in self.origin.iter().enumerate() {
             let here = here.index(index);
             if origin.url.is_none() {
@@ -302,7 +322,8 @@ impl Edge {
             let here = if rule.networks.as_ref().is_some_and(uses_countries) {
                 here.key("networks")
             } else if rule.conditions().any(|condition| matches!(condition, Condition::Country(_)))
-                || rule.variables == Some(true) && variables.any(|variable| variable == Variable::Country)
+                || rule.variables == Some(true)
+                    && variables.any(|variable| variable == Variable::Country)
             {
                 here
             } else {
@@ -343,7 +364,10 @@ fn is_base_url(url: &str) -> bool {
         _ => (authority, Some(0)),
     };
     let bracketed = host.starts_with('[') && host.ends_with(']');
-    is_allowed && !host.is_empty() && port.is_some() && (bracketed || !host.contains([':', '[', ']']))
+    is_allowed
+        && !host.is_empty()
+        && port.is_some()
+        && (bracketed || !host.contains([':', '[', ']']))
 }
 
 impl Accept {
@@ -353,23 +377,42 @@ impl Accept {
         let variable = NonZeroU32::MIN;
         check_proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, errors);
         // Beyond a million, ports and kernel tables run out before memory.
-        check_range(&key("max_connections"), self.max_connections, variable, count(1_000_000), errors);
+        check_range(
+            &key("max_connections"),
+            self.max_connections,
+            variable,
+            count(1_000_000),
+            errors,
+        );
         // RFC 9113 §5.1.1 limits stream ids to 31 bits anyway.
         check_range(&key("max_streams"), self.max_streams, variable, count(65_536), errors);
         // Common servers accept at least 8KiB; a megabyte of headers is an attack.
-        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1));
+        let min = ByteSize::kib(8);
+        let max = ByteSize::mib(1);
         check_range(&key("max_header_size"), self.max_header_size, min, max, errors);
         // hyper rejects targets of 64KiB or more.
-        check_range(&key("target_size"), self.target_size, ByteSize::kib(1), ByteSize::kib(63), errors);
+        check_range(
+            &key("target_size"),
+            self.target_size,
+            ByteSize::kib(1),
+            ByteSize::kib(63),
+            errors,
+        );
         let max = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
         check_range(&key("max_headers"), self.max_headers, NonZeroU16::MIN, max, errors);
         let max = NonZeroU16::new(MAX_RANGES).unwrap_or(NonZeroU16::MAX); // each part has headers
         check_range(&key("max_ranges"), self.max_ranges, NonZeroU16::MIN, max, errors);
-        check_timeout(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), errors);
+        check_timeout(
+            &key("header_timeout"),
+            self.header_timeout,
+            HumanDuration::secs(300),
+            errors,
+        );
         check_timeout(&key("idle_timeout"), self.idle_timeout, HumanDuration::secs(3_600), errors);
         check_timeout(&key("send_timeout"), self.send_timeout, HumanDuration::secs(3_600), errors);
         // A higher minimum would disconnect legitimate clients on slow links.
-        let (min, max) = (ByteSize::bytes(0), ByteSize::mib(1));
+        let min = ByteSize::bytes(0);
+        let max = ByteSize::mib(1);
         check_range(&key("min_rate"), self.min_rate, min, max, errors);
         check_timeout(&key("rate_grace"), self.rate_grace, HumanDuration::secs(3_600), errors);
         let max = ByteSize::gib(1_024);
@@ -378,7 +421,13 @@ impl Accept {
         let day = HumanDuration::secs(86_400);
         check_timeout(&key("tunnel_idle_timeout"), self.tunnel_idle_timeout, day, errors);
         let max = HumanDuration::secs(3_600); // a longer upgrade has failed
-        check_range(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, errors);
+        check_range(
+            &key("drain_timeout"),
+            self.drain_timeout,
+            HumanDuration::millis(0),
+            max,
+            errors,
+        );
     }
 }
 
@@ -398,7 +447,8 @@ impl Cache {
         check_range(&at.key("memory_files"), self.memory_files, 0, 1_000_000, errors); // same as connections
         let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one origin
         check_range(&at.key("max_background"), self.max_background, NonZeroU32::MIN, max, errors);
-        let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
+        let min = HumanDuration::millis(0);
+        let max = HumanDuration::secs(86_400);
         check_range(&at.key("uncacheable_for"), self.uncacheable_for, min, max, errors);
     }
 }
@@ -407,11 +457,17 @@ impl Purge {
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         // With fewer, a single batch would already be folded.
-        let (min, max) = (count(1_000), count(100_000_000));
+        let min = count(1_000);
+        let max = count(100_000_000);
         check_range(&at.key("max_selectors"), self.max_selectors, min, max, errors);
         let max = count(10_000_000);
         check_range(&at.key("max_operations"), self.max_operations, NonZeroU32::MIN, max, errors);
-        check_timeout(&at.key("sweep_pause"), self.sweep_pause, HumanDuration::secs(86_400), errors);
+        check_timeout(
+            &at.key("sweep_pause"),
+            self.sweep_pause,
+            HumanDuration::secs(86_400),
+            errors,
+        );
     }
 }
 
@@ -422,7 +478,8 @@ impl Upstream {
     }
 
     pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let (minute, hour) = (HumanDuration::secs(60), HumanDuration::secs(3_600));
+        let minute = HumanDuration::secs(60);
+        let hour = HumanDuration::secs(3_600);
         check_timeout(&at.key("connect_timeout"), self.connect_timeout, minute, errors);
         if let Some(FirstByte::Fixed(time)) = self.first_byte_timeout {
             check_timeout(&at.key("first_byte_timeout"), time, hour, errors);
@@ -432,7 +489,8 @@ impl Upstream {
         check_timeout(&at.key("event_stream_timeout"), self.event_stream_timeout, day, errors);
         self.check_total(at, hour, errors);
         // A higher minimum would disconnect healthy origins on slow links.
-        let (min, max) = (ByteSize::bytes(0), ByteSize::mib(1));
+        let min = ByteSize::bytes(0);
+        let max = ByteSize::mib(1);
         check_range(&at.key("min_rate"), self.min_rate, min, max, errors);
         check_timeout(&at.key("rate_grace"), self.rate_grace, hour, errors);
         check_timeout(&at.key("idle_timeout"), self.idle_timeout, hour, errors);
@@ -470,7 +528,8 @@ impl Upstream {
         if let Some(slow) = self.max_slow_requests {
             check_range(&at.key("max_slow_requests"), slow, NonZeroU32::MIN, max, errors);
         }
-        let (min, max_bytes) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for requests
+        let min = ByteSize::kib(8);
+        let max_bytes = ByteSize::mib(1); // same as for requests
         check_range(&at.key("max_header_size"), self.max_header_size, min, max_bytes, errors);
         let max_headers = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack
         check_range(&at.key("max_headers"), self.max_headers, NonZeroU16::MIN, max_headers, errors);

@@ -1,9 +1,9 @@
 //! Checks of an edge's `[acme]`, of how it fits the other tables, and of the challenges of sites.
 
+use crate::checks::check_path;
 use crate::control::acme::{Acme, Challenge, NEEDS_DNS_ZONE};
 use crate::edge::acme::EdgeAcme;
 use crate::edge::{Edge, Site};
-use crate::checks::check_path;
 use crate::tls::CertificateSource;
 use crate::violation::{KeyPath, Violation};
 

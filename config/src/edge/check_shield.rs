@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
+use crate::checks::{check_path, check_range, check_timeout, check_unique};
 use crate::edge::Edge;
 use crate::edge::shield::Shield;
-use crate::checks::{check_path, check_timeout, check_unique, check_range};
 use crate::origin_url::OriginRef;
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
@@ -25,7 +25,13 @@ impl Shield {
             errors,
         );
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
-        check_range(&here.key("max_cursors"), self.max_cursors, count(16), count(10_000_000), errors);
+        check_range(
+            &here.key("max_cursors"),
+            self.max_cursors,
+            count(16),
+            count(10_000_000),
+            errors,
+        );
         let nodes = here.key("nodes");
         check_unique(&nodes, None, self.nodes.iter().map(NodeName::as_str), errors);
         if self.nodes.len() > MAX_NODES {

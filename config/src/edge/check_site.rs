@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::checks::{check_range, check_timeout, check_unique, is_token};
 use crate::control_loss::{MAX_LAG, MIN_LAG};
 use crate::edge::compression::Coding;
 use crate::edge::{RangeFill, Site};
-use crate::checks::{is_token, check_timeout, check_unique, check_range};
 use crate::site_rule::check::{check_rules, is_reserved};
 use crate::site_rule::foreign_syntax;
 use crate::units::{ByteSize, HumanDuration, Language, Protocol};
@@ -81,7 +81,8 @@ impl Site {
             [("serve_stale_after", self.serve_stale_after), ("failure_ttl", self.failure_ttl)];
         for (key, time) in durations {
             if let Some(time) = time {
-                let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(3_600));
+                let min = HumanDuration::millis(0);
+                let max = HumanDuration::secs(3_600);
                 check_range(&at.key(key), time, min, max, errors);
             }
         }
@@ -138,7 +139,8 @@ impl Site {
     }
 
     fn check_slices(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let (min, max) = (ByteSize::kib(64), ByteSize::mib(64)); // 10,000 reads; limited by CPU time
+        let min = ByteSize::kib(64);
+        let max = ByteSize::mib(64); // 10,000 reads; limited by CPU time
         check_range(&at.key("slice_size"), self.slice_size, min, max, errors);
         let fill = self.effective_range_fill();
         if let Some(size) = self.slice_above {

@@ -4,7 +4,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_unique, check_range};
+use crate::checks::{check_range, check_unique};
 use crate::media::MediaPattern;
 use crate::units::ByteSize;
 use crate::violation::{KeyPath, Violation};

@@ -121,7 +121,8 @@ impl Disk {
             let other = root.key("control").key("state");
             errors.push(at.key("folder").invalid(&self.folder, rule).with(&other));
         }
-        let (min, max) = (ByteSize::gib(1), ByteSize::tib(64));
+        let min = ByteSize::gib(1);
+        let max = ByteSize::tib(64);
         check_range(&at.key("capacity"), self.capacity, min, max, errors);
         let zero = ByteSize::bytes(0);
         check_range(&at.key("keep_free"), self.keep_free, zero, ByteSize::tib(1), errors);
@@ -131,7 +132,8 @@ impl Disk {
         check_range(&at.key("write_rate"), self.write_rate, zero, ByteSize::gib(64), errors);
         let max = NonZeroU16::new(256).unwrap_or(NonZeroU16::MAX);
         check_range(&at.key("readers"), self.readers, NonZeroU16::MIN, max, errors);
-        let (min, max) = (HumanDuration::secs(0), HumanDuration::secs(60));
+        let min = HumanDuration::secs(0);
+        let max = HumanDuration::secs(60);
         if let Some(timeout) = self.purge_sync_timeout {
             check_range(&at.key("purge_sync_timeout"), timeout, min, max, errors);
         }

@@ -4,7 +4,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_timeout, check_range};
+use crate::checks::{check_range, check_timeout};
 use crate::units::{ByteSize, HumanDuration, Ratio};
 use crate::violation::{KeyPath, Violation};
 
@@ -94,7 +94,8 @@ impl Functions {
             errors.push(at.key("turn").invalid(&self.turn, rule).with(&at.key("cpu")));
         }
         check_timeout(&at.key("time"), self.time, HumanDuration::secs(3_600), errors);
-        let (min, max) = (ByteSize::mib(4), ByteSize::gib(1)); // the engine itself needs 1 MiB
+        let min = ByteSize::mib(4);
+        let max = ByteSize::gib(1); // the engine itself needs 1 MiB
         check_range(&at.key("memory"), self.memory, min, max, errors);
         if self.share.get() <= 0.0 {
             let rule = "must be above 0: functions need CPU time";

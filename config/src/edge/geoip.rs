@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{is_token, check_path};
+use crate::checks::{check_path, is_token};
 use crate::role::resolve;
 use crate::violation::{KeyPath, Violation};
 

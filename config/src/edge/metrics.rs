@@ -27,6 +27,12 @@ impl Default for Metrics {
 impl Metrics {
     pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX);
-        check_range(&at.key("max_label_values"), self.max_label_values, NonZeroU32::MIN, max, errors);
+        check_range(
+            &at.key("max_label_values"),
+            self.max_label_values,
+            NonZeroU32::MIN,
+            max,
+            errors,
+        );
     }
 }

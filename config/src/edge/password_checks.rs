@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_timeout, check_range};
+use crate::checks::{check_range, check_timeout};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 

@@ -27,8 +27,8 @@ impl Default for Purge {
     fn default() -> Self {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
-            max_selectors: count(500_000),         // at 64 bytes each: 32 MB
-            max_operations: count(100_000),        // the purges of a busy minute
+            max_selectors: count(500_000),        // at 64 bytes each: 32 MB
+            max_operations: count(100_000),       // the purges of a busy minute
             sweep_pause: HumanDuration::secs(60), // sweeping a million responses takes a second
         }
     }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{check_timeout, check_range};
+use crate::checks::{check_range, check_timeout};
 use crate::units::{Host, HumanDuration, Ratio, serde_as_text};
 use crate::violation::{KeyPath, Violation};
 

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::check_path;
 use crate::edge::s3_key::S3Key;
 use crate::file::read_regular_file;
-use crate::checks::check_path;
 use crate::origin_url::{OriginUrl, Transport, is_bucket_name};
 use crate::role::resolve;
 use crate::site_secrets::SecretText;

@@ -1,7 +1,7 @@
 //! `harmless_cookies` of a site: cookies that do not make a response personal.
 
+use crate::checks::{check_unique, is_token};
 use crate::edge::Site;
-use crate::checks::{is_token, check_unique};
 use crate::pattern::glob_match;
 use crate::site_rule::foreign_syntax;
 use crate::violation::{KeyPath, Violation};
@@ -17,7 +17,8 @@ impl Site {
     }
 
     pub(super) fn check_cookies(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let (here, patterns) = (at.key("harmless_cookies"), &self.harmless_cookies);
+        let here = at.key("harmless_cookies");
+        let patterns = &self.harmless_cookies;
         if patterns.len() > MAX_PATTERNS {
             let rule = format!("must have at most {MAX_PATTERNS} entries");
             errors.push(here.invalid(&patterns.len(), rule));

@@ -17,7 +17,7 @@ use crate::renamed::use_new_names;
 use crate::site_rule::SiteRule;
 use crate::site_rule::empty_lists::{replace_null_lists, shorten_long_forms};
 use crate::site_rule::header_template::mark_rules;
-use crate::site_secrets::{has_encrypted, find_secret};
+use crate::site_secrets::{find_secret, has_encrypted};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
@@ -52,9 +52,13 @@ pub fn parse_remote_site(
     name: &SiteName,
     text: &str,
 ) -> Result<(Site, Vec<Violation>), Vec<Violation>> {
-    let (file, at) = (name.as_str(), KeyPath::root(name.as_str()));
+    let file = name.as_str();
+    let at = KeyPath::root(name.as_str());
     let explain = |error: Violation| Violation {
-        rule: format!("{}; there are no environment variables here, and $${{ writes ${{", error.rule),
+        rule: format!(
+            "{}; there are no environment variables here, and $${{ writes ${{",
+            error.rule
+        ),
         ..error
     };
     let text = expand_variables(file, text, |_| None)
@@ -155,20 +159,24 @@ fn parse_value(name: &str, value: &Value, source: Source) -> Result<Site, Violat
     let Value::Object(mut fields) = value else {
         return Err(at.error("must be an object: a site as in the file of an edge").into());
     };
-    let (mut errors, mut name_error) = (Vec::new(), None);
+    let mut errors = Vec::new();
+    let mut name_error = None;
     remove_nulls(&mut fields);
     // Stored sites without the key have never allowed WebSocket, and older edges read them that way.
     fields.entry("upgrade").or_insert_with(|| Value::Array(Vec::new()));
     let declared = fields.entry("name").or_insert_with(|| Value::from(name.as_str())).clone();
     if declared.as_str() != Some(name.as_str()) {
-        name_error = Some(at.key("name").invalid(&declared, format!("must be {name}, or be omitted")));
+        name_error =
+            Some(at.key("name").invalid(&declared, format!("must be {name}, or be omitted")));
         fields.insert("name".to_owned(), Value::from(name.as_str()));
     }
     let text = toml::to_string(&fields).map_err(|error| {
         Violations::from(at.error(format!("cannot be written as TOML: {error}")))
     })?;
     let document = Document::parse(&key, &text, MAX_VIOLATIONS)
-        .map_err(|errors| Violations::check_empty(errors).err().unwrap_or_else(|| invalid_site(&at)))?
+        .map_err(|errors| {
+            Violations::check_empty(errors).err().unwrap_or_else(|| invalid_site(&at))
+        })?
         .rooted_at(SITE);
     let site = decode_and_check(&key, &document, &mut errors);
     errors.retain(|violation| source == Source::New || !violation.is_tolerated_if_stored());
@@ -195,7 +203,8 @@ pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
             keys.entry(key).or_insert(value);
         }
     }
-    let defaults = parse_unchecked::<SiteRule>("", "rule").map(|rule| json!(rule)).unwrap_or_default();
+    let defaults =
+        parse_unchecked::<SiteRule>("", "rule").map(|rule| json!(rule)).unwrap_or_default();
     for rule in site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten() {
         remove_defaults(rule, &defaults);
     }
@@ -228,7 +237,11 @@ fn remove_nested_nulls(value: &mut Value) {
     }
 }
 
-fn decode_and_check(key: &str, document: &Document<'_>, errors: &mut Vec<Violation>) -> Option<Site> {
+fn decode_and_check(
+    key: &str,
+    document: &Document<'_>,
+    errors: &mut Vec<Violation>,
+) -> Option<Site> {
     let mut decoded = decode::<Site>(key, document, MAX_VIOLATIONS);
     let mut violations = Vec::new();
     if let Some(site) = &mut decoded.value {

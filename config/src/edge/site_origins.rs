@@ -5,9 +5,9 @@
 
 use std::borrow::Cow;
 
+use crate::checks::{check_unique, is_token};
 use crate::edge::s3::S3;
 use crate::edge::{Site, Upstream};
-use crate::checks::{is_token, check_unique};
 use crate::origin_url::{OriginRef, OriginUrl};
 use crate::site_rule::SiteRule;
 use crate::site_rule::template::{TemplatePart, parse_template};
@@ -102,7 +102,9 @@ impl Site {
     pub(super) fn list_origins<'a>(&self, at: &KeyPath<'a>) -> Vec<(KeyPath<'a>, &OriginRef)> {
         let mut all: Vec<_> = self.origin.iter().map(|origin| (at.key("origin"), origin)).collect();
         for (key, list) in [("origins", &self.origins), ("backup_origins", &self.backup_origins)] {
-            all.extend(list.iter().enumerate().map(|(index, entry)| (at.key(key).index(index), entry)));
+            all.extend(
+                list.iter().enumerate().map(|(index, entry)| (at.key(key).index(index), entry)),
+            );
         }
         all
     }
@@ -151,7 +153,10 @@ impl Site {
         let origins = self.fetch_origins();
         if origins.len() > MAX_FETCH_ORIGINS {
             errors.push(
-                at.invalid(&origins.len(), format!("must have at most {MAX_FETCH_ORIGINS} entries")),
+                at.invalid(
+                    &origins.len(),
+                    format!("must have at most {MAX_FETCH_ORIGINS} entries"),
+                ),
             );
         }
         check_unique(at, None, origins.iter().map(OriginRef::as_str), errors);
@@ -165,8 +170,14 @@ impl Site {
     }
 
     fn check_upstreams(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let (here, used) = (at.key("upstream"), self.ordered_origins());
-        check_unique(&here, Some("name"), self.upstream.iter().map(|entry| entry.name.as_str()), errors);
+        let here = at.key("upstream");
+        let used = self.ordered_origins();
+        check_unique(
+            &here,
+            Some("name"),
+            self.upstream.iter().map(|entry| entry.name.as_str()),
+            errors,
+        );
         for (index, upstream) in self.upstream.iter().enumerate() {
             let here = here.index(index);
             upstream.check(&here, errors);
@@ -201,7 +212,10 @@ impl Site {
         {
             let message = "must be a URL, or the name of an [[upstream]]";
             errors.push(
-                at.key("forward_auth").key("url").invalid(service, message).with(&site.key("upstream")),
+                at.key("forward_auth")
+                    .key("url")
+                    .invalid(service, message)
+                    .with(&site.key("upstream")),
             );
         }
         if let Some(service) =
@@ -216,12 +230,14 @@ impl Site {
             errors.push(at.key("origin").invalid(origin, message).with(&site.key("upstream")));
         }
         let Some(rewrite) = rule.rewrite.as_ref().filter(|_| rule.is_route()) else { return };
-        let has_host = parse_template(rewrite).is_ok_and(|parts| parts.contains(&TemplatePart::Host));
+        let has_host =
+            parse_template(rewrite).is_ok_and(|parts| parts.contains(&TemplatePart::Host));
         let may_guard = self.function.as_ref().is_some_and(|function| {
             function.when.has_path() && function.when.path.iter().all(|path| path.as_str() != "/*")
         });
         if has_host && !self.preserves_host() {
-            let message = "has $host, which must then be in the cache key: set preserve_host = true";
+            let message =
+                "has $host, which must then be in the cache key: set preserve_host = true";
             errors.push(at.key("rewrite").invalid(rewrite, message));
         } else if may_guard && self.serves_unchanged_paths(origin) {
             let message = "could lead around the function to a path that it guards at the same server: \

@@ -45,9 +45,12 @@ impl Site {
         }
         let mut violations = Vec::new();
         self.check_standalone(at, &mut violations);
-        let describe =
-            |error: &Violation| format!("does not fit this site: with it, {} {}", error.key, error.rule);
-        errors.extend(violations.iter().map(|error| at.key("preset").invalid(&preset, describe(error))));
+        let describe = |error: &Violation| {
+            format!("does not fit this site: with it, {} {}", error.key, error.rule)
+        };
+        errors.extend(
+            violations.iter().map(|error| at.key("preset").invalid(&preset, describe(error))),
+        );
     }
 
     fn add_preset(&mut self, file: PresetFile) {
@@ -68,7 +71,8 @@ impl Site {
         }
         let site_rules = mem::take(&mut self.rule);
         rule.retain(|rule| {
-            site_rules.iter().all(|other| other.name != rule.name) && find_overriding(rule, &site_rules).is_none()
+            site_rules.iter().all(|other| other.name != rule.name)
+                && find_overriding(rule, &site_rules).is_none()
         });
         rule.extend(site_rules);
         self.rule = rule;

@@ -73,9 +73,8 @@ impl Role for Site {
                 Some(Ok(pem)) => {
                     (tls.roots, tls.roots_pem) = (OriginTls::default().roots, Some(pem))
                 }
-                Some(Err(reason)) => {
-                    errors.push(at.key("upstream").index(index).key("tls").key("roots").error(reason))
-                }
+                Some(Err(reason)) => errors
+                    .push(at.key("upstream").index(index).key("tls").key("roots").error(reason)),
                 None => {}
             }
         }
@@ -88,7 +87,8 @@ impl Role for Site {
 impl Site {
     /// Rejects file paths in a site that is meant for the control plane.
     pub(super) fn reject_file_paths(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        let message = "names a file, which edges do not have: `meridian site put` sends its content";
+        let message =
+            "names a file, which edges do not have: `meridian site put` sends its content";
         if self.client_certificates.as_ref().is_some_and(|table| table.roots.is_some()) {
             errors.push(at.key("client_certificates").key("roots").error(message));
         }
@@ -98,7 +98,11 @@ impl Site {
             }
             if rule.basic_auth.as_ref().is_some_and(|auth| auth.htpasswd_file.is_some()) {
                 errors.push(
-                    at.key("rule").index(index).key("basic_auth").key("htpasswd_file").error(message),
+                    at.key("rule")
+                        .index(index)
+                        .key("basic_auth")
+                        .key("htpasswd_file")
+                        .error(message),
                 );
             }
         }
@@ -107,7 +111,8 @@ impl Site {
         }
         for (index, upstream) in self.upstream.iter().enumerate() {
             if upstream.s3.as_ref().is_some_and(|s3| s3.key_file.is_some()) {
-                errors.push(at.key("upstream").index(index).key("s3").key("key_file").error(message));
+                errors
+                    .push(at.key("upstream").index(index).key("s3").key("key_file").error(message));
             }
             let Some(tls) = &upstream.tls else { continue };
             let here = at.key("upstream").index(index).key("tls");

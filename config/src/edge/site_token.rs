@@ -125,14 +125,20 @@ fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
 
 fn list_content_origins(site: &Site) -> Vec<&OriginRef> {
     let rule_origins = site.rule.iter().flat_map(|rule| &rule.origin);
-    site.origin.iter().chain(&site.origins).chain(&site.backup_origins).chain(rule_origins).collect()
+    site.origin
+        .iter()
+        .chain(&site.origins)
+        .chain(&site.backup_origins)
+        .chain(rule_origins)
+        .collect()
 }
 
 fn find_unlisted_change(old: Value, new: Value) -> Option<String> {
     let mut listed = list_allowed_keys();
     listed.extend(ROUTING_KEYS.map(str::to_owned));
     let [old, new] = [old, new].map(|site| {
-        let (mut file, mut unlisted) = (json!({ "site": site }), BTreeSet::new());
+        let mut file = json!({ "site": site });
+        let mut unlisted = BTreeSet::new();
         use_new_names(&mut file);
         file.get("site")
             .into_iter()

@@ -41,7 +41,12 @@ impl Site {
     }
 
     /// Warns about conditions that never match, or match less than they seem to.
-    fn add_condition_warnings(&self, rule: &SiteRule, at: &KeyPath<'_>, warnings: &mut Vec<Violation>) {
+    fn add_condition_warnings(
+        &self,
+        rule: &SiteRule,
+        at: &KeyPath<'_>,
+        warnings: &mut Vec<Violation>,
+    ) {
         let (when, here) = (&rule.when, at.key("when"));
         for (index, host) in when.host.iter().enumerate() {
             let overlaps =

@@ -36,7 +36,8 @@ impl FromStr for Statuses {
             }
             _ => None,
         };
-        parsed.ok_or_else(|| "must be a final status such as 404, or a class such as 5xx".to_owned())
+        parsed
+            .ok_or_else(|| "must be a final status such as 404, or a class such as 5xx".to_owned())
     }
 }
 

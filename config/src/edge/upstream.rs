@@ -209,7 +209,8 @@ impl Upstream {
     pub fn describe_bucket(&self) -> Option<String> {
         self.s3.as_ref()?;
         let Self { url, s3, .. } = self.clone().with_endpoint();
-        let (server, s3) = (url.map(|url| url.address + &url.base_path).unwrap_or_default(), s3?);
+        let server = url.map(|url| url.address + &url.base_path).unwrap_or_default();
+        let s3 = s3?;
         let directory = s3.directory();
         Some(format!("{server}/{}/{directory}{}\n", s3.bucket?, s3.index.unwrap_or_default()))
     }

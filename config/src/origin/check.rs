@@ -4,7 +4,8 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use crate::checks::{
-    check_listener_auth, check_admin_port, check_path, reject_site_tokens, check_timeout, check_tokens, check_range,
+    check_admin_port, check_listener_auth, check_path, check_range, check_timeout, check_tokens,
+    reject_site_tokens,
 };
 use crate::load::parse_role;
 use crate::origin::{Content, Limits, Orders, Origin, Releases, Rule};
@@ -117,7 +118,8 @@ impl Rule {
 impl Orders {
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
-        let (zero, one) = (HumanDuration::secs(0), NonZeroU32::MIN);
+        let zero = HumanDuration::secs(0);
+        let one = NonZeroU32::MIN;
         if let Some(file) = &self.file {
             check_path(&at.key("file"), file, errors);
         }
@@ -138,7 +140,8 @@ impl Releases {
         // With only one, open pages would lose their assets at the next release.
         check_range(&at.key("keep"), self.keep, count(2), count(1_000), errors);
         check_range(&at.key("max_files"), self.max_files, count(1), count(1_000_000), errors);
-        let (one, tib) = (ByteSize::kib(1), ByteSize::tib(1));
+        let one = ByteSize::kib(1);
+        let tib = ByteSize::tib(1);
         check_range(&at.key("max_file"), self.max_file, one, tib, errors);
         check_range(&at.key("max_manifest"), self.max_manifest, one, ByteSize::gib(1), errors);
         let min = ByteSize::mib(4); // the chunk size of `meridian publish`
@@ -153,13 +156,20 @@ impl Limits {
         let one = NonZeroU32::MIN;
         let key = |name: &str| at.key(name);
         check_range(&key("max_connections"), self.max_connections, one, count(1_000_000), errors);
-        let (min, max) = (ByteSize::kib(8), ByteSize::mib(1)); // same as for an edge
+        let min = ByteSize::kib(8);
+        let max = ByteSize::mib(1); // same as for an edge
         check_range(&key("max_header_size"), self.max_header_size, min, max, errors);
-        check_timeout(&key("header_timeout"), self.header_timeout, HumanDuration::secs(300), errors);
+        check_timeout(
+            &key("header_timeout"),
+            self.header_timeout,
+            HumanDuration::secs(300),
+            errors,
+        );
         check_timeout(&key("idle_timeout"), self.idle_timeout, HumanDuration::secs(3_600), errors);
         check_timeout(&key("send_timeout"), self.send_timeout, HumanDuration::secs(3_600), errors);
         check_range(&key("max_streams"), self.max_streams, one, count(10_000), errors);
-        let (min, max) = (ByteSize::kib(1), ByteSize::mib(1));
+        let min = ByteSize::kib(1);
+        let max = ByteSize::mib(1);
         check_range(&key("body_size"), self.body_size, min, max, errors);
         // RFC 9110 §17.15: many small ranges cost more than the complete response.
         check_range(&key("max_ranges"), self.max_ranges, one, count(1_000), errors);
@@ -171,6 +181,12 @@ impl Limits {
         check_range(&key("max_faults"), self.max_faults, one, count(1_000), errors);
         check_range(&key("max_held"), self.max_held, one, count(1_000_000), errors);
         let max = HumanDuration::secs(3_600);
-        check_range(&key("drain_timeout"), self.drain_timeout, HumanDuration::millis(0), max, errors);
+        check_range(
+            &key("drain_timeout"),
+            self.drain_timeout,
+            HumanDuration::millis(0),
+            max,
+            errors,
+        );
     }
 }

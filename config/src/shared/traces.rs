@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{is_token, is_header_value, check_path, check_range};
+use crate::checks::{check_path, check_range, is_header_value, is_token};
 use crate::role::resolve;
 use crate::units::Ratio;
 use crate::violation::{KeyPath, Violation};

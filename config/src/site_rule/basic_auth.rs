@@ -88,7 +88,8 @@ impl From<BasicAuth> for RawBasicAuth {
 
 impl Default for BasicAuth {
     fn default() -> Self {
-        let (users, htpasswd) = (BTreeMap::new(), String::new());
+        let users = BTreeMap::new();
+        let htpasswd = String::new();
         Self {
             realm: "restricted".to_owned(),
             users,
@@ -158,7 +159,8 @@ impl BasicAuth {
             errors.push(at.error(format!("must have at most {MAX_USERS} users, and has {count}")));
         }
         for (name, hash) in &self.users {
-            let rule = find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash.trim()));
+            let rule =
+                find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash.trim()));
             errors.extend(rule.map(|rule| at.key("users").key(name).error(rule)));
         }
         let mut seen = BTreeMap::new();
@@ -170,7 +172,9 @@ impl BasicAuth {
                 }
                 Some((name, hash)) => match seen.insert(name, number) {
                     Some(earlier) => Some(format!("names the same user as line {earlier}")),
-                    None => find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash)),
+                    None => {
+                        find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash))
+                    }
                 },
             };
             let rule = rule.map(|rule| format!("line {number} {rule}"));
@@ -215,7 +219,9 @@ fn find_hash_error(hash: &str) -> Option<String> {
         {
             return find_rounds_error(params);
         }
-        ["", "apr1" | "1", salt, hash] if salt.len() <= 8 && hash.len() == 22 && is_hash_text(hash) => {
+        ["", "apr1" | "1", salt, hash]
+            if salt.len() <= 8 && hash.len() == 22 && is_hash_text(hash) =>
+        {
             return None;
         }
         ["", "y" | "gy" | "7", ..] => {

@@ -1,7 +1,7 @@
 //! Checks of `[[site.rule]]` that types cannot express.
 
+use crate::checks::{check_range, check_unique, is_header_value, is_token};
 use crate::control_loss::{MAX_LAG, MIN_LAG};
-use crate::checks::{is_token, is_header_value, check_unique, check_range};
 use crate::site_rule::condition::Condition;
 use crate::site_rule::delta::check_delta;
 use crate::site_rule::forward_auth::AuthScope;
@@ -9,7 +9,7 @@ use crate::site_rule::header_template::{Variable, find_nginx_variable_error, lis
 use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
 use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
-use crate::site_rule::{MAX_RULES, SiteRule, error_pages, split_header, rewrite};
+use crate::site_rule::{MAX_RULES, SiteRule, error_pages, rewrite, split_header};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -284,8 +284,7 @@ fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violat
         let name = condition.name();
         let request_side = request_side.into_iter().chain(pre_cache_keys(rule));
         for (key, _) in request_side.filter(|(_, is_set)| *is_set) {
-            let rule =
-                format!("applies before there is a response: it cannot depend on {name}");
+            let rule = format!("applies before there is a response: it cannot depend on {name}");
             let here = at.key(key);
             errors.push(here.error(rule).with(&at.key("when").key(name)));
         }
@@ -308,8 +307,9 @@ fn check_headers(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>)
     for (key, list) in header_lists(rule) {
         let here = at.key(key);
         if list.len() > MAX_ENTRIES {
-            errors
-                .push(here.invalid(&list.len(), format!("must have at most {MAX_ENTRIES} entries")));
+            errors.push(
+                here.invalid(&list.len(), format!("must have at most {MAX_ENTRIES} entries")),
+            );
         }
         let has_value = key == "request_set" || key == "response_set";
         let names = list.iter().map(|entry| if has_value { split_header(entry).0 } else { entry });
@@ -378,11 +378,15 @@ fn check_variables(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation
     {
         for (index, line) in lines.iter().enumerate() {
             let here = at.key(key).index(index);
-            errors.extend(find_nginx_variable_error(line).map(|advice| here.foreign_syntax(line, advice)));
-            let is_outcome =
-                |variable| matches!(variable, Variable::CacheStatus | Variable::UpstreamCacheStatus);
+            errors.extend(
+                find_nginx_variable_error(line).map(|advice| here.foreign_syntax(line, advice)),
+            );
+            let is_outcome = |variable| {
+                matches!(variable, Variable::CacheStatus | Variable::UpstreamCacheStatus)
+            };
             if key == "request_set" && list_variables(line).any(is_outcome) {
-                errors.push(here.invalid(line, "cannot have the cache status, which is known later"));
+                errors
+                    .push(here.invalid(line, "cannot have the cache status, which is known later"));
             }
         }
     }

@@ -27,7 +27,8 @@ impl Cookies {
             errors.push(at.error(rule));
         }
         for (key, names) in [("keep", &self.keep), ("remove", &self.remove)] {
-            let (here, before) = (at.key(key), errors.len());
+            let here = at.key(key);
+            let before = errors.len();
             foreign_syntax::check_names(names, &here, errors);
             if errors.len() > before {
                 continue;

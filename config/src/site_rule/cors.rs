@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{is_token, check_range};
+use crate::checks::{check_range, is_token};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
 
@@ -71,7 +71,8 @@ impl Cors {
                 errors.push(at.key(key).index(index).invalid(name, rule));
             }
         }
-        let (min, max) = (HumanDuration::millis(0), HumanDuration::secs(86_400));
+        let min = HumanDuration::millis(0);
+        let max = HumanDuration::secs(86_400);
         check_range(&at.key("max_age"), self.max_age, min, max, errors);
     }
 
@@ -108,7 +109,9 @@ fn has_invalid_port(origin: &str) -> bool {
 
 /// Browsers convert these methods to upper case, and then compare case-sensitively.
 fn is_miscased_method(name: &str) -> bool {
-    ["DELETE", "OPTIONS", "PUT"].iter().any(|method| name.eq_ignore_ascii_case(method) && name != *method)
+    ["DELETE", "OPTIONS", "PUT"]
+        .iter()
+        .any(|method| name.eq_ignore_ascii_case(method) && name != *method)
 }
 
 fn is_web_origin(text: &str) -> bool {

@@ -9,7 +9,9 @@ pub(super) fn check_delta(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Vi
     let Some(pattern) = &rule.delta else { return };
     let here = at.key("delta");
     let error = match parse_template(pattern) {
-        Ok(parts) => find_capture_error(&parts, &rule.when).or_else(|| find_path_error(pattern, &parts)),
+        Ok(parts) => {
+            find_capture_error(&parts, &rule.when).or_else(|| find_path_error(pattern, &parts))
+        }
         Err(reason) => Some(reason),
     };
     errors.extend(error.map(|rule| here.invalid(pattern, rule)));
@@ -24,7 +26,8 @@ pub(super) fn check_delta(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Vi
 }
 
 fn find_path_error(pattern: &str, parts: &[TemplatePart]) -> Option<String> {
-    let is_path = (pattern.starts_with('/') || matches!(parts.first(), None | Some(TemplatePart::Path)))
+    let is_path = (pattern.starts_with('/')
+        || matches!(parts.first(), None | Some(TemplatePart::Path)))
         && pattern.is_ascii()
         && !pattern.contains(['?', '#'])
         && !parts.iter().any(|part| matches!(part, TemplatePart::Host | TemplatePart::Query));

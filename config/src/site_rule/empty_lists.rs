@@ -37,7 +37,8 @@ pub fn has_long_form(site: &Value) -> bool {
 /// read a site that an earlier release has stored, change something else, and write it back.
 pub fn shorten_unchanged_rules(site: &mut Value, mut stored: Value) {
     shorten_long_forms(&mut stored);
-    let existing: Vec<_> = list_rules(&mut stored).filter_map(|rule| AccessSummary::from_rule(rule)).collect();
+    let existing: Vec<_> =
+        list_rules(&mut stored).filter_map(|rule| AccessSummary::from_rule(rule)).collect();
     for rule in list_rules(site) {
         let mut short = rule.clone();
         shorten_rule(&mut short);
@@ -82,7 +83,8 @@ fn has_entries(table: &Map<String, Value>, lists: [&str; 2]) -> bool {
 }
 
 fn shorten_rule(rule: &mut Map<String, Value>) {
-    let (mut has_access_key, mut cancels) = (false, false);
+    let mut has_access_key = false;
+    let mut cancels = false;
     for name in ACCESS_KEYS {
         let Some(Value::Object(table)) = rule.get_mut(name) else { continue };
         if is_long_cancel(name, table) {

@@ -7,7 +7,8 @@ use crate::violation::{KeyPath, Violation};
 
 /// The page for a status. An exact match takes precedence over the status class.
 pub fn find_page(pages: &BTreeMap<String, String>, status: u16) -> Option<&str> {
-    let (exact, class) = (status.to_string(), format!("{}xx", status / 100));
+    let exact = status.to_string();
+    let class = format!("{}xx", status / 100);
     pages.get(&exact).or_else(|| pages.get(&class)).map(String::as_str)
 }
 

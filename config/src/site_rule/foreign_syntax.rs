@@ -10,7 +10,8 @@ fn expand_choice(pattern: &str) -> Option<Vec<String>> {
     [('{', ',', '}'), ('(', '|', ')')].into_iter().find_map(|(open, separator, close)| {
         let (before, rest) = pattern.split_once(open)?;
         let (inside, after) = rest.split_once(close)?;
-        let choices = inside.split(separator).map(|choice| format!("{before}{}{after}", choice.trim()));
+        let choices =
+            inside.split(separator).map(|choice| format!("{before}{}{after}", choice.trim()));
         inside.contains(separator).then(|| choices.collect())
     })
 }

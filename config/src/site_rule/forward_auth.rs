@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{is_token, is_header_value, check_timeout};
+use crate::checks::{check_timeout, is_header_value, is_token};
 use crate::origin_url::{OriginRef, OriginUrl};
 use crate::units::{HumanDuration, serde_as_text};
 use crate::violation::{KeyPath, Violation};

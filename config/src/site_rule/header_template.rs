@@ -63,11 +63,14 @@ fn find_variable(name: &str) -> Option<Variable> {
 
 /// The parts of `text`.
 pub fn split_value(text: &str) -> Vec<Part<'_>> {
-    let (mut parts, mut offset) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut offset = 0;
     for (index, name) in list_names(text) {
         let Some(variable) = find_variable(name) else { continue };
-        parts
-            .extend([Part::Text(text.get(offset..index).unwrap_or_default()), Part::Variable(variable)]);
+        parts.extend([
+            Part::Text(text.get(offset..index).unwrap_or_default()),
+            Part::Variable(variable),
+        ]);
         offset = index + 1 + name.len();
     }
     parts.push(Part::Text(text.get(offset..).unwrap_or_default()));

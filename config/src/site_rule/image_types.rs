@@ -1,6 +1,6 @@
 //! `image_types` of a rule: the image formats that get their own cache variants.
 
-use crate::checks::{is_token, check_unique};
+use crate::checks::{check_unique, is_token};
 use crate::site_rule::{SiteRule, split_header};
 use crate::violation::{KeyPath, Violation};
 
@@ -17,9 +17,8 @@ pub(super) fn check_image_types(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut 
         errors.push(here.error(rule));
     }
     check_unique(&here, None, types.iter().map(String::as_str), errors);
-    let is_subtype = |text: &str| {
-        is_token(text) && !text.contains(|c: char| c == '*' || c.is_ascii_uppercase())
-    };
+    let is_subtype =
+        |text: &str| is_token(text) && !text.contains(|c: char| c == '*' || c.is_ascii_uppercase());
     for (index, name) in types.iter().enumerate() {
         if !name.strip_prefix("image/").is_some_and(is_subtype) {
             let rule = "must be one image type in lower case, such as \"image/webp\"";

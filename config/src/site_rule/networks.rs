@@ -61,7 +61,8 @@ impl From<RawNetworks> for Networks {
 
 impl From<Networks> for RawNetworks {
     fn from(rule: Networks) -> Self {
-        let (has_allow_list, is_blank) = (rule.has_allow_list(), rule.is_blank);
+        let has_allow_list = rule.has_allow_list();
+        let is_blank = rule.is_blank;
         let writes_deny =
             has_allow_list || !rule.deny.is_empty() || !rule.deny_countries.is_empty();
         Self {

@@ -201,7 +201,8 @@ impl FromStr for Rate {
             lower.split_once('/').or_else(|| lower.split_once(" per ")).ok_or(rule)?;
         let requests = requests.trim();
         let suffixes = ["requests", "request", "reqs", "req", "r"]; // nginx writes 10r/s
-        let number = suffixes.iter().find_map(|suffix| requests.strip_suffix(suffix)).unwrap_or(requests);
+        let number =
+            suffixes.iter().find_map(|suffix| requests.strip_suffix(suffix)).unwrap_or(requests);
         let requests: NonZeroU32 = number.trim_end().parse().map_err(|_none| rule)?;
         let time = time.trim();
         let has_number = time.starts_with(|c: char| c.is_ascii_digit());
@@ -238,11 +239,13 @@ pub(crate) fn check_rate_limits(
     errors: &mut Vec<Violation>,
 ) {
     if limits.len() > MAX_LIMITS {
-        errors.push(at.invalid(&limits.len(), format!("must have at most {MAX_LIMITS} rate limits")));
+        errors
+            .push(at.invalid(&limits.len(), format!("must have at most {MAX_LIMITS} rate limits")));
     }
     let identity = |limit: &RateLimit| (limit.by.clone(), limit.rate, limit.count_hits);
     for (index, limit) in limits.iter().enumerate() {
-        let earlier = limits.iter().take(index).position(|other| identity(other) == identity(limit));
+        let earlier =
+            limits.iter().take(index).position(|other| identity(other) == identity(limit));
         if let Some(earlier) = earlier {
             let rule = format!(
                 "has the same by, rate and count_hits as the rate limit at index {earlier}"

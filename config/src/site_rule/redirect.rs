@@ -41,7 +41,9 @@ impl Redirect {
             return;
         }
         let error = match parse_template(&self.to) {
-            Ok(parts) => find_capture_error(&parts, when).or_else(|| find_target_error(&self.to, &parts)),
+            Ok(parts) => {
+                find_capture_error(&parts, when).or_else(|| find_target_error(&self.to, &parts))
+            }
             Err(reason) => Some(reason),
         };
         errors.extend(error.map(|rule| at.key("to").invalid(&self.to, rule)));

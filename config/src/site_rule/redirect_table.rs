@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::rows::{Row, parse_rows, detect_separator};
+use crate::rows::{Row, detect_separator, parse_rows};
 use crate::site_rule::redirect::STATUSES;
 use crate::units::{Host, serde_as_text};
 
@@ -49,7 +49,11 @@ fn read_entries(text: &str) -> impl Iterator<Item = Result<Entry, String>> {
     let mut rows = parse_rows(text, detect_separator(first).or(Some(b','))).peekable();
     let header = rows.next_if(|row| !row.cells.iter().any(|cell| cell.contains('/')));
     let columns = header.and_then(|row| {
-        Some([row.find_column(&FROM)?, row.find_column(&TO)?, row.find_column(&STATUS).unwrap_or(usize::MAX)])
+        Some([
+            row.find_column(&FROM)?,
+            row.find_column(&TO)?,
+            row.find_column(&STATUS).unwrap_or(usize::MAX),
+        ])
     });
     rows.map(move |row| {
         let entry = if columns.is_none() && row.cells.iter().skip(3).any(|cell| !cell.is_empty()) {
@@ -62,7 +66,8 @@ fn read_entries(text: &str) -> impl Iterator<Item = Result<Entry, String>> {
 }
 
 fn read_entry(row: &Row, [from, to, status]: [usize; 3]) -> Result<Entry, String> {
-    let (from, to) = (row.cell(from), row.cell(to));
+    let from = row.cell(from);
+    let to = row.cell(to);
     if to.is_empty() {
         return Err("must have a source and a target, such as /old,/new".to_owned());
     } else if from.contains(['*', '#']) {

@@ -22,7 +22,9 @@ fn sample_target(to: &[TemplatePart], from: &PathPattern) -> String {
     let captures = from.captures(&sample).unwrap_or_default();
     let expand = |part: &TemplatePart| match part {
         TemplatePart::Text(text) => text.clone(),
-        TemplatePart::Capture(index) => captures.get(*index).copied().unwrap_or_default().to_owned(),
+        TemplatePart::Capture(index) => {
+            captures.get(*index).copied().unwrap_or_default().to_owned()
+        }
         TemplatePart::Path => sample.clone(),
         TemplatePart::Host | TemplatePart::Query => "x".to_owned(),
     };
@@ -43,7 +45,8 @@ pub(crate) fn leaves_rule(to: &str, when: &When) -> bool {
 }
 
 fn find_path_error(to: &str, parts: &[TemplatePart]) -> Option<String> {
-    let is_path = to.is_empty() || to.starts_with('/') || parts.first() == Some(&TemplatePart::Path);
+    let is_path =
+        to.is_empty() || to.starts_with('/') || parts.first() == Some(&TemplatePart::Path);
     if !is_path {
         return Some(
             "must be a path, such as \"/new/$1\": use redirect for other hosts".to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checks::{is_token, is_header_value};
+use crate::checks::{is_header_value, is_token};
 use crate::violation::{KeyPath, Violation};
 
 /// Safe for every site: no content type sniffing, no framing by other sites, and no paths or queries
@@ -33,8 +33,10 @@ impl SecurityHeaders {
             Self::Usual(true) => None,
             Self::Own(custom) => Some(custom),
         };
-        let custom = || custom.into_iter().flatten().map(|(name, value)| (name.as_str(), value.as_str()));
-        let is_custom = |default: &str| custom().any(|(name, _)| name.eq_ignore_ascii_case(default));
+        let custom =
+            || custom.into_iter().flatten().map(|(name, value)| (name.as_str(), value.as_str()));
+        let is_custom =
+            |default: &str| custom().any(|(name, _)| name.eq_ignore_ascii_case(default));
         let default = DEFAULT_HEADERS.into_iter().filter(|(name, _)| !is_custom(name));
         default.chain(custom()).filter(|(_, value)| !value.is_empty()).collect()
     }

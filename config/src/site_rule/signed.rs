@@ -85,7 +85,8 @@ impl From<Signed> for RawSigned {
 
 impl Default for Signed {
     fn default() -> Self {
-        let (keys, parameter) = (Vec::new(), "signature".to_owned());
+        let keys = Vec::new();
+        let parameter = "signature".to_owned();
         Self { keys, parameter, cookie: None, leeway: HumanDuration::secs(30), is_blank: false }
     }
 }
@@ -123,7 +124,8 @@ impl Signed {
         }
         for (index, key) in self.keys.iter().enumerate() {
             let earlier = self.keys.iter().position(|other| other == key);
-            if !KEY_LENGTH.contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
+            if !KEY_LENGTH.contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_graphic())
+            {
                 let rule = "must be 32 to 256 visible ASCII characters: `openssl rand -hex 32` creates a key";
                 errors.push(here.index(index).error(rule));
             } else if let Some(earlier) = earlier.filter(|earlier| *earlier < index) {

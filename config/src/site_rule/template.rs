@@ -69,7 +69,9 @@ fn push_text(parts: &mut Vec<TemplatePart>, text: &str) {
 pub(crate) fn find_capture_error(parts: &[TemplatePart], when: &When) -> Option<String> {
     let captures = parts.iter().filter_map(|part| match part {
         TemplatePart::Capture(index) => Some(index + 1),
-        TemplatePart::Text(_) | TemplatePart::Host | TemplatePart::Path | TemplatePart::Query => None,
+        TemplatePart::Text(_) | TemplatePart::Host | TemplatePart::Path | TemplatePart::Query => {
+            None
+        }
     });
     let max = captures.max()?;
     if let Some(short) = when.path_regex.iter().find(|regex| regex.groups() < max) {
@@ -96,7 +98,10 @@ mod tests {
             ("", vec![]),
             ("/a", vec![text("/a")]),
             ("$path", vec![TemplatePart::Path]),
-            ("/$1-$9", vec![text("/"), TemplatePart::Capture(0), text("-"), TemplatePart::Capture(8)]),
+            (
+                "/$1-$9",
+                vec![text("/"), TemplatePart::Capture(0), text("-"), TemplatePart::Capture(8)],
+            ),
             ("/$10", vec![text("/"), TemplatePart::Capture(0), text("0")]),
             (
                 "https://www.$host/?$query",

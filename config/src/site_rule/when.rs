@@ -4,15 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checks::is_token;
 use crate::countries::country_location;
 use crate::host_pattern::HostPattern;
-use crate::checks::is_token;
 use crate::network_set::NetworkSet;
 use crate::pattern::PathPattern;
 use crate::regex_pattern::RegexPattern;
 use crate::site_rule::condition::Condition;
-use crate::site_rule::value_matcher::FieldTest;
 use crate::site_rule::foreign_syntax;
+use crate::site_rule::value_matcher::FieldTest;
 use crate::violation::{KeyPath, Violation};
 
 /// Max entries of a list in a rule: a request may be compared with all of them.
@@ -243,7 +243,8 @@ impl fmt::Debug for When {
 /// Checks conditions, of a rule or of a function.
 pub(crate) fn check_when(when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     for condition in when.conditions() {
-        let (here, count) = (at.key(condition.name()), condition.entry_count());
+        let here = at.key(condition.name());
+        let count = condition.entry_count();
         if count > MAX_ENTRIES && !matches!(condition, Condition::Network(_)) {
             errors.push(here.invalid(&count, format!("must have at most {MAX_ENTRIES} entries")));
         }
@@ -305,7 +306,13 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, errors: &mut Vec<
             check_matchers(matchers, is_token, "must be a header name", at, errors);
         }
         Condition::Query(matchers) => {
-            check_matchers(matchers, |name| !name.is_empty(), "must be a parameter name", at, errors);
+            check_matchers(
+                matchers,
+                |name| !name.is_empty(),
+                "must be a parameter name",
+                at,
+                errors,
+            );
         }
     }
 }

@@ -15,7 +15,9 @@ use meridian_config::old_names::RENAMED;
 use meridian_config::renamed::{
     other_site_name, respell_reloaded, respell_violation, to_stored_site, to_toml, use_new_names,
 };
-use meridian_config::site_secrets::{ENCRYPTED_PREFIX, has_encrypted, redact_site, replace_secrets};
+use meridian_config::site_secrets::{
+    ENCRYPTED_PREFIX, has_encrypted, redact_site, replace_secrets,
+};
 use meridian_config::violation::Violation;
 use serde_json::{Value, json};
 

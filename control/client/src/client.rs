@@ -24,19 +24,19 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::task::JoinSet;
-use tokio::time::timeout_at;
+use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::identity::Identity;
+use meridian_control_node::stream::Stream;
+use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
-use meridian_control_node::boxed::BoxFuture;
-use meridian_control_node::identity::Identity;
-use meridian_control_node::stream::Stream;
-use meridian_control_node::sys;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::task::JoinSet;
+use tokio::time::timeout_at;
 
 /// The address of a server, as `host:port`, and what it has to prove.
 #[derive(Debug, Clone)]

@@ -29,14 +29,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, header};
+use meridian_control_node::identity::Identity;
+use meridian_control_node::sys;
+use meridian_control_tls::node_role::NodeRole;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
-use meridian_control_tls::node_role::NodeRole;
-use meridian_control_node::identity::Identity;
-use meridian_control_node::sys;
 
 use crate::client::{ApiClient, CallError, Connection};
 
@@ -104,8 +104,10 @@ impl fmt::Debug for Liveness {
 impl Liveness {
     /// Sends nothing until a request waits.
     pub fn new(target: ProbeTarget) -> Self {
-        let (state, probe_wanted) = (watch::Sender::new(State::Responsive), Notify::new());
-        let (last_response, is_reported) = (Mutex::new(None), AtomicBool::new(false));
+        let state = watch::Sender::new(State::Responsive);
+        let probe_wanted = Notify::new();
+        let last_response = Mutex::new(None);
+        let is_reported = AtomicBool::new(false);
         let prober = Prober { target, state, probe_wanted, last_response, is_reported };
         Self { prober: Arc::new(prober), task: Arc::default() }
     }
@@ -215,7 +217,8 @@ impl Prober {
 
     /// Updates the state while a probe is unanswered. Never returns.
     async fn count_silence(&self) {
-        let (mut last, mut silent) = (self.last_response(), 0_u32);
+        let mut last = self.last_response();
+        let mut silent = 0_u32;
         loop {
             sleep(self.ticks(1)).await;
             let before = std::mem::replace(&mut last, self.last_response());
@@ -224,7 +227,9 @@ impl Prober {
                 0 => self.set_state(State::Responsive),
                 TICKS_UNTIL_LOST.. => self.set_state(State::Lost),
                 TICKS.. => self.set_state(State::Hung),
-                TICKS_IF_UNHEALTHY.. if self.is_reported() || (self.target.is_marked_unhealthy)() => {
+                TICKS_IF_UNHEALTHY..
+                    if self.is_reported() || (self.target.is_marked_unhealthy)() =>
+                {
                     self.set_state(State::Hung);
                 }
                 _ => {}

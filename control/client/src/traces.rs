@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::{HeaderMap, Method};
-use prometheus_client::registry::Registry;
 use meridian_config::shared::traces::{ClientTraces, Traces};
 use meridian_control_node::sys;
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, write_headers};
+use prometheus_client::registry::Registry;
 
 use crate::traces::exporter::Exporter;
 use crate::traces::settings::{ProcessInfo, Settings, TracesError};
@@ -117,7 +117,9 @@ impl Tracer {
         headers: &mut HeaderMap,
         is_trusted: impl FnOnce(&HeaderMap) -> bool,
     ) -> Option<Span> {
-        let Some(parent) = TraceContext::from_headers(headers) else { return self.start_trace(headers, None) };
+        let Some(parent) = TraceContext::from_headers(headers) else {
+            return self.start_trace(headers, None);
+        };
         if self.clients == ClientTraces::Continue && !parent.is_sampled() {
             return None; // most requests from other nodes: skips the trust check
         }
@@ -167,7 +169,12 @@ impl Tracer {
     }
 
     /// Records a step of `parent` that began `ago` and ends now.
-    pub fn record_past_span(&self, name: &'static str, parent: TraceContext, ago: Duration) -> Span {
+    pub fn record_past_span(
+        &self,
+        name: &'static str,
+        parent: TraceContext,
+        ago: Duration,
+    ) -> Span {
         let queue = self.exporter.queue();
         let mut span = Span::new(parent.child(), Some(parent), Kind::Internal, queue);
         span.set_name(name);

@@ -112,9 +112,12 @@ impl Identity {
     /// If they cannot be used. An expired certificate can: without other nodes a node still serves clients.
     pub fn read(config: Option<&Config>, role: NodeRole) -> Result<Self, IdentityError> {
         let Some(config) = config.cloned() else { return Ok(Self::default()) };
-        let (versions, loaded) = (read_file_versions(&config), load_tls(&config, role)?);
-        let files = Files { loaded, pending: None, versions, checked_at: sys::now(), warned_at: None };
-        let inner = Inner { role, config, files: Mutex::new(files), plaintext_peers: Mutex::default() };
+        let versions = read_file_versions(&config);
+        let loaded = load_tls(&config, role)?;
+        let files =
+            Files { loaded, pending: None, versions, checked_at: sys::now(), warned_at: None };
+        let inner =
+            Inner { role, config, files: Mutex::new(files), plaintext_peers: Mutex::default() };
         inner.warn_if_expiring(&mut inner.files());
         Ok(Self(Some(Arc::new(inner))))
     }
@@ -161,7 +164,11 @@ impl Identity {
     ///
     /// # Errors
     /// If its certificate has another role; or if it has none, and this node is strict.
-    pub fn authorize(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> Result<(), NodeAuthError> {
+    pub fn authorize(
+        &self,
+        handshake: Option<&Handshake>,
+        roles: &[NodeRole],
+    ) -> Result<(), NodeAuthError> {
         if self.is_authorized(handshake, roles) {
             return Ok(());
         }
@@ -259,7 +266,8 @@ impl Inner {
     /// The TLS configuration for a handshake that starts now. Checks the files for changes; they
     /// are small and local.
     fn current(&self) -> LoadedTls {
-        let (now, mut files) = (sys::now(), self.files());
+        let now = sys::now();
+        let mut files = self.files();
         if now.saturating_duration_since(files.checked_at) >= CHECK_INTERVAL {
             files.checked_at = now;
             self.reload_if_changed(&mut files);
@@ -301,15 +309,16 @@ impl Inner {
     }
 
     fn warn_if_expiring(&self, files: &mut Files) {
-        let (now, left) =
-            (sys::now(), files.loaded.certificate.expires.saturating_sub(sys::wall()));
+        let now = sys::now();
+        let left = files.loaded.certificate.expires.saturating_sub(sys::wall());
         let is_recent = |at: Instant| now.saturating_duration_since(at) < DAY;
         if left >= RENEWAL_WINDOW || files.warned_at.is_some_and(is_recent) {
             return;
         }
         files.warned_at = Some(now);
         let file = self.config.certificate_file();
-        let (file, days) = (file.display(), days_left(&files.loaded));
+        let file = file.display();
+        let days = days_left(&files.loaded);
         if left.is_zero() {
             tracing::error!(%file, "node certificate has expired: meridian identity renew");
         } else {
@@ -331,7 +340,8 @@ fn read_file_versions(config: &Config) -> [Option<FileVersion>; 3] {
 }
 
 fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError> {
-    let (file, key) = (config.certificate_file(), config.key_file());
+    let file = config.certificate_file();
+    let key = config.key_file();
     let certificate = Certificate::from_files(&file, &key).map_err(|error| {
         let is_key = matches!(
             &error,
@@ -339,9 +349,11 @@ fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError>
         );
         file_error(if is_key { &key } else { &file }, error)
     })?;
-    let authority = roots::from_file(&config.authority).map_err(|e| file_error(&config.authority, e))?;
+    let authority =
+        roots::from_file(&config.authority).map_err(|e| file_error(&config.authority, e))?;
     if NodeRole::from_names(&certificate.names) != Some(role) {
-        let (names, role) = (certificate.names.join(", "), role.as_str());
+        let names = certificate.names.join(", ");
+        let role = role.as_str();
         let why = format!("is for {names}, not for a node with the role {role}");
         return Err(IdentityError { file, why });
     }
@@ -350,7 +362,11 @@ fn load_tls(config: &Config, role: NodeRole) -> Result<LoadedTls, IdentityError>
         Ok((server, node_client_config(&certificate, Arc::clone(&authority))?))
     };
     let (server, client) = configurations().map_err(|error| file_error(&file, error))?;
-    Ok(LoadedTls { server: Arc::new(server), client: Arc::new(client), certificate: Arc::new(certificate) })
+    Ok(LoadedTls {
+        server: Arc::new(server),
+        client: Arc::new(client),
+        certificate: Arc::new(certificate),
+    })
 }
 
 fn file_error(file: &Path, error: TlsError) -> IdentityError {

@@ -11,6 +11,7 @@
 
 pub mod backoff;
 pub mod boxed;
+pub mod error;
 pub mod identity;
 pub mod metrics;
 pub mod metrics_format;
@@ -26,4 +27,3 @@ pub mod tasks;
 pub mod tokens;
 pub mod trace_context;
 pub mod upgrade;
-pub mod error;

@@ -44,8 +44,10 @@ pub fn negotiate_format(request: &HeaderMap, open_metrics: String) -> (&'static 
 
 fn prefers_classic(request: &HeaderMap) -> bool {
     let lines = request.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
-    let ranges: Vec<MediaRange<'_>> = lines.flat_map(|line| line.split(',')).map(MediaRange::parse).collect();
-    let (open, classic) = (OPEN_METRICS.quality(&ranges), CLASSIC.quality(&ranges));
+    let ranges: Vec<MediaRange<'_>> =
+        lines.flat_map(|line| line.split(',')).map(MediaRange::parse).collect();
+    let open = OPEN_METRICS.quality(&ranges);
+    let classic = CLASSIC.quality(&ranges);
     // Browsers accept anything, but display only plain text: they save the other format as a file.
     let is_browser = ranges.iter().any(|range| range.is_type("text", "html"));
     classic > open || (is_browser && classic >= open)

@@ -95,7 +95,8 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
     /// For a node that starts with `running`, from `file` if it has one.
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
         let state = State { running, node: None, process: None };
-        let (state, last) = (Mutex::new(state), Mutex::default());
+        let state = Mutex::new(state);
+        let last = Mutex::default();
         Arc::new(Self { file: file.map(Path::to_owned), text: None, state, last })
     }
 
@@ -105,7 +106,8 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
     /// If it is invalid.
     pub fn from_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
         let state = State { running: parse(&text, name)?, node: None, process: None };
-        let (state, last) = (Mutex::new(state), Mutex::default());
+        let state = Mutex::new(state);
+        let last = Mutex::default();
         Ok(Arc::new(Self { file: Some(name.to_owned()), text: Some(text), state, last }))
     }
 
@@ -188,8 +190,9 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         let failure = last.failure.iter().map(|why| {
             ("reload_failed", format!("the previous configuration stays active: {why}"))
         });
-        let restart = (!last.restart.is_empty())
-            .then(|| ("restart_needed", format!("restart it to apply {}", format_keys(&last.restart))));
+        let restart = (!last.restart.is_empty()).then(|| {
+            ("restart_needed", format!("restart it to apply {}", format_keys(&last.restart)))
+        });
         failure.chain(restart).collect()
     }
 
@@ -224,7 +227,10 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         respell_reloaded(&mut restart, &text);
         if !restart.is_empty() {
             // The applied changes must be valid together with the keys that keep their old values.
-            check(&effective, &format!("{} without the changes that need a restart", file.display()))?;
+            check(
+                &effective,
+                &format!("{} without the changes that need a restart", file.display()),
+            )?;
         }
         let apply = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
         apply(&effective).map_err(ReloadError::Unusable)?;
@@ -237,7 +243,9 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
 }
 
 /// The response to `POST /v1/reload`, for all roles.
-pub fn build_reload_response<B: From<Bytes>>(outcome: Result<ReloadReport, ReloadError>) -> Response<B> {
+pub fn build_reload_response<B: From<Bytes>>(
+    outcome: Result<ReloadReport, ReloadError>,
+) -> Response<B> {
     let reloaded = match outcome {
         Ok(reloaded) => serde_json::to_vec(&reloaded).unwrap_or_default(),
         Err(error) => return error_response(&error).map(B::from),

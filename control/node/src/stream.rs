@@ -74,7 +74,9 @@ impl Stream {
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> io::Result<Self> {
-        Ok(Self::TlsClient(Box::new(TlsConnector::from(config).connect(name, self.into_plain()?).await?)))
+        Ok(Self::TlsClient(Box::new(
+            TlsConnector::from(config).connect(name, self.into_plain()?).await?,
+        )))
     }
 
     fn into_plain(self) -> io::Result<TcpStream> {

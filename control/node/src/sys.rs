@@ -236,7 +236,9 @@ impl std::fmt::Debug for TcpListener {
 #[cfg(not(feature = "simulation"))]
 #[expect(clippy::unused_async, reason = "the simulated network takes its time")]
 pub async fn bind_datagrams(address: SocketAddr) -> io::Result<DatagramSocket> {
-    DatagramSocket::from_std(handover::inherited_datagrams(address).unwrap_or_else(|| datagram_socket(address))?)
+    DatagramSocket::from_std(
+        handover::inherited_datagrams(address).unwrap_or_else(|| datagram_socket(address))?,
+    )
 }
 
 /// Binds a UDP socket on the simulated network.

@@ -182,7 +182,10 @@ impl Tokens {
         Self::read_files(tokens, |_| false)
     }
 
-    fn read_files(tokens: &[Token], may_share: fn(&StoredToken) -> bool) -> Result<Self, TokenError> {
+    fn read_files(
+        tokens: &[Token],
+        may_share: fn(&StoredToken) -> bool,
+    ) -> Result<Self, TokenError> {
         let mut all: Vec<StoredToken> = Vec::new();
         for token in tokens {
             let secret = read_secret(&token.file).map_err(|why| token_error(token, why))?;
@@ -229,7 +232,8 @@ impl Tokens {
     /// Why the request is not allowed.
     pub fn grant(&self, headers: &HeaderMap, scope: Scope) -> Result<&Grant, Denied> {
         let presented = Fingerprint::from_secret(parse_bearer(headers)?);
-        let (mut allowed, mut stored) = (None, None);
+        let mut allowed = None;
+        let mut stored = None;
         for token in &self.0 {
             if token.fingerprint.matches(&presented) {
                 stored = Some(token); // continues, so that every token takes the same time

@@ -62,7 +62,10 @@ impl TraceContext {
         let (head, suffix) = text.split_at_checked(TRACEPARENT_LEN)?;
         let mut parts = head.split(|byte| *byte == b'-');
         let mut part = |digits: usize| parse_hex(parts.next().filter(|part| part.len() == digits)?);
-        let (version, trace, span, flags) = (part(2)?, part(32)?, part(16)?, part(2)?);
+        let version = part(2)?;
+        let trace = part(32)?;
+        let span = part(16)?;
+        let flags = part(2)?;
         let is_complete = match version {
             0 => suffix.is_empty(),
             0xff => false,

@@ -21,8 +21,8 @@
 //! hinted hand-off and repair trees: version vectors show exactly which operations a replica is
 //! missing.
 
-pub mod config_forwarder;
 mod arrivals;
+pub mod config_forwarder;
 pub mod draft;
 pub mod exchange;
 mod join;

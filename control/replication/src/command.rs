@@ -9,12 +9,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::{EdgeState, Intent, Registration};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
 use crate::version;
 
@@ -266,8 +266,8 @@ mod tests {
     use serde_json::json;
 
     use super::{
-        AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome,
-        PurgeSpec, PurgeRequest, CommandRejection, IdempotencyKey, Revision,
+        AcceptedPurge, Batch, Command, CommandRejection, Condition, EdgeChange, EdgeRecord,
+        IdempotencyKey, Outcome, PurgeRequest, PurgeSpec, RegisterChange, Revision, StateLimits,
     };
 
     fn comes_back<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use meridian_control_tls::site_tls::CHALLENGE_PREFIX;
 
-use crate::command::{Condition, CommandRejection, Revision};
+use crate::command::{CommandRejection, Condition, Revision};
 use crate::shared_map::SharedMap;
 use crate::store::is_sent_to_edges;
 
@@ -57,7 +57,11 @@ impl Registers {
         if proof.is_some() || self.all.len() < max {
             return Ok(proof);
         }
-        self.deleted.iter().next().map(|((_, key), ())| Some(key.clone())).ok_or(CommandRejection::Full)
+        self.deleted
+            .iter()
+            .next()
+            .map(|((_, key), ())| Some(key.clone()))
+            .ok_or(CommandRejection::Full)
     }
 
     /// Sets a register; also used after a restart.
@@ -78,7 +82,10 @@ impl Registers {
     }
 
     /// Existing registers with this key prefix.
-    pub(crate) fn iter_prefix(&self, prefix: &str) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
+    pub(crate) fn iter_prefix(
+        &self,
+        prefix: &str,
+    ) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
         let from = self.all.iter_from(prefix);
         let matching = from.take_while(move |(key, _)| key.starts_with(prefix));
         matching.filter(|(_, revision)| revision.value.is_some())
@@ -105,7 +112,7 @@ mod tests {
     use serde_json::json;
 
     use super::Registers;
-    use crate::command::{Condition, CommandRejection, Revision};
+    use crate::command::{CommandRejection, Condition, Revision};
 
     fn put(registers: &mut Registers, key: &str, seq: u64, there: bool) {
         let value = there.then(|| json!(seq));

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use meridian_config::control::consistency::{DataClass, Consistency, Engine};
+use meridian_config::control::consistency::{Consistency, DataClass, Engine};
 
 use crate::store::ControlStore;
 
@@ -63,7 +63,9 @@ impl Stores {
 
     /// Checks the free space of the disks.
     pub fn check_disk_space(&self, now: Instant) {
-        [&self.purges, &self.config, &self.health].iter().for_each(|store| store.check_disk_space(now));
+        [&self.purges, &self.config, &self.health]
+            .iter()
+            .for_each(|store| store.check_disk_space(now));
     }
 }
 
@@ -73,7 +75,7 @@ mod tests {
     use std::sync::Arc;
 
     use meridian_config::control::Control;
-    use meridian_config::control::consistency::{DataClass, Consistency};
+    use meridian_config::control::consistency::{Consistency, DataClass};
     use meridian_config::load::parse;
 
     use super::Stores;

@@ -10,15 +10,15 @@
 //! - A damaged database is an error: it never falls back to an older state that was complete. Small
 //!   files are verified at each start; of larger ones, only what is read.
 
-pub(crate) mod select;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) mod faulty;
 pub(crate) mod reopenable;
-pub(crate) mod space;
+pub(crate) mod select;
 #[cfg(feature = "simulation")]
 pub mod simulated;
-pub(crate) mod write_status;
+pub(crate) mod space;
 pub(crate) mod write_error;
+pub(crate) mod write_status;
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -27,12 +27,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use meridian_config::control::Journal;
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{Builder, Database, DatabaseError, StorageBackend, StorageError};
-use meridian_config::control::Journal;
 
-use crate::error::StoreError;
 use crate::disk::write_status::WriteStatus;
+use crate::error::StoreError;
 
 /// Files up to this size are verified at each start, which takes a fraction of a second.
 const MAX_VERIFIED_SIZE: u64 = 64 << 20;
@@ -85,7 +85,8 @@ pub(crate) struct FsDisk {
 
 impl FsDisk {
     pub(crate) fn new(path: PathBuf, journal: &Journal) -> Self {
-        let (page_cache, min_free) = (journal.page_cache.to_usize(), journal.min_free.get());
+        let page_cache = journal.page_cache.to_usize();
+        let min_free = journal.min_free.get();
         Self { path, page_cache, min_free, write_status: Arc::default() }
     }
 }
@@ -118,7 +119,8 @@ impl Disk for FsDisk {
     fn metadata(&self, name: &str) -> Option<FileMetadata> {
         let found = fs::metadata(self.path.join(name)).ok()?;
         let created_ns = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        let created_ns = created_ns.map_or(0, |at| u64::try_from(at.as_nanos()).unwrap_or_default());
+        let created_ns =
+            created_ns.map_or(0, |at| u64::try_from(at.as_nanos()).unwrap_or_default());
         Some(FileMetadata { size: found.len(), created_ns })
     }
 
@@ -182,7 +184,9 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
 fn open_error(file: PathBuf, error: DatabaseError) -> StoreError {
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::Locked { file },
-        DatabaseError::Storage(StorageError::Corrupted(reason)) => StoreError::Corrupt { file, reason },
+        DatabaseError::Storage(StorageError::Corrupted(reason)) => {
+            StoreError::Corrupt { file, reason }
+        }
         DatabaseError::Storage(StorageError::Io(error))
             if error.kind() == ErrorKind::InvalidData =>
         {

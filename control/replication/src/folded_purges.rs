@@ -38,7 +38,10 @@ pub(crate) struct FoldedPurges {
 
 impl FoldedPurges {
     /// Restores the rows on disk.
-    pub(crate) fn from_rows(rows: impl IntoIterator<Item = (PurgeTarget, u64)>, floor: u64) -> Self {
+    pub(crate) fn from_rows(
+        rows: impl IntoIterator<Item = (PurgeTarget, u64)>,
+        floor: u64,
+    ) -> Self {
         let mut folded = Self { floor, ..Self::default() };
         for (target, seq) in rows {
             folded.put(Arc::new(target), seq, &mut Vec::new());
@@ -84,7 +87,8 @@ impl FoldedPurges {
         }
         let mut edits = Vec::new();
         for (_, target) in &other.by_seq {
-            let (selectors, soft) = (vec![target.selector.clone()], target.soft);
+            let selectors = vec![target.selector.clone()];
+            let soft = target.soft;
             let operation = Operation { id: String::new(), selectors, soft, site: None, at_ms: 0 };
             edits.extend(self.fold(&operation, seq, max));
         }

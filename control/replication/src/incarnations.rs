@@ -9,8 +9,8 @@
 //! - A cursor is known only if every entry up to it belongs to this history.
 //! - Dropping old incarnations makes cursors foreign, never the other way round.
 
+use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition};
 use serde::{Deserialize, Serialize};
-use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData};
 
 use crate::store::CursorState;
 
@@ -66,13 +66,16 @@ impl Incarnations {
 
     /// The cursor of the entry `seq`. Before the first incarnation it belongs to no history.
     pub(crate) fn cursor(&self, seq: u64) -> Cursor {
-        let (cluster, incarnation) = (self.cluster.unwrap_or_default(), self.current());
+        let cluster = self.cluster.unwrap_or_default();
+        let incarnation = self.current();
         CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }.encode()
     }
 
     /// Judges `cursor` in a history whose last entry is `last`.
     pub(crate) fn cursor_state(&self, cursor: &Cursor, last: u64) -> CursorState {
-        let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) = cursor.decode() else {
+        let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) =
+            cursor.decode()
+        else {
             return CursorState::Foreign;
         };
         // An incarnation ends where the next one starts.

@@ -22,6 +22,7 @@ pub mod disk;
 #[cfg(not(feature = "simulation"))]
 mod disk;
 pub mod edge_observer;
+pub mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 #[cfg(feature = "simulation")]
@@ -30,6 +31,8 @@ mod folded_purges;
 mod incarnations;
 mod log_retention;
 pub mod machine;
+pub mod metrics;
+pub mod net;
 pub mod quorum_status;
 pub mod raft;
 mod shared_map;
@@ -37,6 +40,3 @@ pub mod single;
 mod steady_clock;
 pub mod store;
 mod version;
-pub mod net;
-pub mod error;
-pub mod metrics;

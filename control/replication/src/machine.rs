@@ -19,41 +19,44 @@ pub(crate) mod copy;
 mod draft;
 mod edges;
 pub(crate) mod engine;
-pub(crate) mod watermarks;
 pub(crate) mod frame_cache;
 mod saved;
 pub(crate) mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod watermarks;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use meridian_control_node::sys;
+use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::frame::Frame;
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
 use tokio::sync::watch;
-use meridian_control_node::sys;
-use meridian_control_wire::cursor::Cursor;
-use meridian_control_wire::frame::Frame;
 
-use crate::error::StoreError;
 use crate::command::{Batch, Outcome, Revision};
 use crate::config_registers::Registers;
 use crate::disk::Disk;
 use crate::disk::write_error::{WriteEffect, WriteError};
 use crate::edge_observer::EdgeWatcher;
+use crate::error::StoreError;
 use crate::folded_purges::FoldedPurges;
 use crate::incarnations::Incarnations;
 use crate::machine::draft::Draft;
 use crate::machine::engine::Engine;
-use crate::machine::watermarks::Watermarks;
 use crate::machine::frame_cache::FrameCache;
 use crate::machine::saved::SavedState;
 use crate::machine::tables::{EngineNotes, Tables};
-use crate::store::{CursorState, OperationError, Entry, RecentFrames, Snapshot, StoreState, EntryChange, is_sent_to_edges};
+use crate::machine::watermarks::Watermarks;
+use crate::store::{
+    CursorState, Entry, EntryChange, OperationError, RecentFrames, Snapshot, StoreState,
+    is_sent_to_edges,
+};
 
 /// The state machine of a replica.
 #[derive(Debug)]
@@ -120,7 +123,8 @@ impl Machine {
         watcher: Arc<dyn EdgeWatcher>,
     ) -> Result<Self, StoreError> {
         let tables = Tables::open(disk, engine)?;
-        let (mut saved, notes) = (tables.read(SavedState::read)?, tables.notes()?);
+        let mut saved = tables.read(SavedState::read)?;
+        let notes = tables.notes()?;
         watcher.on_restore(std::mem::take(&mut saved.edges));
         let state = State::from_saved(saved, notes);
         Ok(Self {
@@ -151,7 +155,8 @@ impl Machine {
         durability: Durability,
     ) -> Result<Vec<Vec<Outcome>>, StoreError> {
         let _guard = self.lock_writer();
-        let (mut draft, mut outcomes) = (self.lock_state().draft(), Vec::new());
+        let mut draft = self.lock_state().draft();
+        let mut outcomes = Vec::new();
         let written = self.write(&mut draft, &mut outcomes, batches, notes, durability);
         self.is_healthy.store(written.is_ok(), Ordering::Relaxed);
         written?;
@@ -166,8 +171,10 @@ impl Machine {
         if self.tables.is_broken() {
             self.reload_from_disk().map_err(WriteError::before_start)?;
         }
-        let (mut draft, mut outcomes) = (self.lock_state().draft(), Vec::new());
-        let (before, notes) = (draft.marks, EngineNotes::new());
+        let mut draft = self.lock_state().draft();
+        let mut outcomes = Vec::new();
+        let before = draft.marks;
+        let notes = EngineNotes::new();
         let written =
             self.write(&mut draft, &mut outcomes, vec![batch], &notes, Durability::Immediate);
         self.is_healthy.store(written.is_ok(), Ordering::Relaxed);
@@ -178,7 +185,9 @@ impl Machine {
         let now = self.reload_from_disk().ok();
         match WriteEffect::infer(&before, &draft.marks, now.as_ref()) {
             WriteEffect::Applied => Ok(outcomes.pop().unwrap_or_default()),
-            effect => Err(WriteError { source, is_without_effect: effect == WriteEffect::NotApplied }),
+            effect => {
+                Err(WriteError { source, is_without_effect: effect == WriteEffect::NotApplied })
+            }
         }
     }
 
@@ -220,7 +229,8 @@ impl Machine {
 
     /// Replaces the state in memory.
     fn replace_state(&self, mut saved: SavedState) -> Result<(), StoreError> {
-        let (edges, last) = (std::mem::take(&mut saved.edges), saved.marks.last);
+        let edges = std::mem::take(&mut saved.edges);
+        let last = saved.marks.last;
         let state = State::from_saved(saved, self.tables.notes()?);
         *self.lock_state() = state;
         self.watcher.on_restore(edges);
@@ -256,7 +266,10 @@ impl Machine {
     }
 
     /// Replays the batches that the file has lost.
-    fn replay<L>(&self, read_lost: impl FnOnce(&EngineNotes, &EngineNotes) -> io::Result<L>) -> io::Result<()>
+    fn replay<L>(
+        &self,
+        read_lost: impl FnOnce(&EngineNotes, &EngineNotes) -> io::Result<L>,
+    ) -> io::Result<()>
     where
         L: IntoIterator<Item = io::Result<(Vec<Batch>, EngineNotes)>>,
     {
@@ -282,8 +295,16 @@ impl Machine {
     }
 
     fn publish(&self, draft: Draft, notes: &EngineNotes) {
-        let Draft { marks, incarnations, registers, folded, log_bytes, entries, events, changed: _ } =
-            draft;
+        let Draft {
+            marks,
+            incarnations,
+            registers,
+            folded,
+            log_bytes,
+            entries,
+            events,
+            changed: _,
+        } = draft;
         let frames: Vec<(u64, Bytes)> = entries
             .into_iter()
             .map(|entry| {
@@ -383,7 +404,11 @@ impl Machine {
     }
 
     /// At most `max` entries after `after`.
-    pub(crate) async fn entries(&self, after: u64, max: usize) -> Result<Vec<Entry>, OperationError> {
+    pub(crate) async fn entries(
+        &self,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<Entry>, OperationError> {
         let tables = Arc::clone(&self.tables);
         let read = sys::blocking(move || tables.entries(after, max)).await;
         // Checked after reading: entries may have been removed meanwhile.
@@ -426,7 +451,10 @@ impl Machine {
     /// Existing registers with this key prefix.
     pub(crate) fn registers(&self, prefix: &str) -> Vec<(String, Arc<Revision>)> {
         let registers = self.lock_state().registers.clone();
-        registers.iter_prefix(prefix).map(|(key, revision)| (key.clone(), Arc::clone(revision))).collect()
+        registers
+            .iter_prefix(prefix)
+            .map(|(key, revision)| (key.clone(), Arc::clone(revision)))
+            .collect()
     }
 
     /// The time by which keys expire.
@@ -471,7 +499,9 @@ impl Machine {
 pub fn build_frame(entry: Entry, cursor: Cursor) -> Frame {
     match entry.row.what {
         EntryChange::Purge(operation) => Frame::Op { cursor, operation },
-        EntryChange::Config { key, value } if is_sent_to_edges(&key) => Frame::Config { cursor, key, value },
+        EntryChange::Config { key, value } if is_sent_to_edges(&key) => {
+            Frame::Config { cursor, key, value }
+        }
         EntryChange::Config { .. } | EntryChange::Other => Frame::Bookmark { cursor },
     }
 }

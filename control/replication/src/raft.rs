@@ -14,7 +14,7 @@
 //!   status. `raft/leadership.rs`: whether this replica leads. `raft/stalls.rs`: delays elections
 //!   while the process is short of CPU
 
-mod vote_guard;
+mod copy_marker;
 pub mod engine;
 mod leadership;
 mod listener;
@@ -24,7 +24,6 @@ mod log_limit;
 mod log_memory;
 mod log_meta;
 mod log_sizes;
-mod copy_marker;
 pub mod members;
 mod network;
 pub mod open;
@@ -38,4 +37,5 @@ pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod types;
+mod vote_guard;
 mod wal;

@@ -27,7 +27,8 @@ struct Node<K, V> {
 
 impl<K, V> Clone for Node<K, V> {
     fn clone(&self) -> Self {
-        let (left, right) = (self.left.clone(), self.right.clone());
+        let left = self.left.clone();
+        let right = self.right.clone();
         Self { entry: Arc::clone(&self.entry), priority: self.priority, left, right }
     }
 }
@@ -61,7 +62,8 @@ impl<K: Ord + Hash, V> SharedMap<K, V> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let (left, right) = split(self.root.take(), &key);
-        let (entry, priority) = (Arc::new((key, value)), hasher.finish());
+        let entry = Arc::new((key, value));
+        let priority = hasher.finish();
         let node = Arc::new(Node { entry, priority, left: None, right: None });
         self.root = join(join(left, Some(node)), right);
         self.len += 1;
@@ -87,7 +89,8 @@ impl<K: Ord + Hash, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut path, mut tree) = (Vec::new(), &self.root);
+        let mut path = Vec::new();
+        let mut tree = &self.root;
         while let Some(node) = tree {
             if node.entry.0.borrow() < first {
                 tree = &node.right;
@@ -203,7 +206,8 @@ fn compare<'m, K: Ord, V>(before: &'m Tree<K, V>, after: &'m Tree<K, V>, keys: &
         }
         // The root was added or removed. The subtree of a random key has O(log n) entries on average.
         _ => {
-            let (old, new) = (Entries::new(before), Entries::new(after));
+            let old = Entries::new(before);
+            let new = Entries::new(after);
             keys.extend(old.map(|(key, _)| key).filter(|key| find(after, *key).is_none()));
             let is_shared = |key: &K| {
                 let both = find(before, key).zip(find(after, key));

@@ -11,23 +11,29 @@ mod tests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
 use meridian_config::control::Control;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_wire::cursor::Cursor;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::error::StoreError;
-use crate::command::{AcceptedPurge, Batch, StateLimits, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision};
+use crate::command::{
+    AcceptedPurge, Batch, Command, EdgeChange, Outcome, PurgeRequest, RegisterChange, Revision,
+    StateLimits,
+};
 use crate::disk::space::DiskSpace;
 use crate::disk::write_error::WriteError;
 use crate::disk::{Disk, FsDisk};
 use crate::edge_observer::EdgeWatcher;
+use crate::error::StoreError;
 use crate::machine::Machine;
 use crate::machine::engine::Engine;
 use crate::steady_clock::SteadyClock;
-use crate::store::{Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames, Snapshot, StoreState};
+use crate::store::{
+    AP_LEVELS_ONLY, Barrier, ControlStore, CursorState, Entry, LeaderLocation, OperationError,
+    ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
+};
 
 /// Limit of commands in one sync, which bounds the wait of the first.
 const MAX_BATCH: usize = 1_024;
@@ -74,14 +80,17 @@ fn open_on_disk(
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,
 ) -> Result<(SingleStore, Writer), StoreError> {
-    let (machine, space) = (Machine::open(disk, Engine::Single, watcher)?, DiskSpace::new(disk));
+    let machine = Machine::open(disk, Engine::Single, watcher)?;
+    let space = DiskSpace::new(disk);
     let machine = Arc::new(machine);
     let capacity = config.journal.max_queue.get().try_into().unwrap_or(usize::MAX);
     let (sender, queue) = mpsc::channel(capacity);
     let bounds = state_limits(config);
-    let (state_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
+    let state_ms = machine.clock_ms();
+    let date_ms = machine.date_ms();
     let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
-    let (shared, writer_space) = (Arc::clone(&machine), space.clone());
+    let shared = Arc::clone(&machine);
+    let writer_space = space.clone();
     let mut writer = Writer { queue, machine: shared, space: writer_space, bounds, clock };
     let result = writer.apply(vec![begin_command(machine.state().incarnation)]);
     result.map_err(|error| error.source)?;
@@ -121,7 +130,8 @@ impl Writer {
     /// Writes until shutdown, or until all senders are gone. Blocks.
     pub fn run(mut self) {
         while let Some(first) = self.next_message() {
-            let (mut queue, mut replies) = (Vec::new(), Vec::new());
+            let mut queue = Vec::new();
+            let mut replies = Vec::new();
             let mut next = Some(first);
             while let Some(message) = next {
                 match message {
@@ -163,7 +173,8 @@ impl Writer {
     fn apply(&mut self, queue: Vec<Command>) -> Result<Vec<Outcome>, WriteError> {
         let wall_ms = millis(sys::wall());
         let at_ms = self.clock.read(self.machine.clock_ms(), wall_ms, sys::now());
-        let (date_ms, bounds) = (Some(wall_ms), self.bounds);
+        let date_ms = Some(wall_ms);
+        let bounds = self.bounds;
         let batch = Batch { at_ms, date_ms, bounds, orders: queue, agreed: 0 };
         self.machine.commit(batch)
     }
@@ -196,7 +207,9 @@ impl Writer {
                 if !self.space.should_retry(&error, sys::now()) {
                     tracing::error!(%error, "cannot write changes to disk");
                 }
-                replies.into_iter().for_each(|reply| drop(reply.send(Err(error.to_operation_error()))));
+                replies
+                    .into_iter()
+                    .for_each(|reply| drop(reply.send(Err(error.to_operation_error()))));
             }
         }
     }

@@ -40,20 +40,28 @@ impl SteadyClock {
     /// state is new, and the date if an earlier version wrote it.
     pub(crate) fn resume(state_ms: u64, date_ms: u64, key_expiry_ms: u64, now: Instant) -> Self {
         let retention_ms = MIN_RETENTION_MS.min(key_expiry_ms / 2);
-        let (max_leap_ms, leap_interval) = (key_expiry_ms - retention_ms, Duration::from_millis(retention_ms));
+        let max_leap_ms = key_expiry_ms - retention_ms;
+        let leap_interval = Duration::from_millis(retention_ms);
         let wall_ms = if date_ms == 0 { state_ms } else { date_ms };
         let has_jumped = wall_ms.abs_diff(state_ms) >= retention_ms;
         let next_leap = if has_jumped { now + leap_interval } else { now };
-        Self { at_ms: state_ms, wall_ms, read_at: now, max_leap_ms, leap_interval, next_leap, deferred_ms: 0 }
+        Self {
+            at_ms: state_ms,
+            wall_ms,
+            read_at: now,
+            max_leap_ms,
+            leap_interval,
+            next_leap,
+            deferred_ms: 0,
+        }
     }
 
     /// The time now, in milliseconds since 1970. `state_ms` is that of the state, which another
     /// replica may have advanced.
     pub(crate) fn read(&mut self, state_ms: u64, wall_ms: u64, now: Instant) -> u64 {
         #[cfg(feature = "simulation")]
-        if crate::fault_injection::is_active(
-            crate::fault_injection::InjectedFault::WallClockExpiry,
-        ) {
+        if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::WallClockExpiry)
+        {
             return wall_ms;
         }
         let elapsed = millis(now.saturating_duration_since(self.read_at));
@@ -72,8 +80,9 @@ impl SteadyClock {
 
     /// The time to add for `elapsed` milliseconds on the monotonic clock.
     fn take_step(&mut self, elapsed: u64, wall_ms: u64, now: Instant) -> u64 {
-        let wall_elapsed =
-            wall_ms.saturating_add(std::mem::take(&mut self.deferred_ms)).saturating_sub(self.wall_ms);
+        let wall_elapsed = wall_ms
+            .saturating_add(std::mem::take(&mut self.deferred_ms))
+            .saturating_sub(self.wall_ms);
         if wall_elapsed > elapsed.saturating_add(JITTER_MS) {
             if now < self.next_leap {
                 self.deferred_ms = wall_elapsed - elapsed;

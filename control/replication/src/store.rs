@@ -13,17 +13,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use tokio::sync::watch;
 use meridian_config::units::{CODE_PREFIX, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Mode, SnapItem};
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::watch;
 
-use crate::command::{AcceptedPurge, RegisterChange, EdgeChange, Outcome, PurgeRequest, CommandRejection, Revision};
+use crate::command::{
+    AcceptedPurge, CommandRejection, EdgeChange, Outcome, PurgeRequest, RegisterChange, Revision,
+};
 use crate::quorum_status::ReplicationView;
 use crate::version::UnsupportedVersion;
 

@@ -140,7 +140,10 @@ mod tests {
     use meridian_control_wire::selector::Selector;
     use serde_json::json;
 
-    use super::{FIRST_VERSION, UnsupportedVersion, READS, MemberVersions, PeerVersions, for_purge, for_register, for_value, parse_header};
+    use super::{
+        FIRST_VERSION, MemberVersions, PeerVersions, READS, UnsupportedVersion, for_purge,
+        for_register, for_value, parse_header,
+    };
 
     fn readers(stated: [Option<u64>; 3], agreed: u64) -> MemberVersions {
         let names = ["a", "b", "c"].map(|name| name.parse().unwrap());
@@ -163,7 +166,11 @@ mod tests {
         ];
         for ((stated, agreed), needed, answer, news) in rows {
             let readers = readers(stated, agreed);
-            assert_eq!((readers.check(needed), readers.newly_agreed()), (answer, news), "{readers:?}");
+            assert_eq!(
+                (readers.check(needed), readers.newly_agreed()),
+                (answer, news),
+                "{readers:?}"
+            );
         }
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json};
-use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
-use meridian_control_wire::problem::ErrorCode;
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::raft::members::MembershipError;
 use meridian_control_replication::raft::rpc::Rpc;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
+use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::input::read_json;
 use crate::api::route::Call;
@@ -40,7 +40,10 @@ pub(super) async fn handle_raft_rpc(call: Call<'_>) -> Result<ApiResponse, ApiEr
 }
 
 /// `GET /v1/admin/members`.
-pub(super) fn list_members(context: &Context, headers: &HeaderMap) -> Result<ApiResponse, ApiError> {
+pub(super) fn list_members(
+    context: &Context,
+    headers: &HeaderMap,
+) -> Result<ApiResponse, ApiError> {
     context.tokens.authorize(headers, Scope::Operate)?;
     Ok(json(StatusCode::OK, &Members { members: require_raft(context)?.members() }))
 }
@@ -75,8 +78,12 @@ pub(super) async fn change_members(call: Call<'_>) -> Result<ApiResponse, ApiErr
 fn membership_error(error: &MembershipError) -> ApiError {
     let code = match error {
         MembershipError::NotMember(_) => ErrorCode::NotFound,
-        MembershipError::NoAddress(_) | MembershipError::AlreadyMember(_) | MembershipError::DiskIntact(_) => ErrorCode::BadRequest,
-        MembershipError::InOtherCluster(_) | MembershipError::OlderVersion(_) => ErrorCode::BadRequest,
+        MembershipError::NoAddress(_)
+        | MembershipError::AlreadyMember(_)
+        | MembershipError::DiskIntact(_) => ErrorCode::BadRequest,
+        MembershipError::InOtherCluster(_) | MembershipError::OlderVersion(_) => {
+            ErrorCode::BadRequest
+        }
         MembershipError::Unreachable(_) => ErrorCode::UpstreamUnreachable,
         MembershipError::InProgress => ErrorCode::Overloaded,
         MembershipError::NotLeader => ErrorCode::NoQuorum,

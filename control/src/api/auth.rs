@@ -9,13 +9,13 @@ pub(super) mod site_tokens;
 
 use http::HeaderMap;
 use meridian_config::shared::Scope;
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_node::identity::{PLAINTEXT_TOKEN_ERROR, Identity};
-use meridian_edge_http::listener::connection::Connection;
+use meridian_control_node::identity::{Identity, PLAINTEXT_TOKEN_ERROR};
 use meridian_control_node::tokens::{Fingerprint, parse_bearer};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::listener::connection::Connection;
 
 use crate::api::forward::FORWARDED;
 use crate::api::route::Route;
@@ -86,10 +86,13 @@ fn is_node_read(
     headers: &HeaderMap,
     connection: &Connection,
 ) -> bool {
-    let role = connection.handshake().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
+    let role =
+        connection.handshake().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
     let has_secret = || {
         let secrets = context.replica_secret.as_ref().zip(parse_bearer(headers).ok());
-        secrets.is_some_and(|(secret, presented)| Fingerprint::from_secret(secret.expose()).matches_secret(presented))
+        secrets.is_some_and(|(secret, presented)| {
+            Fingerprint::from_secret(secret.expose()).matches_secret(presented)
+        })
     };
     match route.resource {
         "edges" | "tls_hosts" => role == Some(NodeRole::Front),

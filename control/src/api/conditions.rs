@@ -2,10 +2,10 @@
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
-use sha2::{Digest, Sha256};
+use meridian_control_replication::command::Condition;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_replication::command::Condition;
+use sha2::{Digest, Sha256};
 
 /// Max length of an `Idempotency-Key`, in characters.
 const MAX_KEY_LEN: usize = 255;
@@ -99,7 +99,7 @@ mod tests {
     use http::{HeaderMap, HeaderName, HeaderValue};
     use meridian_control_replication::command::Condition;
 
-    use super::{parse_cp_condition, parse_key, idempotency_key};
+    use super::{idempotency_key, parse_cp_condition, parse_key};
 
     #[test]
     fn accepts_bare_and_quoted_keys() {

@@ -11,25 +11,27 @@ use std::time::Instant;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
-use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::trace_context::TraceContext;
+use meridian_control_replication::command::{
+    CommandRejection, Condition, RegisterChange, Revision,
+};
+use meridian_control_replication::store::{OperationError, is_sent_to_edges};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::site_tls::TLS_PREFIX as SECRETS;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{NewValue, SingleValue};
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use meridian_control_replication::store::{OperationError, is_sent_to_edges};
+use serde_json::Value;
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::parse_cp_condition;
 use crate::api::config::site_recorder::SiteRecorder;
-use crate::api::input::read_json;
 use crate::api::consistency::store_error;
+use crate::api::input::read_json;
 use crate::api::route::Call;
 use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
 use crate::certificates::records::is_reserved_key;
@@ -65,7 +67,8 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let recorder = SiteRecorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
     let by = grant.name;
-    let change = RegisterChange { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
+    let change =
+        RegisterChange { key: key.to_owned(), value: Some(value), condition, by: by.clone() };
     let revision = if key.starts_with(SECRETS) {
         set_unless_secret(context, &change).await?
     } else {
@@ -98,8 +101,12 @@ pub(super) async fn change_register(
 
 /// Sets a register below `tls/`, unless it contains a secret of the control plane or is reserved
 /// for one.
-async fn set_unless_secret(context: &Context, change: &RegisterChange) -> Result<Arc<Revision>, ApiError> {
-    let (key, store) = (&change.key, context.store(DataClass::Config));
+async fn set_unless_secret(
+    context: &Context,
+    change: &RegisterChange,
+) -> Result<Arc<Revision>, ApiError> {
+    let key = &change.key;
+    let store = context.store(DataClass::Config);
     if context.config.acme.is_some() && is_reserved_key(key) {
         let detail = format!("{key} is reserved for ACME certificates ([acme]): use another name");
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
@@ -108,9 +115,12 @@ async fn set_unless_secret(context: &Context, change: &RegisterChange) -> Result
     loop {
         let current = store.register(key).await.map_err(store_error)?;
         current.as_ref().map_or(Ok(()), |current| reject_secret(key, current))?;
-        let (condition, is_final) = narrow_condition(&change.condition, current.map(|current| current.seq));
+        let (condition, is_final) =
+            narrow_condition(&change.condition, current.map(|current| current.seq));
         match store.change_register(RegisterChange { condition, ..change.clone() }).await {
-            Err(OperationError::Rejected(CommandRejection::Conflict { .. })) if !is_final && attempts < MAX_ATTEMPTS => {
+            Err(OperationError::Rejected(CommandRejection::Conflict { .. }))
+                if !is_final && attempts < MAX_ATTEMPTS =>
+            {
                 attempts += 1;
             }
             changed => return changed.map_err(store_error),
@@ -146,7 +156,8 @@ pub(super) async fn delete_value(call: Call<'_>) -> Result<ApiResponse, ApiError
     let condition = parse_cp_condition(headers)?;
     let change = RegisterChange { key: key.to_owned(), value: None, condition, by: by.clone() };
     let recorder = SiteRecorder::begin(context, key).await?;
-    let revision = context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
+    let revision =
+        context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
     tracing::info!(token = by, key, revision = revision.seq, "configuration key removed");
     trace_site(context, TraceContext::from_headers(headers), &revision, key, started_at);
     if let Some(recorder) = recorder {
@@ -175,13 +186,18 @@ pub(super) fn to_view(
     revision: &Revision,
     secrets: SecretsMode,
 ) -> SingleValue {
-    let value =
-        site_secrets::client_value(context, key, revision.value.clone().unwrap_or_default(), secrets);
+    let value = site_secrets::client_value(
+        context,
+        key,
+        revision.value.clone().unwrap_or_default(),
+        secrets,
+    );
     SingleValue { key: key.to_owned(), value, position: Position::from_seq(revision.seq) }
 }
 
 fn build_response(context: &Context, key: &str, revision: &Revision) -> ApiResponse {
-    let mut response = json(StatusCode::OK, &to_view(context, key, revision, SecretsMode::Redacted));
+    let mut response =
+        json(StatusCode::OK, &to_view(context, key, revision, SecretsMode::Redacted));
     if let Ok(etag) = HeaderValue::try_from(format!("\"{}\"", revision.seq)) {
         response.headers_mut().insert(ETAG, etag);
     }
@@ -236,8 +252,8 @@ fn reject_secret(key: &str, revision: &Revision) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use meridian_control_replication::config_registers::Registers;
+    use serde_json::json;
 
     use super::{Condition, Revision, narrow_condition};
 
@@ -263,8 +279,9 @@ mod tests {
             if let Some(seen) = seen {
                 registers.put("tls/a".to_owned(), seen.into());
             }
-            let judged =
-                |registers: &Registers, condition| registers.check_change("tls/a", condition, 9).is_ok();
+            let judged = |registers: &Registers, condition| {
+                registers.check_change("tls/a", condition, 9).is_ok()
+            };
             assert_eq!(judged(&registers, &condition), is_set, "{wanted:?}");
             registers.put("tls/a".to_owned(), at(7).unwrap().into());
             assert!(!judged(&registers, &condition), "{wanted:?}");

@@ -8,21 +8,24 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
-use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_replication::ap::draft::WriteCondition;
 use meridian_control_replication::ap::operation::parse_key_part;
 use meridian_control_replication::store::EntryChange;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::register::{Conflict, Conflicts, NewValue, RepeatedPurge};
+use meridian_control_wire::site_history::HISTORY_PREFIX;
 
 use crate::api::conditions::{RequestCondition, parse_condition};
 use crate::api::config::check_key;
-use crate::api::input::read_json;
 use crate::api::consistency::store_error;
+use crate::api::input::read_json;
 use crate::api::route::Call;
-use crate::api::siblings::{Precondition, RegisterWrite, conflict_view, to_precondition, format_etag, build_response, write_register};
+use crate::api::siblings::{
+    Precondition, RegisterWrite, build_response, conflict_view, format_etag, to_precondition,
+    write_register,
+};
 use crate::api::site_secrets::{SecretsMode, ValidatedValue};
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
@@ -32,7 +35,8 @@ pub(super) async fn list_conflicts(context: &Context) -> Result<ApiResponse, Api
     let Some(store) = &context.ap else {
         return Ok(json(StatusCode::OK, &Conflicts { conflicts: Vec::new() }));
     };
-    let (mut registers, mismatches) = (store.log.conflicts(), store.log.mismatches());
+    let mut registers = store.log.conflicts();
+    let mismatches = store.log.mismatches();
     // Conflicts in these registers are merged automatically.
     registers.retain(|(key, _)| !key.starts_with(DISKS) && !key.starts_with(HISTORY_PREFIX));
     let mut conflicts: Vec<Conflict> = registers
@@ -47,7 +51,12 @@ pub(super) async fn list_conflicts(context: &Context) -> Result<ApiResponse, Api
         for id in &mismatch.purges {
             purges.push(find_purge(context, id).await?);
         }
-        let key = mismatch.purges.first().and_then(|id| parse_key_part(id)).unwrap_or_default().to_owned();
+        let key = mismatch
+            .purges
+            .first()
+            .and_then(|id| parse_key_part(id))
+            .unwrap_or_default()
+            .to_owned();
         let at = timestamp::format_millis(Duration::from_millis(mismatch.at_ms));
         conflicts.push(Conflict::IdempotencyMismatch { key, purges, at });
     }
@@ -81,7 +90,8 @@ pub(super) async fn resolve_conflict(call: Call<'_>) -> Result<ApiResponse, ApiE
         .ap_store(DataClass::Config)
         .filter(|_| !key.starts_with(HISTORY_PREFIX))
         .ok_or_else(not_found)?;
-    let register = store.log.register(key).filter(|stored| stored.is_in_conflict()).ok_or_else(not_found)?;
+    let register =
+        store.log.register(key).filter(|stored| stored.is_in_conflict()).ok_or_else(not_found)?;
     let precondition = match parse_condition(request.headers())? {
         RequestCondition::Unconditional | RequestCondition::Exists => {
             Precondition { demand: WriteCondition::Any, observed: Some(register.seen().clone()) }

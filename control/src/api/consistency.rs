@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::units::HumanDuration;
+use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
+use meridian_control_replication::command::CommandRejection;
+use meridian_control_replication::store::{
+    Barrier, ControlStore, LogPosition, OperationError, ReadLevel,
+};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
-use meridian_control_replication::command::CommandRejection;
-use meridian_control_replication::store::{Barrier, ControlStore, OperationError, LogPosition, ReadLevel};
 
 use crate::context::Context;
 
@@ -52,9 +54,10 @@ impl Level {
             "one" | "quorum" => Err(unsupported_level_error(name)),
             _ => match name.strip_prefix("bounded=").map(str::parse::<HumanDuration>) {
                 Some(Ok(bound)) => Ok(Self::Read(ReadLevel::Bounded(bound.get()))),
-                Some(Err(_)) | None => {
-                    Err(unknown_level_error(name, "linearizable, lease, bounded=250ms, local, one, quorum"))
-                }
+                Some(Err(_)) | None => Err(unknown_level_error(
+                    name,
+                    "linearizable, lease, bounded=250ms, local, one, quorum",
+                )),
             },
         }
     }
@@ -71,7 +74,9 @@ impl Level {
                               one, quorum, all";
                 Err(ApiError::new(ErrorCode::NotOffered, detail))
             }
-            (Some(name @ ("one" | "quorum" | "all")), Mode::Cp) => Err(unsupported_level_error(name)),
+            (Some(name @ ("one" | "quorum" | "all")), Mode::Cp) => {
+                Err(unsupported_level_error(name))
+            }
             (Some(name), _) => Err(unknown_level_error(name, "committed, one, quorum, all")),
         }
     }
@@ -97,7 +102,8 @@ impl Level {
     /// body or edges.
     pub(super) fn header_value(self, barrier: &Barrier, waited: Duration) -> HeaderValue {
         let Barrier { seq, basis, term, staleness } = barrier;
-        let (level, position) = (self.name(), Position::from_seq(*seq));
+        let level = self.name();
+        let position = Position::from_seq(*seq);
         let term = term.map_or_else(String::new, |term| format!(" term={term};"));
         let wait = waited.as_secs_f64() * 1_000.0;
         let staleness = match staleness {
@@ -132,7 +138,8 @@ pub(super) fn empty_barrier(store: &dyn ControlStore) -> Barrier {
 
 /// The barrier to report for the response to a write.
 pub(super) fn write_barrier(store: &dyn ControlStore) -> Barrier {
-    let (seq, basis) = (store.state().last, store.durability_basis());
+    let seq = store.state().last;
+    let basis = store.durability_basis();
     let term = store.leader_term().filter(|term| *term > 0);
     Barrier { seq, basis, term, staleness: store.staleness() }
 }
@@ -203,7 +210,11 @@ pub(super) fn store_error(error: OperationError) -> ApiError {
         other => other.to_string(),
     };
     let api_error = ApiError::new(code, detail);
-    if not_leader { api_error.with_header(NOT_LEADER, HeaderValue::from_static("?1")) } else { api_error }
+    if not_leader {
+        api_error.with_header(NOT_LEADER, HeaderValue::from_static("?1"))
+    } else {
+        api_error
+    }
 }
 
 #[cfg(test)]
@@ -211,10 +222,10 @@ mod tests {
     use std::time::Duration;
 
     use http::{HeaderMap, HeaderValue};
-    use meridian_control_wire::frame::Mode;
-    use meridian_control_wire::problem::ErrorCode;
     use meridian_control_replication::ap::store::WriteLevel;
     use meridian_control_replication::store::{Barrier, ReadLevel};
+    use meridian_control_wire::frame::Mode;
+    use meridian_control_wire::problem::ErrorCode;
 
     use super::Level;
 

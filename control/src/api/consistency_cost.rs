@@ -8,10 +8,10 @@ use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_wire::pacelc::{Condition, ConsistencyCosts};
 
-use crate::api::forward::FORWARDED;
 use crate::api::consistency;
+use crate::api::forward::FORWARDED;
 use crate::context::Context;
-use crate::metrics::pacelc::{CostKey, Sample, engine_label, parse_level, parse_header};
+use crate::metrics::pacelc::{CostKey, Sample, engine_label, parse_header, parse_level};
 
 /// Marks requests from the console, which displays these statistics and must not affect them.
 const UNCOUNTED: HeaderName = HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
@@ -62,12 +62,18 @@ impl Measurement {
     }
 
     /// Records the response to a request that started at `started_at`.
-    pub(super) fn record_response(self, context: &Context, response: &ApiResponse, started_at: Instant) {
+    pub(super) fn record_response(
+        self,
+        context: &Context,
+        response: &ApiResponse,
+        started_at: Instant,
+    ) {
         let status = response.status();
         if status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED {
             return; // independent of the replicas
         }
-        let header = response.headers().get(consistency::LEVEL_HEADER).and_then(|value| value.to_str().ok());
+        let header =
+            response.headers().get(consistency::LEVEL_HEADER).and_then(|value| value.to_str().ok());
         let (level, staleness) = header.and_then(parse_header).unwrap_or((self.level, None));
         let now = sys::now();
         let condition = current_condition(context, now);
@@ -98,6 +104,7 @@ fn current_condition(context: &Context, now: Instant) -> Condition {
 /// `GET /v1/pacelc`.
 pub(super) fn get_costs(context: &Context) -> ApiResponse {
     let condition = current_condition(context, sys::now());
-    let (replica, rows) = (context.config.name.clone(), context.pacelc.cost_rows());
+    let replica = context.config.name.clone();
+    let rows = context.pacelc.cost_rows();
     json(StatusCode::OK, &ConsistencyCosts { replica, condition, rows })
 }

@@ -4,17 +4,18 @@
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_client::client::{ApiClient, CallError};
 use meridian_control_node::query::find_params;
-use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
+use meridian_control_node::response::{ApiResponse, empty, from_bytes, json};
 use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tokens::{Denied, Fingerprint, parse_bearer};
+use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
+use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::ByeReason;
@@ -23,19 +24,20 @@ use meridian_control_wire::node_problem::summarize;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
-use meridian_control_wire::{Edges, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, RegistrationResponse, Registration};
-use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
-use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition};
+use meridian_control_wire::{
+    Edges, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, Registration, RegistrationResponse,
+};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::api::admin::nodes::list_edges;
-use crate::api::forward::FORWARDED;
-use crate::api::input::{read_json, query_param, read_body};
 use crate::api::consistency::store_error;
+use crate::api::forward::FORWARDED;
+use crate::api::input::{query_param, read_body, read_json};
 use crate::api::route::Call;
 use crate::api::status::problems;
 use crate::context::Context;
-use crate::{disk_histories, seeding};
 use crate::edges::edge_table::{EdgeAuthError, EdgeSignal};
+use crate::{disk_histories, seeding};
 
 /// `GET /v1/edges`.
 pub(super) fn get_edges(context: &Context) -> ApiResponse {
@@ -54,7 +56,8 @@ pub(super) fn get_observations(context: &Context) -> ApiResponse {
     let mut observations = context.registry.table().observations(observer, sys::now());
     // Otherwise the other replicas would report the missing leader at startup until their next
     // poll.
-    let local = problems::is_past_startup(context).then(|| problems::list_local(context).into_list());
+    let local =
+        problems::is_past_startup(context).then(|| problems::list_local(context).into_list());
     observations.problems = Some(summarize(&local.unwrap_or_default()));
     json(StatusCode::OK, &observations)
 }
@@ -78,10 +81,12 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     let secret = new_secret()?;
     let disk = registration.disk.take();
     let stored_disk = disk_histories::load_merged(context, registration.name.as_str()).await;
-    let (id, region) = (registration.name.clone(), registration.region.clone());
+    let id = registration.name.clone();
+    let region = registration.region.clone();
     let url = registration.url.clone();
     let fingerprint = Fingerprint::from_secret(secret.expose());
-    let registering = context.registry.register_edge(context.store(DataClass::Health), registration, fingerprint);
+    let registering =
+        context.registry.register_edge(context.store(DataClass::Health), registration, fingerprint);
     let known = registering.await.map_err(store_error)?;
     let history = match (stored_disk, disk) {
         (Some(known), Some(current)) => Some(known.merge(current)),
@@ -96,7 +101,10 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     tracing::info!(token, edge = %id, %region, %url, known, "edge registered");
     let status = if known { StatusCode::OK } else { StatusCode::CREATED };
     let stored_disk = stored_disk.filter(|_| disk.is_some());
-    Ok(json(status, &RegistrationResponse { id, secret, beat_ms: heartbeat_ms(context), disk: stored_disk }))
+    Ok(json(
+        status,
+        &RegistrationResponse { id, secret, beat_ms: heartbeat_ms(context), disk: stored_disk },
+    ))
 }
 
 /// Waits until a majority has stored the registration of `edge`, if one is reachable. Needed if
@@ -106,7 +114,8 @@ async fn wait_for_quorum(context: &Context, edge: &NodeName) {
     let is_mixed = context.config.consistency.is_ap_with_cp_purges(DataClass::Health);
     let Some(store) = context.ap_store(DataClass::Health).filter(|_| is_mixed) else { return };
     let position = LogPosition { numbering: store.numbering(), seq: store.state().last };
-    let WriteAcks { required, acked, .. } = store.wait_for_replication(position, WriteLevel::Quorum).await;
+    let WriteAcks { required, acked, .. } =
+        store.wait_for_replication(position, WriteLevel::Quorum).await;
     if acked < required {
         tracing::warn!(%edge, reached = acked, wanted = required, "too few replicas have recorded an edge: purges do not wait for it yet");
     }
@@ -114,7 +123,8 @@ async fn wait_for_quorum(context: &Context, edge: &NodeName) {
 
 /// Four heartbeats per `heartbeat_timeout`: three may get lost before an edge counts as unhealthy.
 fn heartbeat_ms(context: &Context) -> u64 {
-    millis(context.config.health.heartbeat_timeout.get() / 4).clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
+    millis(context.config.health.heartbeat_timeout.get() / 4)
+        .clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
 }
 
 fn new_secret() -> Result<Secret, ApiError> {
@@ -141,7 +151,8 @@ fn record_signal(
 ) -> Result<bool, ApiError> {
     let recorded = context.registry.table().record_signal(id, secret, signal, ping, sys::now());
     let is_new = recorded.map_err(edge_auth_error)?;
-    let counter = if is_new { &context.metrics.heartbeats } else { &context.metrics.late_heartbeats };
+    let counter =
+        if is_new { &context.metrics.heartbeats } else { &context.metrics.late_heartbeats };
     counter.inc();
     Ok(is_new)
 }
@@ -149,7 +160,8 @@ fn record_signal(
 /// `POST /v1/edge/{id}/ping`.
 pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
-    let (secret, store) = (parse_bearer(request.headers())?.to_owned(), context.store(DataClass::Purges));
+    let secret = parse_bearer(request.headers())?.to_owned();
+    let store = context.store(DataClass::Purges);
     authenticate(context, id, request.headers()).await?; // it may have just registered at another replica
     let is_forwarded = request.headers().contains_key(FORWARDED);
     let signal = if is_forwarded { EdgeSignal::ForwardedPing } else { EdgeSignal::Ping };
@@ -157,9 +169,11 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     // Read after the ping arrived: covers everything acknowledged to clients before.
     let barrier = store.barrier(store.default_read_level()).await.map_err(store_error)?;
     let Barrier { seq: barrier, staleness, .. } = barrier;
-    let stale_ms =
-        staleness.map_or(u64::MAX, |bound| millis(bound).saturating_add(u64::from(!bound.is_zero())));
-    let (cursor, fail_closed, lease_by) = (ping.cursor.clone(), ping.fail_closed, ping.lease_by);
+    let stale_ms = staleness
+        .map_or(u64::MAX, |bound| millis(bound).saturating_add(u64::from(!bound.is_zero())));
+    let cursor = ping.cursor.clone();
+    let fail_closed = ping.fail_closed;
+    let lease_by = ping.lease_by;
     let is_new = record_signal(context, id, &secret, signal, ping)?;
     let mut lease = None;
     if let (true, Ok(edge)) = (is_new, id.parse()) {
@@ -217,7 +231,11 @@ pub(super) async fn authenticate(
     authenticate_locally(context, id, headers)
 }
 
-fn authenticate_locally(context: &Context, id: &str, headers: &HeaderMap) -> Result<NodeName, ApiError> {
+fn authenticate_locally(
+    context: &Context,
+    id: &str,
+    headers: &HeaderMap,
+) -> Result<NodeName, ApiError> {
     let secret = parse_bearer(headers)?;
     let table = context.registry.table();
     let member = table.member(id).ok_or_else(|| edge_auth_error(EdgeAuthError::UnknownEdge))?;
@@ -253,7 +271,9 @@ pub(super) async fn handle_ack(call: Call<'_>) -> Result<ApiResponse, ApiError> 
     let edge = authenticate(context, id, request.headers()).await?;
     let ack: Ack = read_json(context, request).await?;
     if !context.broadcaster.record_ack(&edge, &ack.cursor).await.map_err(store_error)? {
-        return Err(bad_cursor_error("the cursor belongs to another history: nothing is acknowledged"));
+        return Err(bad_cursor_error(
+            "the cursor belongs to another history: nothing is acknowledged",
+        ));
     }
     if let Some(store) = context.ap_store(DataClass::Purges) {
         store.exchange.sync_now(); // a client of another replica may be waiting for this ack
@@ -341,7 +361,10 @@ pub(super) async fn explain_url(call: Call<'_>) -> Result<ApiResponse, ApiError>
                 CallError::TooLarge { .. } => ErrorCode::UpstreamBadAnswer,
                 _ => ErrorCode::UpstreamUnreachable,
             };
-            Err(ApiError::new(code, format!("no usable answer from the admin address of edge {id}")))
+            Err(ApiError::new(
+                code,
+                format!("no usable answer from the admin address of edge {id}"),
+            ))
         }
     }
 }
@@ -361,8 +384,10 @@ fn registered_address(registration: &Registration) -> Result<Address, ApiError> 
 
 /// Relays the response of an edge. Only JSON is accepted.
 fn relay_response(id: &str, response: Response<Bytes>) -> Result<ApiResponse, ApiError> {
-    let content_type = response.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    let content_type =
+        response.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let media_type =
+        content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     let content_type = if media_type.eq_ignore_ascii_case(b"application/json") {
         HeaderValue::from_static("application/json")
     } else if media_type.eq_ignore_ascii_case(PROBLEM_JSON.as_bytes()) {

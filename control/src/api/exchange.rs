@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_node::sys;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_replication::net::replica_secret::authenticate_replica;
 use meridian_control_replication::ap::exchange::ExchangeError;
 use meridian_control_replication::ap::message::Message;
+use meridian_control_replication::net::replica_secret::authenticate_replica;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::route::Call;
 
@@ -25,7 +25,10 @@ pub(super) enum ExchangeKind {
 }
 
 /// Handles a request from another replica.
-pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Result<ApiResponse, ApiError> {
+pub(super) async fn handle_exchange(
+    call: Call<'_>,
+    kind: ExchangeKind,
+) -> Result<ApiResponse, ApiError> {
     let Call { context, request, client_ip, .. } = call;
     let Some(store) = &context.ap else {
         let detail = "this replica has no data in ap mode: see [consistency]";
@@ -45,14 +48,23 @@ pub(super) async fn handle_exchange(call: Call<'_>, kind: ExchangeKind) -> Resul
             Bytes::from(copied.map_err(|error| internal_error(&error))?)
         }
         ExchangeKind::Delta => {
-            let body = Limited::new(request.into_body(), exchange.max_message_size()).collect().await;
-            let bad =
-                |reason: String| ApiError::new(ErrorCode::BadRequest, format!("invalid body: {reason}"));
+            let body =
+                Limited::new(request.into_body(), exchange.max_message_size()).collect().await;
+            let bad = |reason: String| {
+                ApiError::new(ErrorCode::BadRequest, format!("invalid body: {reason}"))
+            };
             let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
             let message = Message::parse(&body).map_err(|error| bad(error.to_string()))?;
             let peer_vector = message.head.has.clone();
-            exchange.apply_message(message.head, message.lines).await.map_err(|error| exchange_error(&error))?;
-            exchange.build_message(peer_vector).await.map_err(|error| exchange_error(&error))?.to_bytes()
+            exchange
+                .apply_message(message.head, message.lines)
+                .await
+                .map_err(|error| exchange_error(&error))?;
+            exchange
+                .build_message(peer_vector)
+                .await
+                .map_err(|error| exchange_error(&error))?
+                .to_bytes()
         }
     };
     Ok(from_bytes(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), bytes))

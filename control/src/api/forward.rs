@@ -12,16 +12,16 @@ use http::header::{CONNECTION, CONTENT_LENGTH, DATE, EXPECT, HOST, TRANSFER_ENCO
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_config::units::NodeName;
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::client_body::ClientBody;
+use meridian_control_client::traces;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys;
-use meridian_control_client::traces;
 use meridian_control_replication::net::replica_client::CallError;
-use meridian_control_replication::store::{ControlStore, OperationError, LeaderLocation};
+use meridian_control_replication::store::{ControlStore, LeaderLocation, OperationError};
+use meridian_control_steering::api_error::ApiError;
+use meridian_edge_http::client_body::ClientBody;
 
-use crate::api::input::read_body;
 use crate::api::consistency::{NOT_LEADER, store_error};
+use crate::api::input::read_body;
 use crate::context::Context;
 
 /// The replica that forwarded a request.
@@ -56,7 +56,9 @@ pub(super) async fn forward_to_leader(
         LeaderLocation::Remote(_) if request.headers().contains_key(FORWARDED) => {
             Err(store_error(OperationError::NotLeader))
         }
-        LeaderLocation::Remote(name) => send_with_retries(context, store, name, request, deadline).await,
+        LeaderLocation::Remote(name) => {
+            send_with_retries(context, store, name, request, deadline).await
+        }
     }
 }
 
@@ -76,7 +78,9 @@ async fn send_with_retries(
         let attempt = Request::from_parts(head.clone(), body.clone());
         let is_safe = matches!(head.method, Method::GET | Method::HEAD);
         match send_once(context, &leader, attempt, deadline).await {
-            Ok(response) if !is_not_leader(&response) => return Ok(ForwardResult::Forwarded(to_api_response(response))),
+            Ok(response) if !is_not_leader(&response) => {
+                return Ok(ForwardResult::Forwarded(to_api_response(response)));
+            }
             Ok(_) => {}
             Err(error) if is_safe || !error.was_sent() => {}
             Err(error) => {
@@ -132,7 +136,8 @@ async fn send_once(
 }
 
 fn is_not_leader(response: &Response<Bytes>) -> bool {
-    response.status() == StatusCode::SERVICE_UNAVAILABLE && response.headers().contains_key(NOT_LEADER)
+    response.status() == StatusCode::SERVICE_UNAVAILABLE
+        && response.headers().contains_key(NOT_LEADER)
 }
 
 /// Converts the leader's response, and removes the headers that this replica sets itself.

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Limited};
-use serde::de::DeserializeOwned;
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::query::{Plus, find_params, parse_params};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::client_body::ClientBody;
+use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 

@@ -4,30 +4,33 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Request, StatusCode};
-use sha2::{Digest, Sha256};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
 use meridian_config::units::{HumanDuration, NodeName};
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::Grant;
 use meridian_control_node::trace_context::TraceContext;
+use meridian_control_replication::command::{AcceptedPurge, IdempotencyKey, PurgeRequest};
+use meridian_control_replication::store::{Entry, EntryChange, LogPosition, OperationError};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::EdgeState;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::Parameter;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::purge::{Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeSpec, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{
+    Delivery, DeliveryCount, DeliveryState, ListedPurge, PurgeEntry, PurgeHistory, PurgeReceipt,
+    PurgeSpec, PurgeView,
+};
 use meridian_control_wire::wait::PurgeWait;
-use meridian_control_replication::command::{AcceptedPurge, PurgeRequest, IdempotencyKey};
-use meridian_control_replication::store::{OperationError, Entry, LogPosition, EntryChange};
+use meridian_edge_http::client_body::ClientBody;
+use sha2::{Digest, Sha256};
 
 use crate::api::auth::site_tokens::confine_purge;
 use crate::api::conditions::idempotency_key;
-use crate::api::input::{read_json, check_params, query_param};
 use crate::api::consistency::{Level, store_error, wait_durable};
+use crate::api::input::{check_params, query_param, read_json};
 use crate::api::route::Call;
 use crate::context::Context;
 
@@ -71,7 +74,12 @@ impl PurgeOptions {
         let Call { context, request, .. } = call;
         let AckParams { wait, timeout } = parse_ack_params(context, request.uri().query())?;
         if let PurgeWait::Region(region) = &wait
-            && !context.registry.table().members().iter().any(|(_, edge_region)| edge_region == region)
+            && !context
+                .registry
+                .table()
+                .members()
+                .iter()
+                .any(|(_, edge_region)| edge_region == region)
         {
             let detail = format!("ack=region:{region}: no edge of that region is registered");
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
@@ -121,10 +129,13 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     let Call { context, request, .. } = call;
     let key = idempotency_key(request.headers())?;
     let params: PurgeSpec = read_json(context, request).await?;
-    let key =
-        key.map(|key| IdempotencyKey { key: scope_key(&grant, key), fingerprint: hash_purge(&params) });
+    let key = key.map(|key| IdempotencyKey {
+        key: scope_key(&grant, key),
+        fingerprint: hash_purge(&params),
+    });
     let params = confine_purge(context, &grant, params).await?;
-    let receipt = submit_purge(context, PurgeRequest { order: params, by: grant.name, key }, options).await?;
+    let receipt =
+        submit_purge(context, PurgeRequest { order: params, by: grant.name, key }, options).await?;
     let mut response = json(StatusCode::ACCEPTED, &receipt);
     if receipt.replayed {
         response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
@@ -139,7 +150,9 @@ pub(super) async fn submit_purge(
     options: PurgeOptions,
 ) -> Result<PurgeReceipt, ApiError> {
     let PurgeOptions { wait, timeout, trace, started_at, level } = options;
-    let (by, selectors, soft) = (purge.by.clone(), purge.order.selectors.len(), purge.order.soft);
+    let by = purge.by.clone();
+    let selectors = purge.order.selectors.len();
+    let soft = purge.order.soft;
     let numbering = context.store(DataClass::Purges).numbering();
     let AcceptedPurge { id, seq, replayed } =
         context.store(DataClass::Purges).purge(purge).await.map_err(store_error)?;
@@ -168,7 +181,8 @@ pub(super) async fn submit_purge(
         if numbering == position.numbering {
             break edges;
         }
-        let seq = context.store(DataClass::Purges).purge_position(&id).await.map_err(store_error)?;
+        let seq =
+            context.store(DataClass::Purges).purge_position(&id).await.map_err(store_error)?;
         position = LogPosition {
             numbering,
             seq: seq.unwrap_or(context.store(DataClass::Purges).state().low_water),
@@ -263,7 +277,8 @@ fn parse_position(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiErr
 pub(super) async fn list_purges(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let query = request.uri().query();
-    let (after, before) = (parse_position(query, "after")?, parse_position(query, "before")?);
+    let after = parse_position(query, "after")?;
+    let before = parse_position(query, "before")?;
     let max = query_param(query, "most").transpose()?;
     if before.is_none() && max.is_none() {
         return list_oldest(context, after).await;
@@ -285,12 +300,19 @@ pub(super) async fn list_purges(call: Call<'_>) -> Result<ApiResponse, ApiError>
 }
 
 /// The newest purges, optionally before an entry, with their delivery counts.
-async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Result<ApiResponse, ApiError> {
+async fn list_newest(
+    context: &Context,
+    before: Option<u64>,
+    max: usize,
+) -> Result<ApiResponse, ApiError> {
     let store = context.store(DataClass::Purges);
     let state = store.state();
     let mut end = before.unwrap_or(u64::MAX).min(state.last.saturating_add(1)); // exclusive
-    let (mut collected, mut scanned, mut step) = (Vec::new(), 0, max.max(FIRST_WINDOW));
-    while collected.len() < max && end > state.low_water.saturating_add(1) && scanned < MAX_SCANNED {
+    let mut collected = Vec::new();
+    let mut scanned = 0;
+    let mut step = max.max(FIRST_WINDOW);
+    while collected.len() < max && end > state.low_water.saturating_add(1) && scanned < MAX_SCANNED
+    {
         let span = u64::try_from(step).unwrap_or(u64::MAX);
         let from = end.saturating_sub(span.saturating_add(1)).max(state.low_water);
         step = (step * 2).min(PAGE_SIZE);
@@ -301,7 +323,9 @@ async fn list_newest(context: &Context, before: Option<u64>, max: usize) -> Resu
             let Some(last) = entries.last() else { break };
             cursor = last.seq;
             scanned += entries.len();
-            window.extend(entries.into_iter().filter(|entry| entry.seq < end).filter_map(to_purge_entry));
+            window.extend(
+                entries.into_iter().filter(|entry| entry.seq < end).filter_map(to_purge_entry),
+            );
         }
         collected.extend(window.into_iter().rev());
         end = from.saturating_add(1);
@@ -329,7 +353,11 @@ async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiRespons
     let mut purges: Vec<PurgeEntry> = Vec::new();
     let mut cursor = after;
     while purges.len() <= PAGE_SIZE {
-        let entries = context.store(DataClass::Purges).entries(cursor, PAGE_SIZE + 1).await.map_err(store_error)?;
+        let entries = context
+            .store(DataClass::Purges)
+            .entries(cursor, PAGE_SIZE + 1)
+            .await
+            .map_err(store_error)?;
         let Some(last) = entries.last() else { break };
         cursor = last.seq;
         purges.extend(entries.into_iter().filter_map(to_purge_entry));

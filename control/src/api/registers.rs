@@ -8,20 +8,20 @@ pub(crate) mod rollouts;
 pub(super) mod sites;
 
 use http::StatusCode;
-use serde_json::json;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
+use meridian_control_replication::command::Revision;
+use meridian_control_replication::store::ControlStore;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
-use meridian_control_replication::command::Revision;
-use meridian_control_replication::store::ControlStore;
+use serde_json::json;
 
-use crate::api::input::{check_params, query_param};
 use crate::api::consistency::store_error;
+use crate::api::input::{check_params, query_param};
 use crate::api::route::Call;
 use crate::api::site_secrets::SecretsMode;
 use crate::api::{config, siblings};
@@ -77,7 +77,9 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiErr
     } else {
         let mut all = context.store(DataClass::Config).registers("");
         all.retain(|(key, revision)| is_listed(key) && !config::is_secret(key, revision));
-        build_page(all, &after, |key, stored| Register::Single(config::to_view(context, key, stored, secrets)))
+        build_page(all, &after, |key, stored| {
+            Register::Single(config::to_view(context, key, stored, secrets))
+        })
     };
     if only_keys {
         page.keys = Some(page.registers.drain(..).map(|register| register.key()).collect());
@@ -86,11 +88,17 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiErr
 }
 
 /// The registers after the key `after`, until the page is full.
-fn build_page<T>(all: Vec<(String, T)>, after: &str, to_view: impl Fn(&str, &T) -> Register) -> Registers {
-    let is_internal = |key: &str| [PREFIX, DISKS, ROLLOUT_PREFIX].iter().any(|prefix| key.starts_with(prefix));
+fn build_page<T>(
+    all: Vec<(String, T)>,
+    after: &str,
+    to_view: impl Fn(&str, &T) -> Register,
+) -> Registers {
+    let is_internal =
+        |key: &str| [PREFIX, DISKS, ROLLOUT_PREFIX].iter().any(|prefix| key.starts_with(prefix));
     let is_visible = |key: &str| key > after && !is_internal(key);
     let mut rest = all.into_iter().filter(|(key, _)| is_visible(key));
-    let (mut page, mut size) = (Registers::default(), 0);
+    let mut page = Registers::default();
+    let mut size = 0;
     for (key, stored) in &mut rest {
         let register = to_view(&key, &stored);
         size += serde_json::to_string(&register).map_or(0, |text| text.len());

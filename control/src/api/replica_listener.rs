@@ -5,13 +5,13 @@ use std::future::ready;
 use std::sync::Arc;
 
 use http::Request;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::response::ApiResponse;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::listener::api::ApiHandler;
 use meridian_edge_http::listener::connection::Connection;
-use meridian_control_node::response::ApiResponse;
-use meridian_control_wire::problem::ErrorCode;
 
 use crate::api::Api;
 

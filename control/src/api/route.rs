@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request};
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{DataClass, Consistency, Engine};
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::client_body::ClientBody;
+use meridian_config::control::consistency::{Consistency, DataClass, Engine};
 use meridian_control_node::response::ApiResponse;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::client_body::ClientBody;
 
-use crate::api::input;
 use crate::api::consistency::Level;
+use crate::api::input;
 use crate::context::Context;
 
 /// An endpoint and its handler.
@@ -33,7 +33,8 @@ pub(super) struct Route {
 
 pub(super) type Handler = for<'c> fn(Call<'c>) -> HandlerFuture<'c>;
 
-pub(super) type HandlerFuture<'c> = Pin<Box<dyn Future<Output = Result<ApiResponse, ApiError>> + Send + 'c>>;
+pub(super) type HandlerFuture<'c> =
+    Pin<Box<dyn Future<Output = Result<ApiResponse, ApiError>> + Send + 'c>>;
 
 /// A request with its context.
 pub(super) struct Call<'c> {
@@ -107,7 +108,10 @@ impl RouteData {
             Self::Health => DataClass::Health,
             Self::Cp => {
                 let is_cp = |class: &DataClass| classes.engine(*class) == Engine::Cp;
-                [DataClass::Config, DataClass::Health].into_iter().find(is_cp).unwrap_or(DataClass::Purges)
+                [DataClass::Config, DataClass::Health]
+                    .into_iter()
+                    .find(is_cp)
+                    .unwrap_or(DataClass::Purges)
             }
             Self::Conflicts if classes.is_ap_with_cp_purges(DataClass::Config) => DataClass::Config,
             Self::ConfigAndPurges if classes.config == Engine::Cp => DataClass::Config,

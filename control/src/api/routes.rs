@@ -8,29 +8,30 @@ use meridian_control_node::response::{json, text};
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::explain::Explanation;
 use meridian_control_wire::front_tls::LocalHosts;
-use meridian_control_wire::limits::{LimitResponse, LimitReport};
+use meridian_control_wire::limits::{LimitReport, LimitResponse};
 use meridian_control_wire::members::{MemberChange, Members, TransferLeader};
 use meridian_control_wire::observation::Observations;
 use meridian_control_wire::openapi;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::pacelc::ConsistencyCosts;
-use meridian_control_wire::purge::{PurgeHistory, PurgeSpec, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt, PurgeSpec, PurgeView};
 use meridian_control_wire::register::{Conflicts, NewValue, Register, Registers};
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::{SeedOrder, SeedReport, SeedView, SeedWork, Seeds};
 use meridian_control_wire::steering::Steering;
 use meridian_control_wire::{
-    Edges, IntentRequest, Ping, RegionView, Regions, RegistrationResponse, Registration,
+    Edges, IntentRequest, Ping, RegionView, Regions, Registration, RegistrationResponse,
 };
 use serde_json::Value;
 
 use crate::api::admin::{joins, nodes};
 use crate::api::exchange::ExchangeKind;
 use crate::api::registers::{rollouts, sites};
-use crate::api::route::{ServedBy, RouteData, Levels, Route};
+use crate::api::route::{Levels, Route, RouteData, ServedBy};
 use crate::api::{
-    admin, conflicts, edges, exchange, consistency_cost, purges, regions, registers, seeds, status, steer, tls,
+    admin, conflicts, consistency_cost, edges, exchange, purges, regions, registers, seeds, status,
+    steer, tls,
 };
 
 /// The metric label of requests for unknown paths.
@@ -478,7 +479,9 @@ pub(super) static ROUTES: &[Route] = &[
         data: RouteData::Purges,
         served_by: ServedBy::Any,
         levels: Levels::None,
-        handler: |call| Box::pin(ready(Ok(status::get_metrics(call.context, call.request.headers())))),
+        handler: |call| {
+            Box::pin(ready(Ok(status::get_metrics(call.context, call.request.headers()))))
+        },
     },
     Route {
         endpoint: Endpoint::get("/healthz", "Succeeds while the replica runs")

@@ -5,19 +5,21 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
-use meridian_control_wire::endpoint::Parameter;
-use meridian_control_wire::problem::{RuleViolation, ErrorCode};
-use meridian_control_wire::seed::{Timestamp, SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds};
-use meridian_control_replication::command::{Condition, CommandRejection, Revision};
+use meridian_control_replication::command::{CommandRejection, Condition, Revision};
 use meridian_control_replication::store::OperationError;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::endpoint::Parameter;
+use meridian_control_wire::problem::{ErrorCode, RuleViolation};
+use meridian_control_wire::seed::{
+    SeedOrder, SeedReport, SeedState, SeedUrl, SeedView, SeedWork, Seeds, Timestamp,
+};
 
 use crate::api::conditions::idempotency_key;
-use crate::api::edges::authenticate;
-use crate::api::input::{read_json, query_param};
 use crate::api::consistency::store_error;
+use crate::api::edges::authenticate;
+use crate::api::input::{query_param, read_json};
 use crate::api::route::Call;
 use crate::context::Context;
 use crate::seeding::{self, PREFIX, SeedRecord};
@@ -42,23 +44,25 @@ pub(super) async fn create_seed(call: Call<'_>) -> Result<ApiResponse, ApiError>
     }
     let key = idempotency_key(request.headers())?;
     let total = query_param(request.uri().query(), TOTAL.name).transpose()?;
-    let total = total
-        .map(|bytes| bytes.parse())
-        .transpose()
-        .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("{}: {error}", TOTAL.name)))?;
+    let total = total.map(|bytes| bytes.parse()).transpose().map_err(|error| {
+        ApiError::new(ErrorCode::BadRequest, format!("{}: {error}", TOTAL.name))
+    })?;
     let order: SeedOrder = read_json(context, request).await?;
     let id = id_from_key(&key.unwrap_or_else(sys::random_key));
     if let Some(existing) = find_seed(context, &id).await? {
         return replay_response(context, &id, &existing, &order);
     }
     check_seed(context, &order, total.unwrap_or(0))?;
-    let (urls, at) = (order.urls.len(), Timestamp::from_unix(sys::wall()));
+    let urls = order.urls.len();
+    let at = Timestamp::from_unix(sys::wall());
     let record = SeedRecord::Running { order: order.clone(), by: by.clone(), at };
     let change = seeding::build_change(&id, &record, Condition::Absent, &by);
     match context.store(DataClass::Config).change_register(change).await {
         Ok(_) => {}
         Err(OperationError::Rejected(CommandRejection::Conflict { .. })) => {
-            let existing = find_seed(context, &id).await?.ok_or_else(|| store_error(OperationError::Unknown))?;
+            let existing = find_seed(context, &id)
+                .await?
+                .ok_or_else(|| store_error(OperationError::Unknown))?;
             return replay_response(context, &id, &existing, &order);
         }
         Err(error) => return Err(store_error(error)),
@@ -74,7 +78,10 @@ fn id_from_key(key: &[u8; 32]) -> String {
     hex::encode(key.iter().take(16))
 }
 
-async fn find_seed(context: &Context, id: &str) -> Result<Option<std::sync::Arc<Revision>>, ApiError> {
+async fn find_seed(
+    context: &Context,
+    id: &str,
+) -> Result<Option<std::sync::Arc<Revision>>, ApiError> {
     context.store(DataClass::Config).register(&format!("{PREFIX}{id}")).await.map_err(store_error)
 }
 
@@ -85,7 +92,8 @@ fn replay_response(
     existing: &Revision,
     order: &SeedOrder,
 ) -> Result<ApiResponse, ApiError> {
-    let record = SeedRecord::from_revision(existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
+    let record = SeedRecord::from_revision(existing)
+        .ok_or_else(|| store_error(OperationError::Unreadable))?;
     if record.fingerprint() != seeding::fingerprint(order) {
         return Err(store_error(OperationError::Rejected(CommandRejection::Mismatch)));
     }
@@ -122,7 +130,8 @@ fn build_view(context: &Context, id: &str, record: SeedRecord) -> SeedView {
 /// all requests of this seed.
 fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), ApiError> {
     let bad = |detail: String| Err(ApiError::new(ErrorCode::BadRequest, detail));
-    let (urls, max) = (order.urls.len(), context.config.seeds.max_urls.get());
+    let urls = order.urls.len();
+    let max = context.config.seeds.max_urls.get();
     if urls == 0 || u32::try_from(urls).is_ok_and(|urls| urls > max) {
         return bad(format!("{urls} urls: must be 1 to seeds.max_urls = {max}"));
     }
@@ -148,7 +157,8 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
         edges.iter().filter(is_targeted).filter_map(|edge| table.member(edge.name.as_str()));
     let violations: Vec<RuleViolation> = members
         .filter_map(|member| {
-            let capacity = member.capacity(order.pin_until.is_some()).filter(|capacity| *capacity < needed)?;
+            let capacity =
+                member.capacity(order.pin_until.is_some()).filter(|capacity| *capacity < needed)?;
             let verb = if order.pin_until.is_some() { "pin" } else { "store" };
             let rule = format!("can {verb} {capacity} bytes, but the seed needs {needed}");
             let key = member.registration.name.to_string();
@@ -165,7 +175,8 @@ fn check_seed(context: &Context, order: &SeedOrder, total: u64) -> Result<(), Ap
 /// `GET /v1/seeds/{id}`.
 pub(super) async fn get_seed(context: &Context, id: &str) -> Result<ApiResponse, ApiError> {
     let existing = find_seed(context, id).await?.ok_or_else(|| unknown_seed_error(id))?;
-    let record = SeedRecord::from_revision(&existing).ok_or_else(|| store_error(OperationError::Unreadable))?;
+    let record = SeedRecord::from_revision(&existing)
+        .ok_or_else(|| store_error(OperationError::Unreadable))?;
     seeding::sync_scheduler(context);
     Ok(json(StatusCode::OK, &build_view(context, id, record)))
 }
@@ -207,7 +218,9 @@ pub(super) async fn exchange_tasks(call: Call<'_>) -> Result<ApiResponse, ApiErr
     let Call { context, name: id, request, .. } = call;
     let edge = authenticate(context, id, request.headers()).await?;
     let report: SeedReport = read_json(context, request).await?;
-    let (max_attempts, now) = (context.config.seeds.tries.get(), sys::now());
-    let tasks = context.scheduler().exchange_tasks(&edge, &report.results, max_attempts, now, sys::wall());
+    let max_attempts = context.config.seeds.tries.get();
+    let now = sys::now();
+    let tasks =
+        context.scheduler().exchange_tasks(&edge, &report.results, max_attempts, now, sys::wall());
     Ok(json(StatusCode::OK, &SeedWork { tasks }))
 }

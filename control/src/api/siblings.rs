@@ -9,27 +9,29 @@ use std::time::Duration;
 
 use http::header::ETAG;
 use http::{HeaderValue, StatusCode};
-use serde_json::Value;
 use meridian_config::shared::Scope;
 use meridian_config::timestamp;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::tokens::Grant;
-use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData, Position};
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::register::{NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue};
 use meridian_control_replication::ap::draft::WriteCondition;
 use meridian_control_replication::ap::siblings::{Register, Write};
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::ap::vector::{Vector, replica_name};
-use meridian_control_replication::store::{ControlStore, OperationError, LogPosition};
+use meridian_control_replication::store::{ControlStore, LogPosition, OperationError};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition, Position};
+use meridian_control_wire::problem::ErrorCode;
+use meridian_control_wire::register::{
+    NewValue, Register as RegisterView, Sibling, SiblingValues, SingleValue,
+};
+use serde_json::Value;
 
 use crate::api::auth::site_tokens::check_write;
 use crate::api::conditions::{RequestCondition, parse_condition};
 use crate::api::config::check_key;
 use crate::api::config::site_recorder::SiteRecorder;
-use crate::api::input::read_json;
 use crate::api::consistency::{Level, store_error, wait_durable};
+use crate::api::input::read_json;
 use crate::api::route::Call;
 use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
 use crate::context::Context;
@@ -50,7 +52,11 @@ pub(super) struct Precondition {
 }
 
 /// `GET /v1/config/{key}`.
-pub(super) fn get_value(context: &Context, store: &ApStore, key: &str) -> Result<ApiResponse, ApiError> {
+pub(super) fn get_value(
+    context: &Context,
+    store: &ApStore,
+    key: &str,
+) -> Result<ApiResponse, ApiError> {
     check_key(key)?;
     let found = store.log.register(key).filter(|register| register.exists());
     let to_error = || ApiError::new(ErrorCode::NotFound, format!("no configuration key {key}"));
@@ -89,14 +95,16 @@ pub(super) async fn write_register(
     level: Level,
 ) -> Result<Arc<Register>, ApiError> {
     let numbering = store.log.numbering();
-    let RegisterWrite { key, value, precondition: Precondition { demand, observed }, grant } = write;
+    let RegisterWrite { key, value, precondition: Precondition { demand, observed }, grant } =
+        write;
     let recorder = SiteRecorder::begin(context, key).await?;
     match &value {
         Some(new) => check_write(context, &grant, key, &new.value).await?,
         None => grant.check_site(None)?,
     }
     let by = grant.name;
-    let (value, plaintext) = value.map_or((None, None), |value| (Some(value.value), value.plaintext));
+    let (value, plaintext) =
+        value.map_or((None, None), |value| (Some(value.value), value.plaintext));
     let result = match store.write(key, value.clone(), observed.clone(), demand, by.clone()).await {
         Err(OperationError::OlderVersion(_)) if plaintext.is_some() => {
             store.write(key, plaintext, observed, demand, by.clone()).await
@@ -114,11 +122,19 @@ pub(super) async fn write_register(
 }
 
 /// Reads the precondition for a register that may have several values.
-pub(super) fn to_precondition(request_condition: RequestCondition) -> Result<Precondition, ApiError> {
+pub(super) fn to_precondition(
+    request_condition: RequestCondition,
+) -> Result<Precondition, ApiError> {
     match request_condition {
-        RequestCondition::Unconditional => Ok(Precondition { demand: WriteCondition::Any, observed: None }),
-        RequestCondition::Exists => Ok(Precondition { demand: WriteCondition::Exists, observed: None }),
-        RequestCondition::Absent => Ok(Precondition { demand: WriteCondition::Absent, observed: None }),
+        RequestCondition::Unconditional => {
+            Ok(Precondition { demand: WriteCondition::Any, observed: None })
+        }
+        RequestCondition::Exists => {
+            Ok(Precondition { demand: WriteCondition::Exists, observed: None })
+        }
+        RequestCondition::Absent => {
+            Ok(Precondition { demand: WriteCondition::Absent, observed: None })
+        }
         RequestCondition::Tags(tags) => {
             let mut observed: Option<Vector> = None;
             for tag in tags {
@@ -164,8 +180,14 @@ pub(super) fn to_view(
 }
 
 /// The response with [`to_view`] as its body, and the entity tag.
-pub(super) fn build_response(context: &Context, store: &ApStore, key: &str, register: &Register) -> ApiResponse {
-    let mut response = json(StatusCode::OK, &to_view(context, store, key, register, SecretsMode::Redacted));
+pub(super) fn build_response(
+    context: &Context,
+    store: &ApStore,
+    key: &str,
+    register: &Register,
+) -> ApiResponse {
+    let mut response =
+        json(StatusCode::OK, &to_view(context, store, key, register, SecretsMode::Redacted));
     if let Ok(tag) = HeaderValue::try_from(format_etag(register)) {
         response.headers_mut().insert(ETAG, tag);
     }
@@ -180,8 +202,9 @@ pub(super) fn conflict_view(
     register: &Register,
     secrets: SecretsMode,
 ) -> SiblingValues {
-    let for_client =
-        |value: Option<Value>| value.map(|value| site_secrets::client_value(context, key, value, secrets));
+    let for_client = |value: Option<Value>| {
+        value.map(|value| site_secrets::client_value(context, key, value, secrets))
+    };
     let sibling = |write: &Arc<Write>| {
         let sibling = sibling_view(write);
         Sibling { value: for_client(sibling.value), ..sibling }

@@ -7,20 +7,20 @@
 //!   gets the stored value.
 //! - A site is stored with the old names of renamed keys, which all releases read.
 
-use serde_json::{Value, json};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::site_rule::empty_lists::{has_long_form, shorten_unchanged_rules};
 use meridian_config::site_secrets::has_encrypted;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_tls::encrypted_sites::{decrypt_secrets, encrypt_secrets};
 use meridian_control_tls::redacted_sites::{is_redacted, redact, restore};
-use meridian_control_tls::encrypted_sites::{encrypt_secrets, decrypt_secrets};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
+use serde_json::{Value, json};
 
-use crate::api::validation::{check_site, check_value, invalid_site_error};
 use crate::api::consistency::store_error;
+use crate::api::validation::{check_site, check_value, invalid_site_error};
 use crate::context::Context;
 use crate::reencryption::SITE;
 use crate::site_history::revisions::Revisions;
@@ -98,7 +98,12 @@ pub(super) enum SecretsMode {
 }
 
 /// The value of the register `key` as clients see it.
-pub(super) fn client_value(context: &Context, key: &str, mut value: Value, secrets: SecretsMode) -> Value {
+pub(super) fn client_value(
+    context: &Context,
+    key: &str,
+    mut value: Value,
+    secrets: SecretsMode,
+) -> Value {
     if let (Some(site), Some(keyring)) = (key.strip_prefix(HISTORY_PREFIX), &context.keyring) {
         let mut revisions = Revisions::merge([&value]);
         revisions.reencrypt(keyring, site);

@@ -3,12 +3,12 @@
 
 use http::{HeaderMap, Method, Request};
 use meridian_config::shared::Scope;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::{mark_unsampled, tracer};
+use meridian_control_node::trace_context::TRACEPARENT;
 use meridian_control_wire::endpoint::{Access, RouteMatch};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::connection::Connection;
 
 use crate::api::route::Route;
 use crate::context::Context;

@@ -5,15 +5,17 @@ pub(super) mod problems;
 use http::{HeaderMap, StatusCode};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json, text};
 use meridian_control_node::sys::{self, millis};
+use meridian_control_replication::quorum_status::{PeerView, ReplicationView};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::replica_status::{DiskStatus, EdgeCount, JournalStatus, LogPositions, PeerStatus, RegionCount, ReplicaStatus};
+use meridian_control_wire::replica_status::{
+    DiskStatus, EdgeCount, JournalStatus, LogPositions, PeerStatus, RegionCount, ReplicaStatus,
+};
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
-use meridian_control_replication::quorum_status::{ReplicationView, PeerView};
 
 use crate::certificates::status::list_certificates;
 use crate::context::Context;
@@ -27,7 +29,8 @@ pub(super) fn get_status(context: &Context) -> ApiResponse {
     };
     let journal = context.store(DataClass::Purges).state();
     let config = &context.config;
-    let replication = context.replication_view().unwrap_or_else(|| standalone_view(config, journal.last));
+    let replication =
+        context.replication_view().unwrap_or_else(|| standalone_view(config, journal.last));
     let certificates = list_certificates(context);
     let (problems, reported_problems) = problems::list_all(context, &certificates);
     let status = ReplicaStatus {
@@ -101,7 +104,8 @@ fn edge_count(edges: &[EdgeView]) -> EdgeCount {
 }
 
 fn region_count(regions: &[RegionView]) -> RegionCount {
-    let count_in = |state| saturate_u32(regions.iter().filter(|region| region.state == state).count());
+    let count_in =
+        |state| saturate_u32(regions.iter().filter(|region| region.state == state).count());
     RegionCount {
         total: saturate_u32(regions.len()),
         active: count_in(RegionState::Active),

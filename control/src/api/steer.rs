@@ -9,26 +9,27 @@
 
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_steering::client_location::{ParsedLocation, parse_location};
-use meridian_control_steering::nearest_edge::{LocalHealth, EdgeMap};
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
+use meridian_control_replication::store::{Barrier, ReadLevel};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::client_location::{ParsedLocation, parse_location};
+use meridian_control_steering::nearest_edge::{EdgeMap, LocalHealth};
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
-use meridian_control_replication::store::{Barrier, ReadLevel};
 
 use crate::api::admin::nodes::list_edges;
+use crate::api::consistency::{LEVEL_HEADER, Level, empty_barrier, local_barrier, store_error};
 use crate::api::input::query_param;
-use crate::api::consistency::{LEVEL_HEADER, Level, empty_barrier, store_error, local_barrier};
 use crate::api::route::Call;
 use crate::context::Context;
 
 /// Responds with the requested consistency, and reports the actual one.
 pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, started_at, .. } = call;
-    let (store, headers) = (context.store(DataClass::Health), request.headers());
+    let store = context.store(DataClass::Health);
+    let headers = request.headers();
     let level = match store.mode() {
         Mode::Cp if !headers.contains_key("consistency") => Level::Read(ReadLevel::Local),
         mode => Level::for_read(headers, mode)?,
@@ -44,9 +45,12 @@ pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError
             Ok(local_barrier(store))
         }
     };
-    let header =
-        |barrier: &Barrier| level.header_value(barrier, sys::now().saturating_duration_since(started_at));
-    let barrier = barrier.map_err(|error| store_error(error).with_header(LEVEL_HEADER, header(&empty_barrier(store))))?;
+    let header = |barrier: &Barrier| {
+        level.header_value(barrier, sys::now().saturating_duration_since(started_at))
+    };
+    let barrier = barrier.map_err(|error| {
+        store_error(error).with_header(LEVEL_HEADER, header(&empty_barrier(store)))
+    })?;
     let mut response = rank_edges(context, request.uri().query())?;
     response.headers_mut().insert(LEVEL_HEADER, header(&barrier));
     Ok(response)

@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 
 use http::header::{ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, StatusCode};
-use serde_json::Value;
-use sha2::{Digest, Sha256};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::hex;
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_node::response::{ApiResponse, from_bytes, empty, json};
+use meridian_control_node::response::{ApiResponse, empty, from_bytes, json};
 use meridian_control_node::tokens::parse_bearer;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, is_for_edges};
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::problem::ErrorCode;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::api::config::is_secret;
 use crate::api::route::Call;
@@ -40,7 +40,8 @@ pub(super) fn get_certificates(call: Call<'_>) -> Result<ApiResponse, ApiError> 
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
     let store = context.store(DataClass::Config);
-    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
+    let sites = store.registers("site/");
+    let tls = store.registers(TLS_PREFIX);
     let etag = compute_etag(&sites, &tls);
     let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
         empty(StatusCode::NOT_MODIFIED)
@@ -66,7 +67,8 @@ pub(super) fn get_local_hosts(context: &Context) -> ApiResponse {
 /// The hosts of sites with `certificate = "local"`.
 fn list_local_hosts(sites: &[(String, Option<Value>)]) -> Vec<String> {
     let sites = sites.iter().filter(|(key, _)| key.starts_with("site/"));
-    let local = sites.filter_map(|(_, site)| site.as_ref().filter(|site| has_certificate_source(site, "local")));
+    let local = sites
+        .filter_map(|(_, site)| site.as_ref().filter(|site| has_certificate_source(site, "local")));
     let hosts = local.filter_map(|site| site.get("hosts")?.as_array()).flatten();
     hosts.filter_map(Value::as_str).map(str::to_ascii_lowercase).collect()
 }
@@ -88,9 +90,9 @@ fn compute_etag(sites: &Registers, tls: &Registers) -> HeaderValue {
 }
 
 fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
-    let acme_sites = sites
-        .iter()
-        .filter(|(_, site)| site.value.as_ref().is_some_and(|site| has_certificate_source(site, "acme")));
+    let acme_sites = sites.iter().filter(|(_, site)| {
+        site.value.as_ref().is_some_and(|site| has_certificate_source(site, "acme"))
+    });
     let acme_sites: BTreeSet<&str> =
         acme_sites.filter_map(|(key, _)| key.strip_prefix("site/")).collect();
     let encrypted = tls.iter().filter(|(key, revision)| {
@@ -105,10 +107,10 @@ fn build_front_tls(sites: &Registers, tls: &Registers) -> FrontTls {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use meridian_control_replication::command::Revision;
+    use serde_json::json;
 
-    use super::{Registers, Value, list_local_hosts, compute_etag, build_front_tls};
+    use super::{Registers, Value, build_front_tls, compute_etag, list_local_hosts};
 
     fn registers(of: &[(&str, Value)]) -> Registers {
         let revision = |value: &Value| Revision { value: Some(value.clone()), seq: 7 };
@@ -138,7 +140,11 @@ mod tests {
                 .map(|(key, value)| (key, value))
                 .collect::<Vec<_>>()
         );
-        assert_ne!(compute_etag(&sites, &tls), compute_etag(&sites, &tls[..4].to_vec()), "a proof is gone");
+        assert_ne!(
+            compute_etag(&sites, &tls),
+            compute_etag(&sites, &tls[..4].to_vec()),
+            "a proof is gone"
+        );
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Validates the values of registers.
 
-use serde_json::Value;
-use sha2::{Digest, Sha256};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::site_from_json;
@@ -9,7 +7,9 @@ use meridian_config::renamed::to_stored_site;
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_wire::problem::{RuleViolation, ErrorCode};
+use meridian_control_wire::problem::{ErrorCode, RuleViolation};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::api::consistency::store_error;
 use crate::context::Context;

@@ -47,7 +47,8 @@ impl AccountBinding {
             .map_err(|_rejected| Error::KeyRejected)?;
         let urls: Value = read_json(send(http, Method::GET, directory, Vec::new()).await?).await?;
         let find_url = |name| urls.get(name).and_then(Value::as_str).ok_or("invalid directory");
-        let (nonce_url, url) = (find_url("newNonce")?, find_url("newAccount")?);
+        let nonce_url = find_url("newNonce")?;
+        let url = find_url("newAccount")?;
         let jwk = encode_jwk(&key)?;
         let header = json!({"alg": "HS256", "kid": self.key_id, "url": url});
         let binding = sign_jws(&header, &jwk, |input| Ok(hmac::sign(&self.key, input)))?;

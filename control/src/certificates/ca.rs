@@ -12,13 +12,13 @@ use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
     HttpClient, Identifier, Key, NewOrder, Order, OrderStatus, Problem,
 };
+use meridian_config::control::acme::{self, Acme, AcmeDns};
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::error::NodeError;
+use meridian_control_replication::error::RunError;
+use meridian_control_tls::authority::create_csr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-use meridian_config::control::acme::{self, Acme, AcmeDns};
-use meridian_control_node::error::NodeError;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_tls::authority::create_csr;
-use meridian_control_replication::error::RunError;
 
 use crate::certificates::binding::{AccountBinding, read_hmac_key};
 use crate::certificates::records::Seconds;
@@ -85,7 +85,8 @@ impl AcmeError {
         if let Error::Other(other) = error
             && let Some(throttled) = other.downcast_ref::<Throttled>()
         {
-            let cause = throttled.problem.as_ref().map_or_else(|| throttled.to_string(), describe_problem);
+            let cause =
+                throttled.problem.as_ref().map_or_else(|| throttled.to_string(), describe_problem);
             let message = format!("the CA postpones {action}: {cause}");
             return Self {
                 retry_after: Some(throttled.retry_after.as_secs()),
@@ -97,8 +98,12 @@ impl AcmeError {
                 let message = format!("the CA refuses {action}: {}", describe_problem(problem));
                 // `orderNotReady`: another leader has finalized the order, and its certificate can
                 // be downloaded.
-                let transient_types = ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
-                Self { is_fatal: !transient_types.contains(&problem_type(problem)), ..Self::transient(message) }
+                let transient_types =
+                    ["rateLimited", "serverInternal", "badNonce", "orderNotReady"];
+                Self {
+                    is_fatal: !transient_types.contains(&problem_type(problem)),
+                    ..Self::transient(message)
+                }
             }
             other => Self::transient(format!("{action} failed and will be retried: {other}")),
         }
@@ -172,9 +177,13 @@ impl Ca {
         let transport = Transport::new(acme.roots.as_deref())
             .map_err(|error| RunError::AcmeRoots { reason: error.to_string() })?;
         let binding = acme.external_account.as_ref().map(|account| {
-            let (key, file) =
-                ("acme.external_account.hmac_key_file", account.hmac_key_file.clone());
-            let read = read_hmac_key(&file).map_err(|message| NodeError::Secret { key, file, why: message });
+            let key = "acme.external_account.hmac_key_file";
+            let file = account.hmac_key_file.clone();
+            let read = read_hmac_key(&file).map_err(|message| NodeError::Secret {
+                key,
+                file,
+                why: message,
+            });
             read.map(|key| AccountBinding { key_id: account.key_id.clone(), key })
         });
         Ok(Self {
@@ -194,9 +203,14 @@ impl Ca {
     }
 
     /// Returns the account of `key` at the CA `directory`, and creates it if it does not exist.
-    pub(crate) async fn get_account(&self, directory: &str, key: &str) -> Result<Account, AcmeError> {
+    pub(crate) async fn get_account(
+        &self,
+        directory: &str,
+        key: &str,
+    ) -> Result<Account, AcmeError> {
         let action = format!("the account at {directory}");
-        let to_error = |error| AcmeError { is_fatal: false, ..AcmeError::from_client(&action, &error) };
+        let to_error =
+            |error| AcmeError { is_fatal: false, ..AcmeError::from_client(&action, &error) };
         let der = PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_may_leak_key| AcmeError::transient("the key in tls/account is damaged"))?;
         let account = match self.open_account(directory, &der).await {
@@ -204,7 +218,8 @@ impl Ca {
             Err(Error::Api(problem))
                 if self.binding.is_some() && problem_type(&problem) == "unauthorized" =>
             {
-                let message = format!("the CA refuses {action}: check acme.external_account; {problem}");
+                let message =
+                    format!("the CA refuses {action}: check acme.external_account; {problem}");
                 return Err(AcmeError::transient(message));
             }
             account => account.map_err(to_error)?,
@@ -234,11 +249,12 @@ impl Ca {
         };
         match builder().from_key(key()?, directory.to_owned()).await {
             Err(Error::Api(problem))
-                if ["accountDoesNotExist", "externalAccountRequired"].contains(&problem_type(&problem)) => {
-            }
+                if ["accountDoesNotExist", "externalAccountRequired"]
+                    .contains(&problem_type(&problem)) => {}
             found => return Ok(found?.0),
         }
-        let (http, contact) = (http(), self.contact.as_deref());
+        let http = http();
+        let contact = self.contact.as_deref();
         binding.register(&*http, directory, der.secret_pkcs8_der(), contact).await?;
         Ok(builder().from_key(key()?, directory.to_owned()).await?.0)
     }
@@ -288,11 +304,14 @@ impl Ca {
             Ok((info, retry_after)) => {
                 let window = info.suggested_window;
                 let to_seconds = |time: i64| Seconds::try_from(time).unwrap_or(0);
-                let (start, end) = (window.start.unix_timestamp(), window.end.unix_timestamp());
+                let start = window.start.unix_timestamp();
+                let end = window.end.unix_timestamp();
                 Ok(Some((to_seconds(start), to_seconds(end), retry_after.as_secs())))
             }
             Err(Error::Unsupported(_)) => Ok(None),
-            Err(error) => Err(AcmeError::from_client("the request for renewal information", &error)),
+            Err(error) => {
+                Err(AcmeError::from_client("the request for renewal information", &error))
+            }
         }
     }
 }
@@ -305,8 +324,8 @@ pub(crate) async fn pending_challenges(
     let mut pending = Vec::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
-        let mut authorization =
-            authorization.map_err(|error| AcmeError::from_client("the request for challenges", &error))?;
+        let mut authorization = authorization
+            .map_err(|error| AcmeError::from_client("the request for challenges", &error))?;
         if authorization.status != AuthorizationStatus::Pending {
             continue; // the CA caches valid authorizations for a while
         }
@@ -336,11 +355,15 @@ pub(crate) async fn pending_challenges(
 }
 
 /// Requests the validation of all pending challenges.
-async fn request_validation(order: &mut Order, validation: Validation<'_>) -> Result<(), AcmeError> {
+async fn request_validation(
+    order: &mut Order,
+    validation: Validation<'_>,
+) -> Result<(), AcmeError> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization
-            .map_err(|error| AcmeError::from_client("the request to validate a challenge", &error))?;
+        let mut authorization = authorization.map_err(|error| {
+            AcmeError::from_client("the request to validate a challenge", &error)
+        })?;
         if authorization.status != AuthorizationStatus::Pending {
             continue;
         }
@@ -414,10 +437,13 @@ async fn describe_invalid_order(order: &mut Order, validation: Validation<'_>) -
         let failed = authorization.challenges.iter().find_map(|item| item.error.as_ref());
         if let Some(problem) = failed {
             let host = authorization.identifier().to_string();
-            let is_lookup = ["dns", "unauthorized", "incorrectResponse"].contains(&problem_type(problem));
+            let is_lookup =
+                ["dns", "unauthorized", "incorrectResponse"].contains(&problem_type(problem));
             let advice = validation.format_advice(&host).filter(|_| is_lookup);
-            let message =
-                advice.map_or_else(|| describe_problem(problem), |advice| format_problem(&advice, problem));
+            let message = advice.map_or_else(
+                || describe_problem(problem),
+                |advice| format_problem(&advice, problem),
+            );
             reasons.push(format!("{host}: {message}"));
         }
     }
@@ -445,7 +471,7 @@ mod tests {
     use instant_acme::Problem;
     use serde_json::json;
 
-    use super::{Error, AcmeError};
+    use super::{AcmeError, Error};
 
     fn trouble(kind: &str) -> AcmeError {
         let problem = json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": "D",

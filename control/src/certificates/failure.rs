@@ -2,7 +2,7 @@
 
 use crate::certificates::ca::AcmeError;
 use crate::certificates::plan::{backoff, clamp_retry_after};
-use crate::certificates::records::{OrderFailure, Order, RejectedHosts, Seconds, SiteState};
+use crate::certificates::records::{Order, OrderFailure, RejectedHosts, Seconds, SiteState};
 
 /// Consecutive failures after which an open order is abandoned: some CAs do not report clearly that
 /// they have deleted it.
@@ -11,13 +11,19 @@ const MAX_FAILURES: u32 = 5;
 const MAX_REASON_LEN: usize = 2_000;
 
 /// The order of the site `name` after `error`.
-pub(crate) fn record_failure(name: &str, site: SiteState, error: &AcmeError, now: Seconds) -> Order {
+pub(crate) fn record_failure(
+    name: &str,
+    site: SiteState,
+    error: &AcmeError,
+    now: Seconds,
+) -> Order {
     let why = sanitize_reason(&error.message);
     if can_drop_rejected(&site, &error.rejected, now) {
         tracing::warn!(site = name, why, "the CA rejects some hosts; ordering without them");
         let names = [site.rejected.as_slice(), &error.rejected].concat();
         let rejected = Some(RejectedHosts { names, directory: site.directory, at: now, why });
-        let (open, failure) = (None, None);
+        let open = None;
+        let failure = None;
         return Order { open, failure, failures: 0, not_before: 0, rejected, ..site.order };
     }
     // A busy CA is not the order's fault, so it does not increase the backoff.

@@ -12,18 +12,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::control::acme::Challenge;
+use meridian_control_node::sys;
+use meridian_control_replication::command::{
+    CommandRejection, Condition, RegisterChange, Revision,
+};
+use meridian_control_replication::store::{OperationError, StoreFuture};
+use meridian_control_tls::site_tls::{StandaloneEdge, is_for_edges};
+use meridian_control_tls::ticket_key_store::write_secret;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use meridian_config::control::acme::Challenge;
-use meridian_control_node::sys;
-use meridian_control_tls::ticket_key_store::write_secret;
-use meridian_control_tls::site_tls::{StandaloneEdge, is_for_edges};
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use meridian_control_replication::store::{OperationError, StoreFuture};
 
-use crate::certificates::store::{BoolFuture, AcmeStore, WaitFuture};
 use crate::certificates::records::{Registers, Seconds, describe_site};
+use crate::certificates::store::{AcmeStore, BoolFuture, WaitFuture};
 
 /// The file in `acme.state`.
 pub(super) const FILE_NAME: &str = "certificates.json";
@@ -46,14 +48,19 @@ impl StateFile {
     pub(super) fn read(state: &Path) -> io::Result<Self> {
         let to_error = |reason| io::Error::other(format!("cannot read {FILE_NAME}: {reason}"));
         let stored: Self = match fs::read(state.join(FILE_NAME)) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| to_error(error.to_string()))?,
+            Ok(text) => {
+                serde_json::from_slice(&text).map_err(|error| to_error(error.to_string()))?
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Self { version: VERSION, registers: BTreeMap::new() }
             }
             Err(error) => return Err(to_error(error.to_string())),
         };
         if stored.version != VERSION {
-            return Err(to_error(format!("a newer Meridian wrote it in format {}", stored.version)));
+            return Err(to_error(format!(
+                "a newer Meridian wrote it in format {}",
+                stored.version
+            )));
         }
         Ok(stored)
     }
@@ -61,7 +68,8 @@ impl StateFile {
     /// Gives `edge` the certificates, challenge responses and ticket secrets. Blocks.
     pub(super) fn publish(&self, edge: &dyn StandaloneEdge) {
         let registers = self.registers.iter().filter(|(key, _)| is_for_edges(key));
-        let values = registers.filter_map(|(key, entry)| Some((key.as_str(), entry.value.as_ref()?)));
+        let values =
+            registers.filter_map(|(key, entry)| Some((key.as_str(), entry.value.as_ref()?)));
         edge.replace_secrets(&values.collect());
     }
 }
@@ -83,7 +91,12 @@ pub(super) struct FileStore {
 
 impl FileStore {
     /// `stored` must have been read after `lock` was taken.
-    pub(super) fn new(state: &Path, lock: File, stored: StateFile, edge: Arc<dyn StandaloneEdge>) -> Self {
+    pub(super) fn new(
+        state: &Path,
+        lock: File,
+        stored: StateFile,
+        edge: Arc<dyn StandaloneEdge>,
+    ) -> Self {
         let last_seq = stored.registers.values().map(|entry| entry.seq).max().unwrap_or_default();
         Self {
             file: state.join(FILE_NAME),
@@ -149,7 +162,8 @@ impl AcmeStore for Arc<FileStore> {
     }
 
     fn registers(&self, prefix: &str) -> Registers {
-        let (sites, stored) = (self.sites.lock(), self.stored.lock());
+        let sites = self.sites.lock();
+        let stored = self.stored.lock();
         let all = sites.iter().map(|(key, entry)| (key, entry)).chain(&stored.registers);
         let found = all.filter(|(key, _)| key.starts_with(prefix));
         found.map(|(key, entry)| (key.clone(), Arc::clone(entry))).collect()

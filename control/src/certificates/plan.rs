@@ -77,7 +77,8 @@ fn next_for_names(site: &SiteState, other_issuances: &[Seconds], now: Seconds) -
     }
     // Changed names or another CA justify an early retry, but a script that keeps changing them
     // must not flood the CA.
-    let after_failure = order.failure.as_ref().map_or(0, |failure| failure.at.saturating_add(MINUTE));
+    let after_failure =
+        order.failure.as_ref().map_or(0, |failure| failure.at.saturating_add(MINUTE));
     let retry = if is_same { not_before } else { plausible_deadline(after_failure, now) };
     let start_at = renewal_time(site).max(retry).max(rate_limit_end(site, other_issuances, now));
     if start_at <= now {
@@ -120,7 +121,11 @@ fn rate_limit_end(site: &SiteState, other_issuances: &[Seconds], now: Seconds) -
     let issued = site.order.issued.iter();
     let duplicates = issued.clone().filter(|entry| entry.names == names).map(|entry| entry.at);
     let duplicates = duplicates.chain(other_issuances.iter().copied()).collect();
-    next_free_slot(duplicates, MAX_DUPLICATES, now).max(next_free_slot(issued.map(|entry| entry.at).collect(), MAX_PER_SITE, now))
+    next_free_slot(duplicates, MAX_DUPLICATES, now).max(next_free_slot(
+        issued.map(|entry| entry.at).collect(),
+        MAX_PER_SITE,
+        now,
+    ))
 }
 
 /// The earliest time at which fewer than `max` of `times` are within the last week.
@@ -173,7 +178,7 @@ mod tests {
     use meridian_control_tls::site_tls::{PrivateKeyPem, SiteCertificate};
 
     use super::*;
-    use crate::certificates::records::{OrderFailure, Issuance, OpenOrder, RenewalWindow};
+    use crate::certificates::records::{Issuance, OpenOrder, OrderFailure, RenewalWindow};
 
     /// A Tuesday, when the certificate of these tests was issued.
     const NOW: Seconds = 1_800_000_000;
@@ -307,8 +312,10 @@ mod tests {
 
     #[test]
     fn a_name_that_is_missing_is_ordered_at_once() {
-        let more =
-            SiteState { names: names(&["a.example", "c.example"]), ..site(settled(), certificate(90)) };
+        let more = SiteState {
+            names: names(&["a.example", "c.example"]),
+            ..site(settled(), certificate(90))
+        };
         assert_eq!(next_step(&more, &[], NOW), Step::StartOrder);
         let fewer = SiteState { names: names(&["b.example"]), ..site(settled(), certificate(90)) };
         assert_eq!(next_step(&fewer, &[], NOW), Step::Wait(NOW + 60 * DAY));
@@ -364,7 +371,11 @@ mod tests {
         assert_eq!(next_step(&gone(None), &[], NOW), Step::UpdateUnwanted);
         assert_eq!(next_step(&gone(Some(NOW)), &[], NOW), Step::Wait(NOW + WEEK));
         assert_eq!(next_step(&gone(Some(NOW)), &[], NOW + WEEK), Step::Delete);
-        assert_eq!(next_step(&gone(Some(NOW + DAY)), &[], NOW), Step::UpdateUnwanted, "a clock was ahead");
+        assert_eq!(
+            next_step(&gone(Some(NOW + DAY)), &[], NOW),
+            Step::UpdateUnwanted,
+            "a clock was ahead"
+        );
         assert_eq!(next_step(&since(Some(NOW)), &[], NOW), Step::UpdateUnwanted, "it is back");
         assert_eq!(next_step(&SiteState::default(), &[], NOW), Step::Wait(Seconds::MAX));
     }

@@ -15,18 +15,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use meridian_config::control::acme::{Challenge, SHORT_LIVED};
 use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_encrypted;
-use meridian_control_tls::error::EncryptionError;
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{CERT_PREFIX, PrivateKeyPem, SiteCertificate, is_for_edges};
 use meridian_control_replication::command::Revision;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::site_tls::{CERT_PREFIX, PrivateKeyPem, SiteCertificate, is_for_edges};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::certificates::validation::{is_covered_by, strip_wildcard};
 
@@ -183,7 +183,8 @@ impl SiteState {
 
     /// Leaves out the names that the CA has rejected, and those above the limit of `profile`.
     fn select_names(&mut self, profile: &str) {
-        let rejected = self.order.rejected.as_ref().filter(|record| record.directory == self.directory);
+        let rejected =
+            self.order.rejected.as_ref().filter(|record| record.directory == self.directory);
         if let Some(rejected) = rejected {
             self.rejected =
                 self.names.extract_if(.., |name| rejected.names.contains(name)).collect();
@@ -251,7 +252,11 @@ pub(crate) fn decrypt_record<T: DeserializeOwned>(
 }
 
 /// Serializes and encrypts a value for the register `key`.
-pub(crate) fn encrypt_record(keyring: &Keyring, key: &str, value: &impl Serialize) -> Result<Value, EncryptionError> {
+pub(crate) fn encrypt_record(
+    keyring: &Keyring,
+    key: &str,
+    value: &impl Serialize,
+) -> Result<Value, EncryptionError> {
     let plaintext = serde_json::to_vec(value).expect("cannot fail: keys are strings");
     Ok(Value::String(keyring.encrypt(key, &plaintext)?))
 }
@@ -334,7 +339,8 @@ pub(crate) fn read_sites(
         };
         let (names, excluded) = partition_hosts(value, profile);
         if !names.is_empty() || !excluded.is_empty() {
-            let (directory, challenge) = (directory.to_owned(), select_challenge(value));
+            let directory = directory.to_owned();
+            let challenge = select_challenge(value);
             let site = SiteState { names, challenge, excluded, directory, ..SiteState::default() };
             all.insert(name.to_owned(), Ok(site));
         }
@@ -346,13 +352,15 @@ pub(crate) fn read_sites(
         };
         let (name, site) = if let Some(name) = key.strip_prefix(ORDER) {
             let site = take_site(name, &mut all).and_then(|site| {
-                let (order, order_revision) = (decrypt_record(keyring, key, revision)?, Some(revision.seq));
+                let order = decrypt_record(keyring, key, revision)?;
+                let order_revision = Some(revision.seq);
                 Ok(SiteState { order, order_revision, ..site })
             });
             (name, site)
         } else if let Some(name) = key.strip_prefix(CERT_PREFIX) {
             let site = take_site(name, &mut all).and_then(|site| {
-                let (certificate, seq) = (Some(decrypt_record(keyring, key, revision)?), Some(revision.seq));
+                let certificate = Some(decrypt_record(keyring, key, revision)?);
+                let seq = Some(revision.seq);
                 Ok(SiteState { certificate, cert_revision: seq, ..site })
             });
             (name, site)

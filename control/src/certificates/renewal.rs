@@ -20,26 +20,34 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use instant_acme::{Account as Client, CertificateIdentifier};
+use meridian_config::site_secrets::is_encrypted;
+use meridian_config::timestamp;
+use meridian_control_node::sys;
+use meridian_control_replication::command::{CommandRejection, Condition, RegisterChange};
+use meridian_control_replication::store::OperationError;
+use meridian_control_tls::authority::new_key;
+use meridian_control_tls::certificate::Certificate;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::error::{EncryptionError, TlsError};
+use meridian_control_tls::site_tls::{
+    AcmeChallenge, CERT_PREFIX, CHALLENGE_PREFIX, PrivateKeyPem, SiteCertificate, TICKETS_KEY,
+    TLS_PREFIX, TicketSecrets,
+};
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::task::JoinSet;
-use meridian_config::site_secrets::is_encrypted;
-use meridian_config::timestamp;
-use meridian_control_node::sys;
-use meridian_control_tls::authority::new_key;
-use meridian_control_tls::certificate::Certificate;
-use meridian_control_tls::error::{EncryptionError, TlsError};
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, PrivateKeyPem, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets};
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection};
-use meridian_control_replication::store::OperationError;
 
-use crate::certificates::store::AcmeStore;
-use crate::certificates::ca::{Ca, PendingChallenge, AcmeError, complete_order};
+use crate::certificates::ca::{AcmeError, Ca, PendingChallenge, complete_order};
 use crate::certificates::failure::record_failure;
-use crate::certificates::plan::{MAX_PER_SITE, Step, WEEK, random_time, next_step, next_window_poll};
-use crate::certificates::records::{ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, Seconds, SiteState, RecordError, RenewalWindow, directory_in_use, hash_names, decrypt_record, read_sites, encrypt_record};
+use crate::certificates::plan::{
+    MAX_PER_SITE, Step, WEEK, next_step, next_window_poll, random_time,
+};
+use crate::certificates::records::{
+    ACCOUNT, Account, Issuance, ORDER, OpenOrder, Order, RecordError, RenewalWindow, Seconds,
+    SiteState, decrypt_record, directory_in_use, encrypt_record, hash_names, read_sites,
+};
+use crate::certificates::store::AcmeStore;
 use crate::certificates::ticket_secrets;
 
 /// Max wait for edges to receive a challenge response before validation is requested.
@@ -98,12 +106,21 @@ pub(crate) enum StepError {
 impl StepError {
     /// Whether another replica wrote first, or became the leader.
     fn is_conflict(&self) -> bool {
-        matches!(self, Self::Store(OperationError::Rejected(CommandRejection::Conflict { .. }) | OperationError::NotLeader))
+        matches!(
+            self,
+            Self::Store(
+                OperationError::Rejected(CommandRejection::Conflict { .. })
+                    | OperationError::NotLeader
+            )
+        )
     }
 
     /// Whether writes will succeed again as soon as the replicas have a leader.
     fn is_transient(&self) -> bool {
-        matches!(self, Self::Store(OperationError::NoQuorum | OperationError::Unknown | OperationError::Busy))
+        matches!(
+            self,
+            Self::Store(OperationError::NoQuorum | OperationError::Unknown | OperationError::Busy)
+        )
     }
 }
 
@@ -118,7 +135,8 @@ impl<B: AcmeStore> Renewer<B> {
     /// Cancel safe: the progress of each order is stored in registers.
     pub(crate) async fn run(self: &Arc<Self>) {
         let mut last = self.store.watch_log();
-        let (mut due, mut processed) = (0, None);
+        let mut due = 0;
+        let mut processed = None;
         loop {
             last.mark_unchanged();
             if !self.store.is_leader() {
@@ -126,7 +144,8 @@ impl<B: AcmeStore> Renewer<B> {
                 self.store.sleep(FOLLOWER_SLEEP).await;
                 continue;
             }
-            let (version, now) = (self.state_version(), self.store.now());
+            let version = self.state_version();
+            let now = self.store.now();
             // No pass plans further ahead than that, unless the clock has gone back since.
             let is_due = due <= now || due > now + CHECK_INTERVAL;
             if processed != Some(version) || is_due {
@@ -154,7 +173,8 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// All sites that need or have a certificate from a CA.
     fn load_sites(&self) -> BTreeMap<String, Result<SiteState, RecordError>> {
-        let (sites, tls) = (self.store.registers("site/"), self.store.registers(TLS_PREFIX));
+        let sites = self.store.registers("site/");
+        let tls = self.store.registers(TLS_PREFIX);
         read_sites(&self.keyring, &self.directory.load(), &self.ca.profile, &sites, &tls)
     }
 
@@ -190,7 +210,8 @@ impl<B: AcmeStore> Renewer<B> {
         self.choose_ca().await;
         let now = self.store.now();
         let mut due = now + CHECK_INTERVAL;
-        let (sites, mut ready) = (self.load_sites(), Vec::new());
+        let sites = self.load_sites();
+        let mut ready = Vec::new();
         let issued = issued_by_names(&sites);
         for (name, site) in &sites {
             let site = match site {
@@ -271,7 +292,9 @@ impl<B: AcmeStore> Renewer<B> {
                 self.put_order(name, &order, site.order_revision).await.map(drop)
             }
             Step::Delete => {
-                for (key, revision) in [(CERT_PREFIX, site.cert_revision), (ORDER, site.order_revision)] {
+                for (key, revision) in
+                    [(CERT_PREFIX, site.cert_revision), (ORDER, site.order_revision)]
+                {
                     if revision.is_some() {
                         self.put_encrypted::<()>(&format!("{key}{name}"), None, revision).await?;
                     }
@@ -283,10 +306,12 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// Stores the key of a new order.
     async fn start_order(&self, name: &str, site: SiteState) -> Result<(), StepError> {
-        let (key, directory) = (PrivateKeyPem(new_key()?.serialize_pem()), self.directory.load());
+        let key = PrivateKeyPem(new_key()?.serialize_pem());
+        let directory = self.directory.load();
         let open = Some(OpenOrder { key, url: None, directory: Some(directory.to_string()) });
         let failures = if site.matches_last_order() { site.order.failures } else { 0 };
-        let (is_dns, names) = (site.selects_dns(), site.names);
+        let is_dns = site.selects_dns();
+        let names = site.names;
         let order = Order { names, is_dns, open, failures, not_before: 0, ..site.order };
         self.put_order(name, &order, site.order_revision).await.map(drop)
     }
@@ -304,7 +329,10 @@ impl<B: AcmeStore> Renewer<B> {
                 // Check for a quorum first: without one, the URL could not be stored, and each
                 // retry would create another order.
                 let revision = self.put_order(name, &site.order, site.order_revision).await?;
-                let url = self.ca.create_order(&client, &site.names, replaced_certificate_id(site)).await?;
+                let url = self
+                    .ca
+                    .create_order(&client, &site.names, replaced_certificate_id(site))
+                    .await?;
                 let open = Some(OpenOrder { url: Some(url.clone()), ..open.clone() });
                 let order = Order { open, ..site.order.clone() };
                 self.put_order_retrying(name, &order, Some(revision)).await?;
@@ -313,17 +341,23 @@ impl<B: AcmeStore> Renewer<B> {
         };
         let publish = |challenges| self.publish_challenges(name, challenges);
         let sleep = |duration| self.store.sleep(duration);
-        Ok(complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep).await?)
+        Ok(complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep)
+            .await?)
     }
 
     /// Publishes the challenge responses to edges and front doors.
-    async fn publish_challenges(&self, site: &str, challenges: Vec<PendingChallenge>) -> Result<(), AcmeError> {
+    async fn publish_challenges(
+        &self,
+        site: &str,
+        challenges: Vec<PendingChallenge>,
+    ) -> Result<(), AcmeError> {
         let mut last = None;
         let is_alpn = challenges.iter().any(|challenge| challenge.host.is_some());
         let is_dns = challenges.iter().any(|challenge| challenge.txt_name.is_some());
         for PendingChallenge { token, key_authorization, host, txt_name } in challenges {
             let key = format!("{CHALLENGE_PREFIX}{token}");
-            let proof = AcmeChallenge { site: site.to_owned(), answer: key_authorization, host, txt_name };
+            let proof =
+                AcmeChallenge { site: site.to_owned(), answer: key_authorization, host, txt_name };
             let stored = async {
                 let value = Some(encrypt_record(&self.keyring, &key, &proof)?);
                 self.write_register(&key, value, Condition::Any).await
@@ -343,7 +377,12 @@ impl<B: AcmeStore> Renewer<B> {
     }
 
     /// Stores a new certificate, which distributes it to the edges.
-    async fn store_certificate(&self, name: &str, site: SiteState, chain: String) -> Result<(), StepError> {
+    async fn store_certificate(
+        &self,
+        name: &str,
+        site: SiteState,
+        chain: String,
+    ) -> Result<(), StepError> {
         let Some(OpenOrder { key, .. }) = site.order.open else { return Ok(()) };
         let certificate = match parse_certificate(chain, key, &self.directory.load()) {
             Ok(certificate) => certificate,
@@ -405,14 +444,19 @@ impl<B: AcmeStore> Renewer<B> {
             Ok(Some((start, end, interval))) => {
                 next_poll = Some(interval);
                 let matching = order.window.take();
-                let matching = matching.filter(|old| (&old.of, old.start, old.end) == (&id, start, end));
+                let matching =
+                    matching.filter(|old| (&old.of, old.start, old.end) == (&id, start, end));
                 let at = random_time(start, end, sys::random_u64());
                 order.window = Some(matching.unwrap_or(RenewalWindow { of: id, start, end, at }));
             }
             Err(AcmeError { message, retry_after, .. }) => {
                 next_poll = retry_after;
                 self.cached_client().take();
-                tracing::warn!(site = name, why = message, "the CA provides no renewal information");
+                tracing::warn!(
+                    site = name,
+                    why = message,
+                    "the CA provides no renewal information"
+                );
             }
         }
         order.ask_window = next_window_poll(now, next_poll);
@@ -427,7 +471,8 @@ impl<B: AcmeStore> Renewer<B> {
         }
         let stored = self.store.registers(ACCOUNT).into_iter().find(|(key, _)| key == ACCOUNT);
         let seq = stored.as_ref().map(|(_, revision)| revision.seq);
-        let stored = stored.map(|(key, revision)| decrypt_record::<Account>(&self.keyring, &key, &revision));
+        let stored =
+            stored.map(|(key, revision)| decrypt_record::<Account>(&self.keyring, &key, &revision));
         let directory = self.directory.load_full();
         let account = match stored.transpose()?.filter(|record| record.directory == *directory) {
             Some(account) => account,
@@ -468,7 +513,9 @@ impl<B: AcmeStore> Renewer<B> {
                     self.put_encrypted::<()>(&key, None, seq).await?;
                 }
             } else if !self.keyring.uses_primary_key(text) {
-                let Ok(value) = decrypt_record::<Value>(&self.keyring, &key, &revision) else { continue };
+                let Ok(value) = decrypt_record::<Value>(&self.keyring, &key, &revision) else {
+                    continue;
+                };
                 self.put_encrypted(&key, Some(&value), seq).await?;
                 tracing::info!(
                     key,
@@ -481,7 +528,8 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// The secrets of session tickets, which exist after the first pass, and the revision of their register.
     fn load_tickets(&self) -> Result<Option<(TicketSecrets, u64)>, RecordError> {
-        let stored = self.store.registers(TICKETS_KEY).into_iter().find(|(key, _)| key == TICKETS_KEY);
+        let stored =
+            self.store.registers(TICKETS_KEY).into_iter().find(|(key, _)| key == TICKETS_KEY);
         let decrypted = stored.map(|(key, revision)| {
             decrypt_record(&self.keyring, &key, &revision).map(|secrets| (secrets, revision.seq))
         });
@@ -506,18 +554,30 @@ impl<B: AcmeStore> Renewer<B> {
     fn load_site(&self, name: &str) -> Result<SiteState, RecordError> {
         let with_prefix = |prefix: &str| self.store.registers(&format!("{prefix}{name}"));
         let tls = [with_prefix(ORDER), with_prefix(CERT_PREFIX)].concat();
-        let (directory, profile) = (self.directory.load(), &self.ca.profile);
-        let site = read_sites(&self.keyring, &directory, profile, &with_prefix("site/"), &tls).remove(name);
+        let directory = self.directory.load();
+        let profile = &self.ca.profile;
+        let site = read_sites(&self.keyring, &directory, profile, &with_prefix("site/"), &tls)
+            .remove(name);
         site.unwrap_or_else(|| Ok(SiteState::default()))
     }
 
-    async fn put_order(&self, name: &str, order: &Order, revision: Option<u64>) -> Result<u64, StepError> {
+    async fn put_order(
+        &self,
+        name: &str,
+        order: &Order,
+        revision: Option<u64>,
+    ) -> Result<u64, StepError> {
         self.put_encrypted(&format!("{ORDER}{name}"), Some(order), revision).await
     }
 
     /// Stores an order that the CA has created, and retries until there is a quorum: an order whose
     /// URL is not stored is lost.
-    async fn put_order_retrying(&self, name: &str, order: &Order, revision: Option<u64>) -> Result<u64, StepError> {
+    async fn put_order_retrying(
+        &self,
+        name: &str,
+        order: &Order,
+        revision: Option<u64>,
+    ) -> Result<u64, StepError> {
         for _ in 0..MAX_STORE_RETRIES {
             match self.put_order(name, order, revision).await {
                 Err(halt) if halt.is_transient() => self.store.sleep(FOLLOWER_SLEEP).await,
@@ -536,7 +596,8 @@ impl<B: AcmeStore> Renewer<B> {
         revision: Option<u64>,
     ) -> Result<u64, StepError> {
         let value = value.map(|value| encrypt_record(&self.keyring, key, value)).transpose()?;
-        let condition = revision.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision]));
+        let condition =
+            revision.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision]));
         self.write_register(key, value, condition).await
     }
 
@@ -546,7 +607,8 @@ impl<B: AcmeStore> Renewer<B> {
         value: Option<Value>,
         condition: Condition,
     ) -> Result<u64, StepError> {
-        let change = RegisterChange { key: key.to_owned(), value, condition, by: self.name.clone() };
+        let change =
+            RegisterChange { key: key.to_owned(), value, condition, by: self.name.clone() };
         Ok(self.store.change(change).await?.seq)
     }
 }
@@ -582,7 +644,11 @@ fn replaced_certificate_id(site: &SiteState) -> Option<&str> {
     (site.order.failures == 0).then_some(window)?.map(|_| id)
 }
 
-fn parse_certificate(chain: String, key: PrivateKeyPem, directory: &str) -> Result<SiteCertificate, String> {
+fn parse_certificate(
+    chain: String,
+    key: PrivateKeyPem,
+    directory: &str,
+) -> Result<SiteCertificate, String> {
     if chain.len() > MAX_CHAIN_SIZE {
         return Err(format!("its chain is longer than {MAX_CHAIN_SIZE} bytes"));
     }

@@ -18,23 +18,23 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::hex;
-use meridian_control_node::sys::{self};
 use meridian_control_node::sys::handover::{self, Step};
-use meridian_control_tls::ticket_key_store::write_secret;
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{TLS_PREFIX, StandaloneEdge};
+use meridian_control_node::sys::{self};
 use meridian_control_replication::error::RunError;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{StandaloneEdge, TLS_PREFIX};
+use meridian_control_tls::ticket_key_store::write_secret;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use crate::certificates::store::AcmeStore;
 use crate::certificates::ca::Ca;
 use crate::certificates::file_store::{FILE_NAME, FileStore, POLL_INTERVAL, StateFile};
 use crate::certificates::records::{describe_site, list_ineligible, read_sites};
 use crate::certificates::renewal::Renewer;
 use crate::certificates::status::build_status;
+use crate::certificates::store::AcmeStore;
 
 /// The codes of problems, as replicas report them.
 const FAILED: &str = "certificate_order_failed";
@@ -100,7 +100,8 @@ impl EdgeAcmeClient {
     async fn order_certificates(self, edge: Arc<dyn StandaloneEdge>) {
         handover::wait_for(Step::Accepting).await; // until then the CA would reach the old process
         let store = loop {
-            let (state, reader) = (self.state.clone(), Arc::clone(&edge));
+            let state = self.state.clone();
+            let reader = Arc::clone(&edge);
             let acquired = sys::blocking(move || acquire_store(&state, reader)).await;
             match acquired.map_err(io::Error::other).flatten() {
                 Ok(store) => break Arc::new(store),
@@ -190,8 +191,10 @@ fn describe_error(acme: &EdgeAcme, why: impl ToString) -> RunError {
 
 fn report_problems(renewer: &Renewer<Arc<FileStore>>, edge: &dyn StandaloneEdge) {
     let Renewer { store, keyring, ca, .. } = renewer;
-    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
-    let (mut failed, mut incomplete) = (BTreeMap::new(), BTreeMap::new());
+    let sites = store.registers("site/");
+    let tls = store.registers(TLS_PREFIX);
+    let mut failed = BTreeMap::new();
+    let mut incomplete = BTreeMap::new();
     failed.extend(store.write_error.lock().clone().map(|error| (STATE.to_owned(), error)));
     for (name, site) in read_sites(keyring, &ca.directory, &ca.profile, &sites, &tls) {
         let status = build_status(name.clone(), site, ca.validation());

@@ -9,7 +9,7 @@ use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::seed::Timestamp;
 
 use crate::certificates::plan::renewal_time;
-use crate::certificates::records::{Seconds, SiteState, RecordError, directory_in_use, read_sites};
+use crate::certificates::records::{RecordError, Seconds, SiteState, directory_in_use, read_sites};
 use crate::certificates::validation::Validation;
 use crate::context::Context;
 
@@ -19,11 +19,16 @@ pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
         return Vec::new();
     };
     let store = context.store(DataClass::Config);
-    let (sites, tls) = (store.registers("site/"), store.registers(TLS_PREFIX));
+    let sites = store.registers("site/");
+    let tls = store.registers(TLS_PREFIX);
     let directory = directory_in_use(keyring, &tls).unwrap_or_else(|| acme.directory.clone());
     let sites = read_sites(keyring, &directory, &acme.profile, &sites, &tls);
     let validation = Validation { challenge: acme.challenge, dns: acme.dns.as_ref() };
-    sites.into_iter().map(|(name, site)| build_status(name, site, validation)).filter(is_wanted).collect()
+    sites
+        .into_iter()
+        .map(|(name, site)| build_status(name, site, validation))
+        .filter(is_wanted)
+        .collect()
 }
 
 /// Removed sites are not reported.

@@ -4,16 +4,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
-use meridian_control_wire::EdgeState;
-use meridian_control_wire::wait::PurgeWait;
 use meridian_control_replication::command::{RegisterChange, Revision};
 use meridian_control_replication::store::{LogPosition, StoreFuture};
+use meridian_control_wire::EdgeState;
+use meridian_control_wire::wait::PurgeWait;
+use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::certificates::records::{Registers, Seconds};
 use crate::context::Context;
@@ -70,13 +70,16 @@ impl AcmeStore for Arc<Context> {
 
     fn majority_uses<'b>(&'b self, directory: &'b str) -> BoolFuture<'b> {
         Box::pin(async move {
-            let (replicas, mut requests) = (self.registry.replicas.borrow().clone(), JoinSet::new());
+            let replicas = self.registry.replicas.borrow().clone();
+            let mut requests = JoinSet::new();
             for name in replicas.iter().filter(|name| **name != self.config.name) {
                 requests.spawn(fetch_directory(Arc::clone(self), name.clone()));
             }
             let mut matching = 1;
             while let Some(reported) = requests.join_next().await {
-                matching += usize::from(reported.is_ok_and(|reported| reported.as_deref() == Some(directory)));
+                matching += usize::from(
+                    reported.is_ok_and(|reported| reported.as_deref() == Some(directory)),
+                );
             }
             2 * matching > replicas.len()
         })
@@ -88,7 +91,8 @@ impl AcmeStore for Arc<Context> {
                 // Edges acknowledge positions of another log.
                 return tokio::time::sleep(timeout).await;
             }
-            let position = LogPosition { numbering: self.store(DataClass::Purges).numbering(), seq };
+            let position =
+                LogPosition { numbering: self.store(DataClass::Purges).numbering(), seq };
             let connected = || -> Vec<Member> {
                 let edges = self.registry.table().edges(sys::now()).into_iter();
                 let healthy = edges.filter(|edge| edge.state == EdgeState::Healthy);
@@ -98,7 +102,9 @@ impl AcmeStore for Arc<Context> {
                 // This replica has just started: edges reconnect within this time.
                 return tokio::time::sleep(timeout).await;
             }
-            self.broadcaster.wait_for_delivery(&PurgeWait::Effective, position, connected, timeout).await;
+            self.broadcaster
+                .wait_for_delivery(&PurgeWait::Effective, position, connected, timeout)
+                .await;
         })
     }
 

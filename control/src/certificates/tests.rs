@@ -12,23 +12,29 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use instant_acme::HttpClient;
+use meridian_config::control::acme::Challenge;
+use meridian_control_replication::command::{
+    CommandRejection, Condition, RegisterChange, Revision,
+};
+use meridian_control_replication::store::{OperationError, StoreFuture};
+use meridian_control_tls::authority::new_key;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::site_tls::{
+    AcmeChallenge, PrivateKeyPem, SiteCertificate, TicketSecrets,
+};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::{Notify, watch};
-use meridian_config::control::acme::Challenge;
-use meridian_control_tls::authority::new_key;
-use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{PrivateKeyPem, AcmeChallenge, SiteCertificate, TicketSecrets};
-use meridian_control_replication::command::{RegisterChange, Condition, CommandRejection, Revision};
-use meridian_control_replication::store::{OperationError, StoreFuture};
 
-use crate::certificates::store::{BoolFuture, AcmeStore, WaitFuture};
 use crate::certificates::ca::Ca;
 use crate::certificates::mock_ca::{DIRECTORY, Fuse, Line, MockCa};
-use crate::certificates::records::{OpenOrder, Order, Registers, Seconds, decrypt_record, encrypt_record};
+use crate::certificates::records::{
+    OpenOrder, Order, Registers, Seconds, decrypt_record, encrypt_record,
+};
 use crate::certificates::renewal::Renewer;
+use crate::certificates::store::{AcmeStore, BoolFuture, WaitFuture};
 
 const START: Seconds = 1_800_000_000;
 /// The directory of another CA.

@@ -2,7 +2,7 @@
 
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::site_tls::TicketSecrets;
-use meridian_control_tls::tickets::{TicketKeys, ROTATION_PERIOD};
+use meridian_control_tls::tickets::{ROTATION_PERIOD, TicketKeys};
 
 use crate::certificates::records::Seconds;
 

@@ -12,10 +12,10 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use tokio_rustls::rustls::pki_types::ServerName;
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
 use meridian_control_node::sys;
 use meridian_control_tls::error::TlsError;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 /// Timeout of one request. CAs validate asynchronously, never while a client waits.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,7 +58,8 @@ impl Transport {
     ) -> Result<Response<Full<Bytes>>, TransportError> {
         let uri = std::mem::replace(request.uri_mut(), Uri::from_static("/"));
         let invalid_url = || TransportError::InvalidUrl(uri.to_string());
-        let name = uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(invalid_url)?;
+        let name =
+            uri.host().filter(|_| uri.scheme_str() == Some("https")).ok_or_else(invalid_url)?;
         let port = uri.port_u16().unwrap_or(443);
         let server = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
         let server = server.map_err(|_invalid| invalid_url())?;
@@ -76,13 +77,16 @@ impl Transport {
 
         let connect_error = |error| match error {
             CallError::Connect(source) => TransportError::Connect(host.clone(), source),
-            CallError::Broken { source, .. } => TransportError::ConnectionLost(host.clone(), source),
+            CallError::Broken { source, .. } => {
+                TransportError::ConnectionLost(host.clone(), source)
+            }
             CallError::TimedOut { .. } => TransportError::TimedOut(host.clone()),
             CallError::TooLarge { .. } => TransportError::BadResponse(host.clone(), error.into()),
         };
         let deadline = sys::now() + TIMEOUT;
         let mut connection = client.connect(deadline).await.map_err(connect_error)?;
-        let (head, body) = connection.send(request, deadline).await.map_err(connect_error)?.into_parts();
+        let (head, body) =
+            connection.send(request, deadline).await.map_err(connect_error)?.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_SIZE).collect().await;
         let body = body.map_err(|error| TransportError::BadResponse(host.clone(), error))?;
         Ok(Response::from_parts(head, Full::new(body.to_bytes())))

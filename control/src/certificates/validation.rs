@@ -43,7 +43,9 @@ impl Validation<'_> {
         }
         let mut names = hosts.iter().filter_map(|host| self.find_txt_name(host));
         names.find(|name| name.len() > MAX_NAME_LEN).map_or(Ok(()), |name| {
-            Err(format!("a host and acme.dns.zone exceed {MAX_NAME_LEN} characters together: {name}"))
+            Err(format!(
+                "a host and acme.dns.zone exceed {MAX_NAME_LEN} characters together: {name}"
+            ))
         })
     }
 
@@ -62,7 +64,8 @@ impl Validation<'_> {
     }
 
     fn find_cname(self, host: &str) -> Option<Cname> {
-        let (name, target) = (format_queried_name(host), self.find_txt_name(host)?);
+        let name = format_queried_name(host);
+        let target = self.find_txt_name(host)?;
         (name != target).then_some(Cname { name, target })
     }
 

@@ -11,16 +11,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_replication::ap::exchange::AckExchange;
 use meridian_control_replication::ap::log::Log;
 use meridian_control_replication::ap::message::EdgeAck;
 use meridian_control_replication::store::{CursorState, LogPosition};
+use parking_lot::Mutex;
 
-use crate::edges::feed::Broadcaster;
 use crate::edges::edge_registry::EdgeRegistry;
+use crate::edges::feed::Broadcaster;
 
 /// Max age and max number of buffered positions.
 const PENDING_TTL: Duration = Duration::from_secs(30);
@@ -36,8 +36,14 @@ pub(crate) struct AckGossip {
 }
 
 impl AckGossip {
-    pub(crate) fn new(registry: &Arc<EdgeRegistry>, broadcaster: &Arc<Broadcaster>, log: &Arc<Log>) -> Self {
-        let (registry, broadcaster, log) = (Arc::clone(registry), Arc::downgrade(broadcaster), Arc::clone(log));
+    pub(crate) fn new(
+        registry: &Arc<EdgeRegistry>,
+        broadcaster: &Arc<Broadcaster>,
+        log: &Arc<Log>,
+    ) -> Self {
+        let registry = Arc::clone(registry);
+        let broadcaster = Arc::downgrade(broadcaster);
+        let log = Arc::clone(log);
         Self { registry, broadcaster, log, pending: Mutex::default() }
     }
 
@@ -68,11 +74,7 @@ impl AckExchange for AckGossip {
         for (edge, seq) in applied {
             let Some(member) = table.member(edge.as_str()) else { continue };
             if reported.insert(edge.clone(), seq) != Some(seq) {
-                acks.push(EdgeAck {
-                    edge,
-                    secret: member.secret,
-                    cursor: self.log.cursor(seq),
-                });
+                acks.push(EdgeAck { edge, secret: member.secret, cursor: self.log.cursor(seq) });
             }
         }
         if self.log.numbering() == numbering { acks } else { Vec::new() }
@@ -80,10 +82,12 @@ impl AckExchange for AckGossip {
 
     fn receive(&self, received: Vec<EdgeAck>) {
         let Some(broadcaster) = self.broadcaster.upgrade() else { return };
-        let (mut pending, now) = (self.pending.lock(), sys::now());
+        let mut pending = self.pending.lock();
+        let now = sys::now();
         pending.extend(received.into_iter().map(|received| (now, received)));
         pending.retain(|(since, received)| {
-            !self.try_apply(&broadcaster, received, now) && now.saturating_duration_since(*since) < PENDING_TTL
+            !self.try_apply(&broadcaster, received, now)
+                && now.saturating_duration_since(*since) < PENDING_TTL
         });
         let excess = pending.len().saturating_sub(MAX_PENDING);
         drop(pending.drain(..excess));
@@ -96,21 +100,21 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use serde_json::json;
     use meridian_config::control::{Control, Stream};
     use meridian_config::load::parse;
     use meridian_control_node::identity::Identity;
     use meridian_control_node::tokens::Fingerprint;
-    use meridian_control_wire::Registration;
-    use meridian_control_replication::net::replica_client::ReplicaClient;
-    use meridian_control_replication::{ap, single};
     use meridian_control_replication::ap::exchange::AckExchange as _;
     use meridian_control_replication::ap::message::EdgeAck;
     use meridian_control_replication::edge_observer::{EdgeEvent, EdgeWatcher};
+    use meridian_control_replication::net::replica_client::ReplicaClient;
+    use meridian_control_replication::{ap, single};
+    use meridian_control_wire::Registration;
+    use serde_json::json;
 
     use super::AckGossip;
-    use crate::edges::feed::Broadcaster;
     use crate::edges::edge_registry::EdgeRegistry;
+    use crate::edges::feed::Broadcaster;
     use crate::metrics::ControlMetrics;
 
     #[tokio::test]
@@ -123,14 +127,24 @@ mod tests {
         );
         let config: Control = parse(&text, Path::new("/x.toml")).unwrap();
         let ledger = Arc::new(EdgeRegistry::new(&config));
-        let peers =
-            Arc::new(ReplicaClient::new(config.peers.clone(), Identity::default(), Duration::from_secs(1)));
+        let peers = Arc::new(ReplicaClient::new(
+            config.peers.clone(),
+            Identity::default(),
+            Duration::from_secs(1),
+        ));
         let bounds = single::state_limits(&config);
         let opened = ap::open::open(&config, Arc::clone(&ledger) as _, peers, None, bounds);
         let (store, _writer) = opened.await.unwrap();
         let (metrics, lease) = (Arc::new(ControlMetrics::new(&[])), Duration::from_secs(3));
         let name = config.name.clone();
-        let hub = Broadcaster::new(Arc::clone(&store) as _, None, name, Stream::default(), lease, metrics);
+        let hub = Broadcaster::new(
+            Arc::clone(&store) as _,
+            None,
+            name,
+            Stream::default(),
+            lease,
+            metrics,
+        );
         let gossip = AckGossip::new(&ledger, &hub, &store.log);
 
         let registration: Registration = serde_json::from_value(json!({

@@ -51,7 +51,12 @@ struct TrackedPurge {
 
 impl DeliveryTracker {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { applied: BTreeMap::new(), tracked: BTreeMap::new(), traced: BTreeMap::new(), capacity }
+        Self {
+            applied: BTreeMap::new(),
+            tracked: BTreeMap::new(),
+            traced: BTreeMap::new(),
+            capacity,
+        }
     }
 
     /// Tracks the purge of the entry `seq`, requested at `requested_at`. Edges may have applied it
@@ -86,7 +91,12 @@ impl DeliveryTracker {
 
     /// Records that `edge` has applied everything up to `seq`. Returns the traced changes among
     /// them.
-    pub(crate) fn record_ack(&mut self, edge: &NodeName, seq: u64, now: Instant) -> Vec<DeliveryEvent> {
+    pub(crate) fn record_ack(
+        &mut self,
+        edge: &NodeName,
+        seq: u64,
+        now: Instant,
+    ) -> Vec<DeliveryEvent> {
         let before = self.applied.get(edge).copied();
         if before.is_some_and(|before| before >= seq) {
             return Vec::new(); // a late duplicate
@@ -132,7 +142,8 @@ impl DeliveryTracker {
             .filter(|(edge, _)| !self.has_applied(edge, seq))
             .map(|(edge, _)| edge.clone())
             .collect();
-        let (total, acked) = (members.len(), members.len() - pending.len());
+        let total = members.len();
+        let acked = members.len() - pending.len();
         Delivery { total, acked, pending, lapsed: Vec::new() }
     }
 
@@ -158,7 +169,9 @@ impl DeliveryTracker {
                 let acked = members.iter().filter(|member| has_applied(member)).count();
                 members.is_empty() || acked * 2 > members.len()
             }
-            PurgeWait::Region(region) => members.iter().filter(|(_, edge_region)| edge_region == region).all(has_applied),
+            PurgeWait::Region(region) => {
+                members.iter().filter(|(_, edge_region)| edge_region == region).all(has_applied)
+            }
             PurgeWait::Effective => members.iter().all(has_applied),
         }
     }
@@ -179,7 +192,7 @@ mod tests {
     use meridian_control_node::trace_context::TraceContext;
     use meridian_control_wire::wait::PurgeWait;
 
-    use super::{DeliveryEvent, Member, DeliveryTracker};
+    use super::{DeliveryEvent, DeliveryTracker, Member};
 
     fn members() -> Vec<Member> {
         [("a-1", "fra"), ("a-2", "fra"), ("b-1", "nrt")]
@@ -196,9 +209,16 @@ mod tests {
     fn waits_only_for_the_selected_edges() {
         let (now, mut progress) = (Instant::now(), DeliveryTracker::new(2));
         let region = |name: &str| PurgeWait::Region(name.parse().unwrap());
-        let waits = [PurgeWait::None, region("nrt"), PurgeWait::Quorum, region("fra"), PurgeWait::Effective];
-        let reached =
-            |progress: &DeliveryTracker| waits.clone().map(|wait| progress.is_satisfied(&wait, 5, &members()));
+        let waits = [
+            PurgeWait::None,
+            region("nrt"),
+            PurgeWait::Quorum,
+            region("fra"),
+            PurgeWait::Effective,
+        ];
+        let reached = |progress: &DeliveryTracker| {
+            waits.clone().map(|wait| progress.is_satisfied(&wait, 5, &members()))
+        };
         assert_eq!(reached(&progress), [true, false, false, false, false]);
         progress.record_ack(&edge("b-1"), 9, now);
         assert_eq!(reached(&progress), [true, true, false, false, false]);

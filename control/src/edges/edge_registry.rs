@@ -10,23 +10,23 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
 use meridian_config::control::Control;
 use meridian_config::places::find_place;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tokens::Fingerprint;
-use meridian_control_wire::frame::ByeReason;
-use meridian_control_wire::{Intent, RegionView, Registration};
-use meridian_control_replication::command::{EdgeChange, EdgeRecord, Outcome, CommandRejection};
+use meridian_control_replication::command::{CommandRejection, EdgeChange, EdgeRecord, Outcome};
 use meridian_control_replication::edge_observer::{EdgeEvent, EdgeRow, EdgeWatcher, EdgesSnapshot};
 use meridian_control_replication::store::{ControlStore, OperationError};
+use meridian_control_wire::frame::ByeReason;
+use meridian_control_wire::{Intent, RegionView, Registration};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
+use crate::edges::edge_table::{EdgeTable, Member, StateChange};
 use crate::edges::feed::Broadcaster;
 use crate::edges::health::HealthRules;
 use crate::edges::rejections::Rejections;
-use crate::edges::edge_table::{Member, EdgeTable, StateChange};
 
 /// Max records per command.
 const MAX_RECORDS: usize = 1_000;
@@ -142,7 +142,8 @@ impl EdgeRegistry {
         &self,
         store: &dyn ControlStore,
     ) -> Result<(Vec<StateChange>, Vec<NodeName>), OperationError> {
-        let (now, wall) = (sys::now(), sys::wall());
+        let now = sys::now();
+        let wall = sys::wall();
         let (changes, expired) = {
             let mut table = self.table();
             let mut changes = table.unpersisted_changes(now);
@@ -178,7 +179,8 @@ impl EdgeWatcher for EdgeRegistry {
     }
 
     fn on_restore(&self, saved: EdgesSnapshot) {
-        let (now, wall) = (sys::now(), sys::wall());
+        let now = sys::now();
+        let wall = sys::wall();
         let mut table = self.table();
         table.restore(saved.edges.into_iter().map(|row| {
             let silent_for = row.heartbeat_age(wall);

@@ -27,7 +27,7 @@ use meridian_control_wire::{
     DiskHistory, EdgeState, EdgeView, Intent, Ping, RegionView, Registration,
 };
 
-use crate::edges::health::{Liveness, HealthRules, region_state};
+use crate::edges::health::{HealthRules, Liveness, region_state};
 use crate::edges::verdict::{Reports, accept_problems, majority_state};
 
 /// One replica's table of edges.
@@ -186,8 +186,14 @@ pub(crate) struct StateChange {
 
 impl EdgeTable {
     /// An empty table; `observers` replicas receive heartbeats.
-    pub(crate) fn new(rules: HealthRules, expiry: Duration, max_edges: usize, observers: usize) -> Self {
-        let (members, intents) = (BTreeMap::new(), BTreeMap::new());
+    pub(crate) fn new(
+        rules: HealthRules,
+        expiry: Duration,
+        max_edges: usize,
+        observers: usize,
+    ) -> Self {
+        let members = BTreeMap::new();
+        let intents = BTreeMap::new();
         Self { members, intents, rules, expiry, max_edges, observers, reports: Reports::default() }
     }
 
@@ -306,13 +312,16 @@ impl EdgeTable {
         self.members.iter().any(|(name, member)| {
             let local = member.liveness.observed_state(self.rules, now);
             let mut others = self.reports.for_edge(name, self.rules.timeout, now);
-            local.is_none() || local != member.verdict || others.any(|(state, _)| Some(state) != local)
+            local.is_none()
+                || local != member.verdict
+                || others.any(|(state, _)| Some(state) != local)
         })
     }
 
     /// The problems of the replicas and edges that currently reach this replica.
     pub(crate) fn reported_problems(&self, now: Instant) -> Vec<(NodeName, Vec<NodeProblem>)> {
-        let edges = self.members.iter().filter(|(_, entry)| entry.silent_for(now) <= self.rules.timeout);
+        let edges =
+            self.members.iter().filter(|(_, entry)| entry.silent_for(now) <= self.rules.timeout);
         let edges = edges.map(|(name, member)| (name, &member.problems));
         let all = self.reports.list_problems(self.rules.timeout, now).chain(edges);
         let all = all.filter(|(_, problems)| !problems.is_empty());
@@ -354,7 +363,8 @@ impl EdgeTable {
     pub(crate) fn observers(&self, now: Instant) -> Option<Observers> {
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let received = self.reports.count(self.rules.timeout, now) + 1;
-        let (received, all) = (count(received), count(self.observers));
+        let received = count(received);
+        let all = count(self.observers);
         (all > 1).then_some(Observers { heard: received, all })
     }
 
@@ -394,8 +404,14 @@ impl EdgeTable {
         self.advance_to(now);
         let to_change = |(name, member): (&NodeName, &Member)| {
             let state = member.verdict.filter(|state| *state != member.persisted)?;
-            let (edge, region) = (name.clone(), member.registration.region.clone());
-            Some(StateChange { edge, region, state, silent_for: self.silent_for(name, member, now) })
+            let edge = name.clone();
+            let region = member.registration.region.clone();
+            Some(StateChange {
+                edge,
+                region,
+                state,
+                silent_for: self.silent_for(name, member, now),
+            })
         };
         self.members.iter().filter_map(to_change).collect()
     }
@@ -403,7 +419,11 @@ impl EdgeTable {
     /// Time since any observer received a heartbeat of an edge.
     fn silent_for(&self, name: &NodeName, member: &Member, now: Instant) -> Duration {
         let local = member.silent_for(now);
-        let others = self.reports.for_edge(name, self.rules.timeout, now).map(|(_, silent_for)| silent_for).min();
+        let others = self
+            .reports
+            .for_edge(name, self.rules.timeout, now)
+            .map(|(_, silent_for)| silent_for)
+            .min();
         match (member.liveness.observed_state(self.rules, now), others) {
             (Some(_), Some(others)) => local.min(others),
             (None, Some(others)) => others, // this replica was not running yet

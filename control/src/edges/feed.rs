@@ -19,25 +19,28 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use meridian_config::control::Stream as Limits;
+use meridian_config::units::NodeName;
+use meridian_control_client::traces::tracer;
+use meridian_control_node::response::Body;
+use meridian_control_node::sys::{self, millis};
+use meridian_control_node::trace_context::TraceContext;
+use meridian_control_replication::ap::store::ApStore;
+use meridian_control_replication::machine::build_frame;
+use meridian_control_replication::store::{
+    ControlStore, CursorState, LogPosition, OperationError, RecentFrames, Snapshot,
+    is_sent_to_edges,
+};
+use meridian_control_wire::cursor::{Cursor, Position};
+use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
+use meridian_control_wire::wait::PurgeWait;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use meridian_config::control::Stream as Limits;
-use meridian_config::units::NodeName;
-use meridian_control_node::response::Body;
-use meridian_control_node::sys::{self, millis};
-use meridian_control_node::trace_context::TraceContext;
-use meridian_control_client::traces::tracer;
-use meridian_control_wire::cursor::{Cursor, Position};
-use meridian_control_wire::frame::{Bye, ByeReason, Frame, Hello};
-use meridian_control_wire::wait::PurgeWait;
-use meridian_control_replication::ap::store::ApStore;
-use meridian_control_replication::machine::build_frame;
-use meridian_control_replication::store::{ControlStore, CursorState, OperationError, LogPosition, RecentFrames, Snapshot, is_sent_to_edges};
 
-use crate::edges::delivery::{DeliveryEvent, Member, DeliveryTracker};
+use crate::edges::delivery::{DeliveryEvent, DeliveryTracker, Member};
 use crate::edges::feed::ap_sites::{SiteTracker, wait_for_sites};
 use crate::edges::leases::Leases;
 use crate::metrics::ControlMetrics;
@@ -137,7 +140,11 @@ impl Broadcaster {
     }
 
     /// Records that `edge` has applied everything up to `cursor`, if it belongs to this history.
-    pub(crate) async fn record_ack(&self, edge: &NodeName, cursor: &Cursor) -> Result<bool, OperationError> {
+    pub(crate) async fn record_ack(
+        &self,
+        edge: &NodeName,
+        cursor: &Cursor,
+    ) -> Result<bool, OperationError> {
         let numbering = self.store.numbering();
         let CursorState::Known(seq) = self.store.cursor_state(cursor).await? else {
             return Ok(false);
@@ -148,7 +155,12 @@ impl Broadcaster {
 
     /// Records that `edge` has applied everything up to the entry at `position`. An outdated numbering
     /// is ignored, as the edge will report again.
-    pub(crate) fn record_position(&self, edge: &NodeName, position: LogPosition, now: Instant) -> bool {
+    pub(crate) fn record_position(
+        &self,
+        edge: &NodeName,
+        position: LogPosition,
+        now: Instant,
+    ) -> bool {
         let delivered = {
             let mut progress = self.progress(); // cleared after the numbering has changed
             let numbering = self.store.numbering();
@@ -163,7 +175,12 @@ impl Broadcaster {
     }
 
     /// Traces when each edge applies the entry `seq`, if the trace of its request is sampled.
-    pub(crate) fn trace_delivery(&self, parent: Option<TraceContext>, seq: u64, requested_at: Instant) {
+    pub(crate) fn trace_delivery(
+        &self,
+        parent: Option<TraceContext>,
+        seq: u64,
+        requested_at: Instant,
+    ) {
         if let Some(trace) = parent.filter(|trace| trace.is_sampled() && tracer().is_some()) {
             let delivered = self.progress().trace(seq, trace, requested_at, sys::now());
             record_spans(delivered);
@@ -176,7 +193,10 @@ impl Broadcaster {
     }
 
     /// Where to start the stream of an edge with this `cursor`.
-    pub(crate) async fn resolve_start(&self, cursor: Option<Cursor>) -> Result<StreamStart, OperationError> {
+    pub(crate) async fn resolve_start(
+        &self,
+        cursor: Option<Cursor>,
+    ) -> Result<StreamStart, OperationError> {
         if let Some(site_store) = &self.site_store {
             site_store.catch_up().await?; // an edge from another replica must not get older sites
         }
@@ -197,7 +217,8 @@ impl Broadcaster {
         members: impl Fn() -> Vec<Member>,
         timeout: Duration,
     ) {
-        let (mut acks, seq) = (self.acks.subscribe(), position.seq);
+        let mut acks = self.acks.subscribe();
+        let seq = position.seq;
         let wait = async {
             loop {
                 let members = members();
@@ -326,7 +347,10 @@ impl StreamWriter {
         drop(self.sender);
     }
 
-    async fn stream_changes(&mut self, from: StreamStart) -> Result<std::convert::Infallible, EndReason> {
+    async fn stream_changes(
+        &mut self,
+        from: StreamStart,
+    ) -> Result<std::convert::Infallible, EndReason> {
         let mut first = self.broadcaster.hello_frame().to_bytes();
         match from {
             StreamStart::Empty => self.write_initial_state(&mut first),
@@ -350,7 +374,8 @@ impl StreamWriter {
                     self.send_early_bookmark(seq).await?;
                     self.send(frames.concat()).await?;
                     let is_burst = seq.saturating_sub(self.sent_seq) >= BURST_THRESHOLD;
-                    self.batch_delay = self.broadcaster.limits.batch_delay.get() * if is_burst { 2 } else { 1 };
+                    self.batch_delay =
+                        self.broadcaster.limits.batch_delay.get() * if is_burst { 2 } else { 1 };
                     (self.sent_seq, self.reported) = (seq, Some(seq));
                 }
                 RecentFrames::Older => self.send_page().await?,
@@ -385,7 +410,8 @@ impl StreamWriter {
     /// Sends sites outside the log that have changed since.
     async fn send_changed_sites(&mut self) -> Result<(), EndReason> {
         let Some(tracker) = &mut self.sites else { return Ok(()) };
-        let (mut out, changes) = (Vec::new(), tracker.take_changes());
+        let mut out = Vec::new();
+        let changes = tracker.take_changes();
         write_site_frames(changes, &self.broadcaster.store.cursor(self.sent_seq), &mut out); // its cursor does not move
         self.send(out).await
     }

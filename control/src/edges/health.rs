@@ -66,9 +66,10 @@ impl Liveness {
             {
                 Self::Lost
             }
-            Self::Alive { .. } | Self::Recovering { .. } | Self::Unconfirmed { .. } | Self::Lost => {
-                self
-            }
+            Self::Alive { .. }
+            | Self::Recovering { .. }
+            | Self::Unconfirmed { .. }
+            | Self::Lost => self,
         }
     }
 
@@ -101,7 +102,7 @@ mod tests {
     use meridian_control_wire::{Intent, RegionState};
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
-    use super::{Liveness, HealthRules, region_state};
+    use super::{HealthRules, Liveness, region_state};
 
     const RULES: HealthRules =
         HealthRules { timeout: Duration::from_millis(1_000), recovery: Duration::from_millis(500) };
@@ -158,7 +159,10 @@ mod tests {
     fn without_recovery_time_one_heartbeat_suffices() {
         let rules = HealthRules { recovery: Duration::ZERO, ..RULES };
         let t = start();
-        assert_eq!(Liveness::Lost.after_heartbeat(rules, t).observed_state(rules, t), Some(Healthy));
+        assert_eq!(
+            Liveness::Lost.after_heartbeat(rules, t).observed_state(rules, t),
+            Some(Healthy)
+        );
     }
 
     #[test]
@@ -166,7 +170,10 @@ mod tests {
         let t = start();
         let pulse = Liveness::Unconfirmed { since: t };
         assert_eq!(pulse.observed_state(RULES, t + ms(1_000)), None);
-        assert_eq!(pulse.after_heartbeat(RULES, t + ms(1_000)).observed_state(RULES, t + ms(1_000)), Some(Healthy));
+        assert_eq!(
+            pulse.after_heartbeat(RULES, t + ms(1_000)).observed_state(RULES, t + ms(1_000)),
+            Some(Healthy)
+        );
         assert_eq!(pulse.observed_state(RULES, t + ms(1_001)), Some(Unhealthy));
         assert_eq!(
             pulse.after_heartbeat(RULES, t + ms(1_001)).observed_state(RULES, t + ms(1_001)),

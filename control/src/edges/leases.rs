@@ -100,10 +100,16 @@ impl Leases {
 
     /// When an edge that has not applied a purge stops serving purged content. `logged_at` is when
     /// this leadership knew the purge to be in the log. `None` means never.
-    pub(crate) fn expires_at(&self, edge: &NodeName, logged_at: Option<Instant>) -> Option<Instant> {
+    pub(crate) fn expires_at(
+        &self,
+        edge: &NodeName,
+        logged_at: Option<Instant>,
+    ) -> Option<Instant> {
         let grant = self.grants.get(edge).filter(|grant| grant.all_fail_closed)?;
-        let last = logged_at.map_or(grant.received_at, |logged_at| grant.received_at.min(logged_at));
-        last.max(self.leadership?.started_at).checked_add(self.duration + self.duration / DRIFT_DIVISOR)
+        let last =
+            logged_at.map_or(grant.received_at, |logged_at| grant.received_at.min(logged_at));
+        last.max(self.leadership?.started_at)
+            .checked_add(self.duration + self.duration / DRIFT_DIVISOR)
     }
 
     /// Whether that time has passed.
@@ -178,7 +184,11 @@ mod tests {
     fn new_leaders_wait_for_leases_of_the_previous_one() {
         let (mut leases, start) = leases();
         leases.grant(&edge(), All, Some(7), start);
-        assert!(leases.is_for_term(Some(1)) && !leases.is_for_term(Some(2)) && !leases.is_for_term(None));
+        assert!(
+            leases.is_for_term(Some(1))
+                && !leases.is_for_term(Some(2))
+                && !leases.is_for_term(None)
+        );
         leases.reset(None, 0, start + ms(4_000));
         assert_eq!(
             leases.grant(&edge(), All, Some(7), start + ms(4_000)),

@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use meridian_config::units::{NodeName, Region};
-use meridian_control_wire::limits::{BatchCursor, LimitResponse, LimitReport, MAX_BATCH_BYTES, PeerBatch};
+use meridian_control_wire::limits::{
+    BatchCursor, LimitReport, LimitResponse, MAX_BATCH_BYTES, PeerBatch,
+};
 
 /// How long a batch is retained for edges to fetch.
 const BATCH_TTL: Duration = Duration::from_secs(5);
@@ -57,18 +59,26 @@ impl LimitRelay {
         now: Instant,
     ) -> LimitResponse {
         let queue = self.regions.entry(region.clone()).or_default();
-        for batch in report.batches.into_iter().filter(|batch| batch.estimated_size() <= MAX_BATCH_BYTES) {
+        for batch in
+            report.batches.into_iter().filter(|batch| batch.estimated_size() <= MAX_BATCH_BYTES)
+        {
             queue.last_seq += 1;
             let relayed = PeerBatch { edge: edge.clone(), run: report.run, batch };
-            queue.entries.push_back(QueuedBatch { seq: queue.last_seq, received_at: now, peer_batch: relayed });
+            queue.entries.push_back(QueuedBatch {
+                seq: queue.last_seq,
+                received_at: now,
+                peer_batch: relayed,
+            });
         }
-        let is_old = |entry: &QueuedBatch| now.saturating_duration_since(entry.received_at) > BATCH_TTL;
+        let is_old =
+            |entry: &QueuedBatch| now.saturating_duration_since(entry.received_at) > BATCH_TTL;
         while queue.entries.len() > MAX_BATCHES || queue.entries.front().is_some_and(is_old) {
             queue.entries.pop_front();
         }
         let cursor = report.heard.filter(|cursor| cursor.replica == self.run_id);
         let mut seq = cursor.map_or(queue.last_seq, |cursor| cursor.place);
-        let (mut relayed, mut bytes) = (Vec::new(), 0);
+        let mut relayed = Vec::new();
+        let mut bytes = 0;
         let unseen = queue.entries.iter().skip_while(|entry| entry.seq <= seq);
         for entry in unseen.collect::<Vec<_>>() {
             if entry.peer_batch.edge != *edge {
@@ -147,7 +157,10 @@ mod tests {
         }
         let many = (1..=2_000).map(|number| batch(number, 1)).collect();
         hears(&mut board, "fra-1", &mut one, many, now);
-        assert_eq!(board.regions.values().map(|notes| notes.entries.len()).sum::<usize>(), MAX_BATCHES);
+        assert_eq!(
+            board.regions.values().map(|notes| notes.entries.len()).sum::<usize>(),
+            MAX_BATCHES
+        );
         let later = now + BATCH_TTL + Duration::from_millis(1);
         assert_eq!(hears(&mut board, "fra-2", &mut other, vec![], later), [0; 0]);
     }

@@ -20,7 +20,8 @@ impl Rejections {
     /// Records a rejection, and returns whether the name is new in the list.
     pub(crate) fn record(&mut self, edge: NodeName, now: Instant) -> bool {
         self.expire(now);
-        (self.0.len() < MAX_ENTRIES || self.0.contains_key(&edge)) && self.0.insert(edge, now).is_none()
+        (self.0.len() < MAX_ENTRIES || self.0.contains_key(&edge))
+            && self.0.insert(edge, now).is_none()
     }
 
     pub(crate) fn forget(&mut self, edge: &NodeName) {

@@ -22,8 +22,8 @@ use meridian_config::units::{NodeName, Region};
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
-    Digest, MAX_TASKS, Timestamp, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult,
-    SeedState, SeedTask, SeedView,
+    Digest, MAX_TASKS, SeedFailure, SeedOrder, SeedOutcome, SeedProgress, SeedResult, SeedState,
+    SeedTask, SeedView, Timestamp,
 };
 
 /// Max failures and differences reported for a seed order.
@@ -136,7 +136,8 @@ impl EdgeTasks {
 
     /// Records the results of the last tasks.
     fn record_results(&mut self, results: &[&SeedResult], max_attempts: u32, now: Instant) {
-        let (mut has_success, mut has_retry) = (false, false);
+        let mut has_success = false;
+        let mut has_retry = false;
         for result in results {
             if !self.in_flight.remove(&result.number) {
                 continue; // reported twice, or never assigned
@@ -223,7 +224,9 @@ impl JobState {
 
     fn url(&self, number: u32) -> String {
         let index = usize::try_from(number).ok();
-        index.and_then(|index| self.job.order.urls.get(index)).map_or_else(String::new, |u| u.url.clone())
+        index
+            .and_then(|index| self.job.order.urls.get(index))
+            .map_or_else(String::new, |u| u.url.clone())
     }
 
     fn view(&self) -> SeedView {
@@ -233,10 +236,9 @@ impl JobState {
             url: self.url(*number),
             why: reason.clone(),
         };
-        let failures = self
-            .edges
-            .iter()
-            .flat_map(|(edge, edge_tasks)| edge_tasks.failures.iter().map(move |entry| failure(edge, entry)));
+        let failures = self.edges.iter().flat_map(|(edge, edge_tasks)| {
+            edge_tasks.failures.iter().map(move |entry| failure(edge, entry))
+        });
         SeedView {
             id: self.job.id.clone(),
             state: SeedState::Running,
@@ -246,9 +248,18 @@ impl JobState {
             regions: self.job.order.regions.clone(),
             pin_until: self.job.order.pin_until,
             replayed: false,
-            edges: self.edges.iter().map(|(edge, edge_tasks)| edge_tasks.progress(edge, urls)).collect(),
+            edges: self
+                .edges
+                .iter()
+                .map(|(edge, edge_tasks)| edge_tasks.progress(edge, urls))
+                .collect(),
             failures: failures.take(MAX_REPORTED).collect(),
-            differing: self.differing.iter().take(MAX_REPORTED).map(|number| self.url(*number)).collect(),
+            differing: self
+                .differing
+                .iter()
+                .take(MAX_REPORTED)
+                .map(|number| self.url(*number))
+                .collect(),
         }
     }
 }
@@ -284,7 +295,9 @@ impl SeedScheduler {
             let edge_tasks = |worker: &Worker| {
                 let existing = before.remove(&worker.name);
                 let mut edge_tasks = existing
-                    .filter(|edge_tasks| edge_tasks.secret == worker.secret && edge_tasks.region == worker.region)
+                    .filter(|edge_tasks| {
+                        edge_tasks.secret == worker.secret && edge_tasks.region == worker.region
+                    })
                     .unwrap_or_else(|| EdgeTasks::new(worker));
                 edge_tasks.is_lost = worker.is_lost;
                 (worker.name.clone(), edge_tasks)
@@ -297,7 +310,9 @@ impl SeedScheduler {
     pub(crate) fn has_work(&self, edge: &NodeName, now: Instant) -> bool {
         self.jobs.iter().any(|state| {
             let edge_tasks = state.edges.get(edge);
-            edge_tasks.is_some_and(|edge_tasks| !edge_tasks.is_finished(state.urls()) && !edge_tasks.is_backing_off(now))
+            edge_tasks.is_some_and(|edge_tasks| {
+                !edge_tasks.is_finished(state.urls()) && !edge_tasks.is_backing_off(now)
+            })
         })
     }
 
@@ -311,7 +326,8 @@ impl SeedScheduler {
         now: Instant,
         wall: Duration,
     ) -> Vec<SeedTask> {
-        let (mut tasks, mut url_bytes) = (Vec::new(), 0);
+        let mut tasks = Vec::new();
+        let mut url_bytes = 0;
         for state in &mut self.jobs {
             let reported: Vec<_> =
                 results.iter().filter(|reported| reported.seed == state.job.id).collect();
@@ -319,13 +335,23 @@ impl SeedScheduler {
             let urls = state.urls();
             let Some(edge_tasks) = state.edges.get_mut(edge) else { continue };
             edge_tasks.record_results(&reported, max_attempts, now);
-            let pin_ms = state.job.order.pin_until.map(|until| Timestamp::from_unix(until.remaining(wall)).ms);
-            while tasks.len() < MAX_TASKS && url_bytes < MAX_URL_BYTES && !edge_tasks.is_backing_off(now) {
+            let pin_ms = state
+                .job
+                .order
+                .pin_until
+                .map(|until| Timestamp::from_unix(until.remaining(wall)).ms);
+            while tasks.len() < MAX_TASKS
+                && url_bytes < MAX_URL_BYTES
+                && !edge_tasks.is_backing_off(now)
+            {
                 let Some(number) = edge_tasks.assign_next(urls) else { break };
                 let index = usize::try_from(number).ok();
-                let Some(url) = index.and_then(|index| state.job.order.urls.get(index)) else { break };
+                let Some(url) = index.and_then(|index| state.job.order.urls.get(index)) else {
+                    break;
+                };
                 url_bytes += url.url.len();
-                let (seed, url) = (state.job.id.clone(), url.clone());
+                let seed = state.job.id.clone();
+                let url = url.clone();
                 tasks.push(SeedTask { seed, number, url, pin_ms });
             }
         }
@@ -340,7 +366,10 @@ impl SeedScheduler {
     /// Finished seed orders with their results.
     pub(crate) fn finished_jobs(&self) -> Vec<(Arc<SeedJob>, SeedView)> {
         let is_finished = |state: &&JobState| {
-            state.edges.values().all(|edge_tasks| edge_tasks.is_lost || edge_tasks.is_finished(state.urls()))
+            state
+                .edges
+                .values()
+                .all(|edge_tasks| edge_tasks.is_lost || edge_tasks.is_finished(state.urls()))
         };
         let ended = self.jobs.iter().filter(is_finished).map(|state| {
             let mut view = state.view();

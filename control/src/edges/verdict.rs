@@ -24,7 +24,8 @@ pub(crate) fn majority_state(
     states: impl IntoIterator<Item = EdgeState>,
     observers: usize,
 ) -> Option<EdgeState> {
-    let (mut healthy, mut unhealthy) = (0_usize, 0_usize);
+    let mut healthy = 0_usize;
+    let mut unhealthy = 0_usize;
     for state in states {
         match state {
             EdgeState::Healthy => healthy += 1,
@@ -76,7 +77,8 @@ impl Reports {
         timeout: Duration,
         now: Instant,
     ) -> impl Iterator<Item = (&NodeName, &Vec<NodeProblem>)> {
-        let is_valid = move |report: &Report| now.saturating_duration_since(report.requested_at) <= timeout;
+        let is_valid =
+            move |report: &Report| now.saturating_duration_since(report.requested_at) <= timeout;
         let valid = self.0.iter().filter(move |(_, report)| is_valid(report));
         valid.map(|(name, report)| (name, &report.problems))
     }
@@ -96,15 +98,14 @@ impl Reports {
         self.fresh_reports(timeout, now).filter_map(move |report| {
             let reported = report.edges.get(edge)?;
             let age = now.saturating_duration_since(report.requested_at);
-            Some((
-                reported.state,
-                Duration::from_millis(reported.heard_ms_ago).saturating_add(age),
-            ))
+            Some((reported.state, Duration::from_millis(reported.heard_ms_ago).saturating_add(age)))
         })
     }
 
     fn fresh_reports(&self, timeout: Duration, now: Instant) -> impl Iterator<Item = &Report> {
-        self.0.values().filter(move |report| now.saturating_duration_since(report.requested_at) <= timeout)
+        self.0
+            .values()
+            .filter(move |report| now.saturating_duration_since(report.requested_at) <= timeout)
     }
 }
 

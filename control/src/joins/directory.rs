@@ -105,7 +105,8 @@ impl NodeDirectory {
     /// If one of its files cannot be read.
     pub fn read_credentials(&self) -> io::Result<NodeCredentials> {
         let file = self.renewal_secret();
-        let secret = read_secret(&file).and_then(Secret::new).map_err(|reason| file_error(&file, reason))?;
+        let secret =
+            read_secret(&file).and_then(Secret::new).map_err(|reason| file_error(&file, reason))?;
         Ok(NodeCredentials { public_key: self.read_public_key()?, secret })
     }
 

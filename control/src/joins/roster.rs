@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
 use meridian_config::places::find_place;
 use meridian_config::units::{Address, NodeName, Region};
-use meridian_control_wire::join::{InviteRequest, JoinRequest, JoinRole, NodeCredentials};
 use meridian_control_replication::store::OperationError;
+use meridian_control_wire::join::{InviteRequest, JoinRequest, JoinRole, NodeCredentials};
+use serde::{Deserialize, Serialize};
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, hash_hex};
 
@@ -112,7 +112,8 @@ impl Roster {
         now: u64,
     ) -> Result<NodeName, JoinError> {
         let InviteRequest { role, region, name, uses, valid_seconds } = params.clone();
-        let (uses, valid) = (uses.get(), u64::from(valid_seconds.get()));
+        let uses = uses.get();
+        let valid = u64::from(valid_seconds.get());
         require(valid <= 366 * DAY, "an invitation is valid for at most a year")?;
         require(
             uses == 1 || (name.is_none() && role != JoinRole::Control),
@@ -199,7 +200,11 @@ impl Roster {
         require(!is_taken, format!("the name {name} is in use: see `meridian node list`"))
     }
 
-    fn choose_name(&mut self, prefix: &str, existing: &ExistingNodes) -> Result<NodeName, JoinError> {
+    fn choose_name(
+        &mut self,
+        prefix: &str,
+        existing: &ExistingNodes,
+    ) -> Result<NodeName, JoinError> {
         loop {
             let number = self.numbers.entry(prefix.to_owned()).or_default();
             *number = number.wrapping_add(1);
@@ -254,7 +259,8 @@ mod tests {
 
     fn join(roster: &mut Roster, node: u8, now: u64) -> Option<String> {
         roster.remove_expired(now);
-        let existing = ExistingNodes { names: ["fra-1".parse().unwrap()].into(), ..ExistingNodes::default() };
+        let existing =
+            ExistingNodes { names: ["fra-1".parse().unwrap()].into(), ..ExistingNodes::default() };
         Some(roster.join(TOKEN, &request(node), &existing, now).ok()?.0.to_string())
     }
 

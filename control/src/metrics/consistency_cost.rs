@@ -1,11 +1,11 @@
 //! Metrics for the cost of consistency.
 
+use meridian_control_replication::metrics::LATENCY_BUCKETS;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use meridian_control_replication::metrics::LATENCY_BUCKETS;
 
 use crate::metrics::pacelc::{CostKey, Sample};
 

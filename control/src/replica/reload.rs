@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use meridian_config::control::Control;
-use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
 use meridian_control_replication::error::RunError;
+use meridian_control_steering::settings::SteeringSettings;
 
 use crate::context::Context;
 use crate::replica::BoundReplica;

@@ -3,8 +3,8 @@
 //! # Invariants
 //! - Numbers grow. Only a merge of concurrent histories changes the number of a revision.
 
-use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::encrypted_sites::reencrypt_secrets;
+use meridian_control_tls::encryption::Keyring;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -80,7 +80,8 @@ impl Revisions {
 
     /// Drops the oldest records beyond the limits. One that is too large by itself does not displace the others.
     pub(crate) fn trim(&mut self, max_count: u32, max_size: usize) {
-        let (mut count, mut total) = (0, 0);
+        let mut count = 0;
+        let mut total = 0;
         self.records.reverse();
         self.records.retain(|record| {
             let size = json!(record).to_string().len() + 1;

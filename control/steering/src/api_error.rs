@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 use meridian_control_node::problem;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::problem::{RuleViolation, ErrorCode, Problem};
+use meridian_control_wire::problem::{ErrorCode, Problem, RuleViolation};
 
 /// The reason and the details of an error response.
 #[derive(Debug)]

@@ -65,7 +65,8 @@ pub fn locate_label(
     label: &Region,
     region: impl Fn(&Region) -> Option<Location>,
 ) -> Option<ClientLocation> {
-    let location = find_place(label.as_str()).map(|place| place.location).or_else(|| region(label))?;
+    let location =
+        find_place(label.as_str()).map(|place| place.location).or_else(|| region(label))?;
     Some(ClientLocation { label: Some(label.clone()), location })
 }
 

@@ -86,7 +86,9 @@ fn record_location(found: &LookupResult<'_, Vec<u8>>) -> Option<Location> {
     let location =
         degrees("latitude").zip(degrees("longitude")).map(|(north, east)| Location(north, east));
     location.filter(|location| location.is_valid()).or_else(|| {
-        COUNTRY_PATHS.into_iter().find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
+        COUNTRY_PATHS
+            .into_iter()
+            .find_map(|path| country_location(found.decode_path::<&str>(path).ok()??))
     })
 }
 

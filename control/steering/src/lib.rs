@@ -5,9 +5,9 @@
 //! - [`settings`] has the settings that a reload replaces
 //! - [`api_error`] has the error responses of both
 
+pub mod api_error;
 pub mod client_location;
 mod geo;
 pub mod nearest_edge;
 mod prefix_table;
 pub mod settings;
-pub mod api_error;

@@ -20,14 +20,16 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
-use meridian_config::places::{estimate_round_trip, great_circle_km, measured_round_trip, find_place, round_trip};
+use meridian_config::places::{
+    estimate_round_trip, find_place, great_circle_km, measured_round_trip, round_trip,
+};
 use meridian_config::shared::Location;
 use meridian_config::signed_path::strip_token;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::steering::{RankedEdge, RoundTripBasis};
 use meridian_control_wire::{EdgeState, EdgeView, Intent};
+use parking_lot::RwLock;
 
 use crate::client_location::ClientLocation;
 
@@ -177,7 +179,10 @@ impl EdgeMap {
 
     /// Whether any usable edge passes the filter.
     pub fn has_usable(&self, filter: impl Fn(&Candidate) -> bool) -> bool {
-        self.regions.iter().flat_map(|group| &group.edges).any(|edge| edge.is_usable() && filter(edge))
+        self.regions
+            .iter()
+            .flat_map(|group| &group.edges)
+            .any(|edge| edge.is_usable() && filter(edge))
     }
 
     /// The edge and region for `asker` and the URL `key` (path and query), counted in `loads`.
@@ -218,7 +223,8 @@ impl EdgeMap {
         key: &str,
         filter: impl Fn(&Candidate) -> bool,
     ) -> Vec<&Candidate> {
-        let mut edges = self.nearest_region(client, filter).map(|(_, edges)| edges).unwrap_or_default();
+        let mut edges =
+            self.nearest_region(client, filter).map(|(_, edges)| edges).unwrap_or_default();
         edges.sort_by_key(|edge| Reverse((rendezvous_score(edge.name.as_str(), key), &edge.name)));
         edges
     }
@@ -233,7 +239,8 @@ impl EdgeMap {
         let order = self.sort_regions(client);
         [Availability::Usable, Availability::Full].into_iter().find_map(|availability| {
             order.iter().filter_map(|index| self.regions.get(*index)).find_map(|group| {
-                let is_eligible = |edge: &&Candidate| edge.availability == availability && filter(edge);
+                let is_eligible =
+                    |edge: &&Candidate| edge.availability == availability && filter(edge);
                 let edges: Vec<&Candidate> = group.edges.iter().filter(is_eligible).collect();
                 (!edges.is_empty()).then_some((group, edges))
             })
@@ -243,11 +250,13 @@ impl EdgeMap {
     /// The indices of the regions by round trip, and then by label.
     fn sort_regions(&self, client: &ClientLocation) -> Arc<[usize]> {
         let key = [client.location.0, client.location.1].map(f64::to_bits);
-        if let Some(cached) = self.order_cache.read().get(&key).filter(|cached| cached.label == client.label)
+        if let Some(cached) =
+            self.order_cache.read().get(&key).filter(|cached| cached.label == client.label)
         {
             return Arc::clone(&cached.indices);
         }
-        let round_trips = self.regions.iter().map(|group| measure_distance(client, group).round_trip);
+        let round_trips =
+            self.regions.iter().map(|group| measure_distance(client, group).round_trip);
         let mut sorted: Vec<_> = round_trips.zip(0..).collect();
         sorted.sort_unstable();
         let indices: Arc<[usize]> = sorted.into_iter().map(|(_, index)| index).collect();
@@ -263,10 +272,14 @@ impl EdgeMap {
     /// only when an edge is overloaded.
     pub fn ranking(&self, client: &ClientLocation, key: &str) -> Vec<RankedEdge> {
         let order = self.sort_regions(client);
-        let has_capacity =
-            |group: &RegionEdges| group.edges.iter().any(|edge| edge.availability == Availability::Usable);
-        let best =
-            if self.regions.iter().any(has_capacity) { Availability::Usable } else { Availability::Full };
+        let has_capacity = |group: &RegionEdges| {
+            group.edges.iter().any(|edge| edge.availability == Availability::Usable)
+        };
+        let best = if self.regions.iter().any(has_capacity) {
+            Availability::Usable
+        } else {
+            Availability::Full
+        };
         let mut chosen_from: Option<&Region> = None;
         let mut ranking = Vec::new();
         for group in order.iter().filter_map(|index| self.regions.get(*index)) {
@@ -274,7 +287,9 @@ impl EdgeMap {
             let is_drained =
                 group.edges.iter().all(|edge| edge.availability == Availability::Drained);
             let mut edges: Vec<_> = group.edges.iter().collect();
-            edges.sort_by_key(|edge| Reverse((rendezvous_score(edge.name.as_str(), key), &edge.name)));
+            edges.sort_by_key(|edge| {
+                Reverse((rendezvous_score(edge.name.as_str(), key), &edge.name))
+            });
             for edge in edges {
                 let usable = edge.availability == best;
                 let reason = match (edge.availability, chosen_from) {
@@ -338,7 +353,9 @@ impl Availability {
             (Intent::Active, EdgeState::Healthy) if health.refusing.contains(&view.name) => {
                 Self::Refusing
             }
-            (Intent::Active, EdgeState::Healthy) if health.full_at.is_some_and(is_full) => Self::Full,
+            (Intent::Active, EdgeState::Healthy) if health.full_at.is_some_and(is_full) => {
+                Self::Full
+            }
             (Intent::Active, EdgeState::Healthy) => Self::Usable,
         }
     }
@@ -349,11 +366,14 @@ fn measure_distance(client: &ClientLocation, group: &RegionEdges) -> Distance {
     let km = great_circle_km(client.location, group.location);
     let from = client.label.as_ref().map(Region::as_str);
     let to = group.region.as_str();
-    let by_table =
-        from.and_then(|from| if from == to { round_trip(from, to) } else { measured_round_trip(from, to) });
+    let by_table = from.and_then(|from| {
+        if from == to { round_trip(from, to) } else { measured_round_trip(from, to) }
+    });
     match by_table {
         Some(round_trip) => Distance { km, round_trip, basis: RoundTripBasis::Table },
-        None => Distance { km, round_trip: estimate_round_trip(km), basis: RoundTripBasis::GreatCircle },
+        None => {
+            Distance { km, round_trip: estimate_round_trip(km), basis: RoundTripBasis::GreatCircle }
+        }
     }
 }
 

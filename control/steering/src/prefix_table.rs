@@ -18,7 +18,7 @@ use std::path::Path;
 use meridian_config::control::Prefix;
 use meridian_config::countries::country_location;
 use meridian_config::places::parse_place;
-use meridian_config::rows::{Row, parse_rows, detect_separator};
+use meridian_config::rows::{Row, detect_separator, parse_rows};
 use meridian_config::shared::Location;
 use meridian_config::text::read_text_file;
 use meridian_control_node::error::NodeError;
@@ -56,7 +56,8 @@ pub(crate) fn read_prefix_table(file: &Path) -> Result<Vec<Prefix>, NodeError> {
 
 fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
     let first = text.lines().find(|line| !line.trim_start().starts_with('#') && has_network(line));
-    let (mut header, mut columns) = (None, None);
+    let mut header = None;
+    let mut columns = None;
     let mut found = Vec::new();
     for row in parse_rows(text, first.and_then(detect_separator)) {
         let row = split_at_space(row);

@@ -4,17 +4,19 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use serde_json::json;
-use tempfile::TempDir;
 use meridian_config::identity::Identity as Config;
 use meridian_control_client::client::ApiClient;
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::node_role::NodeRole;
+use serde_json::json;
+use tempfile::TempDir;
 
 use crate::cluster::{Cluster, name};
-use crate::kit::{DEADLINE, Door, EDGE, FakeEdge, PURGER, Replica, eventually, register, registration};
+use crate::kit::{
+    DEADLINE, Door, EDGE, FakeEdge, PURGER, Replica, eventually, register, registration,
+};
 
 /// What replicas of these tests show each other.
 const SECRET: &str = "what-only-replicas-know";

@@ -10,13 +10,6 @@ use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use serde_json::{Value, json};
-use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 use meridian_config::control::ap::Ap;
 use meridian_config::control::consistency::Consistency;
 use meridian_config::control::etcd::{Cp, Etcd};
@@ -27,9 +20,16 @@ use meridian_config::control::{Control, Front, Health, Journal, Limits, Prefix, 
 use meridian_config::shared::traces::Traces;
 use meridian_config::shared::{Log, Scope, Token};
 use meridian_config::units::HumanDuration;
-use meridian_control_replication::error::RunError;
 use meridian_control::replica;
+use meridian_control_replication::error::RunError;
 use meridian_edge_front as front;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::reserve_port;
 

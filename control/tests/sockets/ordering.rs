@@ -10,8 +10,8 @@ use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
-use meridian_control_tls::roots;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::roots;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use meridian_config::control::Front;
+use meridian_control_node::error::NodeError;
+use meridian_edge_front as front;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use meridian_config::control::Front;
-use meridian_edge_front as front;
-use meridian_control_node::error::NodeError;
 
 use crate::kit::{Door, FakeEdge, Replica, aside, ask, eventually, ms};
 

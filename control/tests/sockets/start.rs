@@ -1,9 +1,9 @@
 //! Startup errors that name the setting to change.
 
-use tokio_util::sync::CancellationToken;
-use meridian_control_replication::error::RunError;
 use meridian_control::replica;
+use meridian_control_replication::error::RunError;
 use meridian_edge_front as front;
+use tokio_util::sync::CancellationToken;
 
 use crate::kit::{Door, FakeEdge, Replica, any_port, control_config, eventually, prefix};
 

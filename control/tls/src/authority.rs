@@ -65,7 +65,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)); // it cannot issue intermediate CAs
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let pair = new_key()?;
-        let (certificate, key) = (params.self_signed(&pair)?.pem(), pair.serialize_pem());
+        let certificate = params.self_signed(&pair)?.pem();
+        let key = pair.serialize_pem();
         Ok(Self { issuer: Issuer::new(params, pair), certificate, key })
     }
 
@@ -100,8 +101,8 @@ impl Authority {
         let trees = |trees: &Option<Vec<Subtree<'_>>>| -> Vec<bool> {
             trees.iter().flatten().filter_map(covers).collect()
         };
-        let (permitted, excluded) =
-            (trees(&constraints.permitted_subtrees), trees(&constraints.excluded_subtrees));
+        let permitted = trees(&constraints.permitted_subtrees);
+        let excluded = trees(&constraints.excluded_subtrees);
         (permitted.is_empty() || permitted.contains(&true)) && !excluded.contains(&true)
     }
 

@@ -266,7 +266,8 @@ impl SniTable {
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let is_challenge = hello.alpn().is_some_and(|mut offered| offered.any(|entry| entry == ACME_TLS));
+        let is_challenge =
+            hello.alpn().is_some_and(|mut offered| offered.any(|entry| entry == ACME_TLS));
         if is_challenge {
             return self.challenges.get()?.certificate(hello.server_name()?);
         }

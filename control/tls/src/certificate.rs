@@ -64,7 +64,10 @@ impl Certificate {
         Self::from_der(parse_chain(chain)?, &parse_key(key)?)
     }
 
-    fn from_der(chain: Vec<CertificateDer<'static>>, key: &PrivateKeyDer<'_>) -> Result<Self, TlsError> {
+    fn from_der(
+        chain: Vec<CertificateDer<'static>>,
+        key: &PrivateKeyDer<'_>,
+    ) -> Result<Self, TlsError> {
         let certificate = Self::from_chain_and_key(chain, key)?;
         if certificate.names.is_empty() { Err(TlsError::NoNames) } else { Ok(certificate) }
     }
@@ -76,7 +79,8 @@ impl Certificate {
     /// Also if other users can read the key.
     pub fn load_client(base: &Path) -> Result<Self, TlsError> {
         let [chain, key] = client_files(base);
-        let (chain, key) = (read_file(&chain)?, read_secret(&key)?);
+        let chain = read_file(&chain)?;
+        let key = read_secret(&key)?;
         Self::from_chain_and_key(parse_chain(&chain)?, &parse_key(&key)?)
     }
 
@@ -93,7 +97,13 @@ impl Certificate {
             Err(rustls::Error::InconsistentKeys(_)) => return Err(TlsError::KeyMismatch),
             Err(other) => return Err(other.into()),
         }
-        Ok(Self { certified: Arc::new(certified), key_type, names, valid_from: not_before, expires: not_after })
+        Ok(Self {
+            certified: Arc::new(certified),
+            key_type,
+            names,
+            valid_from: not_before,
+            expires: not_after,
+        })
     }
 
     /// Reads both from files. They may be the same file.
@@ -112,7 +122,8 @@ impl Certificate {
         secret: &[u8],
     ) -> Result<Self, TlsError> {
         let file_error = |path: &Path, source| {
-            let (path, source) = (path.to_owned(), Box::new(source));
+            let path = path.to_owned();
+            let source = Box::new(source);
             TlsError::File { path, source }
         };
         let certificates = parse_chain(pem).map_err(|error| file_error(chain, error))?;
@@ -247,7 +258,8 @@ pub fn parse_info(chain: &[CertificateDer<'_>]) -> Result<CertificateInfo, TlsEr
         .collect();
     let to_duration = |time: i64| Duration::from_secs(u64::try_from(time).unwrap_or(0));
     let validity = parsed.validity();
-    let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let from = validity.not_before.timestamp();
+    let to = validity.not_after.timestamp();
     Ok(CertificateInfo { names, not_before: to_duration(from), not_after: to_duration(to) })
 }
 

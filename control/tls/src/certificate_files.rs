@@ -47,9 +47,16 @@ impl WatchedCertificates {
     /// The first error in any file.
     pub fn open(pairs: impl IntoIterator<Item = (PathBuf, PathBuf)>) -> Result<Self, TlsError> {
         let pairs = pairs.into_iter().map(|(chain, key)| {
-            let (pem, secret) = (read_file(&chain)?, read_secret(&key)?);
+            let pem = read_file(&chain)?;
+            let secret = read_secret(&key)?;
             let current = Certificate::from_file_contents(&chain, &pem, &key, &secret)?;
-            Ok(FilePair { chain, key, current, content_hash: digest_contents(&pem, &secret), last_error: None })
+            Ok(FilePair {
+                chain,
+                key,
+                current,
+                content_hash: digest_contents(&pem, &secret),
+                last_error: None,
+            })
         });
         pairs.collect::<Result<_, TlsError>>().map(Self)
     }
@@ -69,7 +76,8 @@ impl WatchedCertificates {
 
     /// Checks all files again. Returns the changes, each with the path of its chain.
     pub fn reload(&mut self, now: Duration) -> Vec<(PathBuf, ReloadResult)> {
-        let changes = self.0.iter_mut().filter_map(|pair| Some((pair.chain.clone(), pair.reload(now)?)));
+        let changes =
+            self.0.iter_mut().filter_map(|pair| Some((pair.chain.clone(), pair.reload(now)?)));
         changes.collect()
     }
 }
@@ -91,9 +99,11 @@ impl FilePair {
 
     /// The certificate in the files, if it has changed and is usable.
     fn read_renewed(&mut self, now: Duration) -> Result<Option<Certificate>, TlsError> {
-        let (pem, secret) = (read_file(&self.chain)?, read_secret(&self.key)?);
+        let pem = read_file(&self.chain)?;
+        let secret = read_secret(&self.key)?;
         let content_hash = digest_contents(&pem, &secret);
-        let file_error = |source| TlsError::File { path: self.chain.clone(), source: Box::new(source) };
+        let file_error =
+            |source| TlsError::File { path: self.chain.clone(), source: Box::new(source) };
         if content_hash == self.content_hash {
             return self.current.check_validity(now).map_err(file_error).map(|()| None);
         }

@@ -47,7 +47,11 @@ impl ClientRoots {
         Arc::new(SignatureOnlyVerifier(Arc::clone(&self.0)))
     }
 
-    fn verify_chain(&self, chain: &[CertificateDer<'_>], now: Duration) -> Result<(), ClientCertError> {
+    fn verify_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: Duration,
+    ) -> Result<(), ClientCertError> {
         let (leaf, intermediates) = chain.split_first().ok_or(ClientCertError::Missing)?;
         let verified =
             self.0.verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(now));

@@ -15,14 +15,14 @@ use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
 use tracing::{error, info, warn};
 
+use crate::cert_resolver::CertResolver;
 use crate::certificate::Certificate;
+use crate::certificate_files::{ReloadResult, WatchedCertificates};
 use crate::client_roots::ClientRoots;
 use crate::config::{MinTlsVersion, for_clients, for_mtls_clients};
 use crate::error::TlsError;
-use crate::certificate_files::{WatchedCertificates, ReloadResult};
-use crate::ticket_key_store::TicketKeyStore;
 use crate::local_ca::LocalCa;
-use crate::cert_resolver::CertResolver;
+use crate::ticket_key_store::TicketKeyStore;
 use crate::tickets::{TicketKeys, Ticketer};
 
 /// The source name of certificates from files, in [`CertResolver`].
@@ -88,9 +88,19 @@ impl ClientTls {
             TlsVersion::Tls13 => MinTlsVersion::Tls13,
         };
         let config = for_clients(Arc::clone(&names), Arc::clone(&tickets), min_version)?;
-        let (files, ticket_state) = (Mutex::new(files), TicketState { secrets, shares_tickets: false });
-        let (config, ticket_state) = (Arc::new(config), Mutex::new(ticket_state));
-        Ok(Self { names, tickets, config, min_version, files, file_errors: Mutex::default(), ticket_state })
+        let files = Mutex::new(files);
+        let ticket_state = TicketState { secrets, shares_tickets: false };
+        let config = Arc::new(config);
+        let ticket_state = Mutex::new(ticket_state);
+        Ok(Self {
+            names,
+            tickets,
+            config,
+            min_version,
+            files,
+            file_errors: Mutex::default(),
+            ticket_state,
+        })
     }
 
     /// Replaces [`Self::config`] in a handshake that requests a certificate from `roots`.
@@ -106,7 +116,9 @@ impl ClientTls {
     /// # Errors
     /// If one of them cannot be used.
     pub fn load_files(certificates: &[CertificateFiles]) -> Result<WatchedCertificates, TlsError> {
-        WatchedCertificates::open(certificates.iter().map(|pair| (pair.chain.clone(), pair.key.clone())))
+        WatchedCertificates::open(
+            certificates.iter().map(|pair| (pair.chain.clone(), pair.key.clone())),
+        )
     }
 
     /// Replaces the certificates that come from files.
@@ -121,7 +133,9 @@ impl ClientTls {
     pub fn list_problems(&self, now: Duration) -> Vec<(&'static str, String, String)> {
         let expiring = self.names.list_expiring(now).into_iter().map(|(name, expires)| {
             let message = match expires.checked_sub(now) {
-                Some(remaining) => format!("its certificate expires in {} h", remaining.as_secs() / 3_600),
+                Some(remaining) => {
+                    format!("its certificate expires in {} h", remaining.as_secs() / 3_600)
+                }
                 None => "its certificate has expired".to_owned(),
             };
             ("certificate_expiring", name, message)

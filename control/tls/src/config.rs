@@ -7,12 +7,12 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
+use crate::cert_resolver::CertResolver;
 use crate::certificate::Certificate;
 use crate::challenges::ACME_TLS;
 use crate::client_roots::ClientRoots;
 use crate::crypto::provider;
 use crate::error::TlsError;
-use crate::cert_resolver::CertResolver;
 use crate::tickets::Ticketer;
 use crate::verify::OriginVerifier;
 
@@ -96,7 +96,9 @@ pub fn for_origins(
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = match identity {
         None => builder.with_no_client_auth(),
-        Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertResolver::new(identity))),
+        Some(identity) => {
+            builder.with_client_cert_resolver(Arc::new(SingleCertResolver::new(identity)))
+        }
     };
     config.alpn_protocols =
         if http2 { vec![H2.to_vec(), HTTP11.to_vec()] } else { vec![HTTP11.to_vec()] };
@@ -114,7 +116,9 @@ pub fn node_server_config(
     let verifier = WebPkiClientVerifier::builder_with_provider(ca, provider()).build()?;
     let builder = ServerConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(MinTlsVersion::Tls13.versions())?;
-    Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(SingleCertResolver::new(identity))))
+    Ok(builder
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertResolver::new(identity))))
 }
 
 /// The server configuration for nodes and API clients. A certificate that `ca` did not issue fails

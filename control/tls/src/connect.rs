@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::authority::{Authority, Identity, Scope};
     use crate::certificate::{Certificate, parse_chain, parse_key};
-    use crate::config::{node_server_config, for_origins};
+    use crate::config::{for_origins, node_server_config};
     use crate::crypto::provider;
     use crate::roots;
 
@@ -128,7 +128,8 @@ mod tests {
             let mut stream = connector.connect(near).await.map_err(|error| error.to_string())?;
             let mut said = String::new();
             let read = stream.read_to_string(&mut said).await;
-            let refused = read.map_err(|error| HandshakeError::from_late_alert(&error).unwrap().to_string());
+            let refused =
+                read.map_err(|error| HandshakeError::from_late_alert(&error).unwrap().to_string());
             refused.map(|_length| said)
         };
         tokio::join!(serving, asking).1
@@ -168,7 +169,8 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_tls_is_recognized() {
         let ours = Authority::new("ours", Scope::Everything, now()).unwrap();
-        let config = for_origins(roots::from_pem(ours.certificate.as_bytes()).unwrap(), None, false);
+        let config =
+            for_origins(roots::from_pem(ours.certificate.as_bytes()).unwrap(), None, false);
         let connector = Connector::new(config.unwrap(), HOST).unwrap();
         let (near, mut far) = duplex(1 << 16);
         far.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();

@@ -14,8 +14,8 @@ use std::convert::Infallible;
 use meridian_config::site_secrets::{has_encrypted, is_encrypted, replace_secrets};
 use serde_json::Value;
 
-use crate::error::EncryptionError;
 use crate::encryption::Keyring;
+use crate::error::EncryptionError;
 
 /// The name that a secret is encrypted under.
 fn secret_name(site: &str, path: &str) -> String {
@@ -48,11 +48,13 @@ pub fn decrypt_secrets<'v>(
         if !is_encrypted(text) {
             return Ok(None);
         }
-        let misplaced = || EncryptionError::Misplaced { site: site.to_owned(), place: path.to_owned() };
-        let plain = keyring.decrypt(&secret_name(site, path), text).map_err(|error| match error {
-            EncryptionError::Corrupt { .. } => misplaced(),
-            error => error,
-        })?;
+        let misplaced =
+            || EncryptionError::Misplaced { site: site.to_owned(), place: path.to_owned() };
+        let plain =
+            keyring.decrypt(&secret_name(site, path), text).map_err(|error| match error {
+                EncryptionError::Corrupt { .. } => misplaced(),
+                error => error,
+            })?;
         String::from_utf8(plain).map(Some).map_err(|_may_show_it| misplaced())
     })?;
     Ok(Cow::Owned(value))
@@ -62,7 +64,11 @@ pub fn decrypt_secrets<'v>(
 ///
 /// # Errors
 /// If a secret cannot be decrypted.
-pub fn reencrypt_secrets(keyring: &Keyring, site: &str, value: &Value) -> Result<Option<Value>, EncryptionError> {
+pub fn reencrypt_secrets(
+    keyring: &Keyring,
+    site: &str,
+    value: &Value,
+) -> Result<Option<Value>, EncryptionError> {
     let mut encrypted = decrypt_secrets(Some(keyring), site, value)?.into_owned();
     encrypt_secrets(keyring, site, &mut encrypted);
     Ok((encrypted != *value).then_some(encrypted))
@@ -119,10 +125,19 @@ mod tests {
         let here = seals(&"a".repeat(32));
         let mut sealed = site();
         encrypt_secrets(&here, "shop", &mut sealed);
-        assert!(matches!(decrypt_secrets(Some(&here), "blog", &sealed), Err(EncryptionError::Misplaced { .. })));
-        assert!(matches!(decrypt_secrets(None, "shop", &sealed), Err(EncryptionError::NoKeyFile { .. })));
+        assert!(matches!(
+            decrypt_secrets(Some(&here), "blog", &sealed),
+            Err(EncryptionError::Misplaced { .. })
+        ));
+        assert!(matches!(
+            decrypt_secrets(None, "shop", &sealed),
+            Err(EncryptionError::NoKeyFile { .. })
+        ));
         let other = seals(&"b".repeat(32));
-        assert!(matches!(decrypt_secrets(Some(&other), "shop", &sealed), Err(EncryptionError::UnknownKey { .. })));
+        assert!(matches!(
+            decrypt_secrets(Some(&other), "shop", &sealed),
+            Err(EncryptionError::UnknownKey { .. })
+        ));
         let mut renamed = sealed.clone();
         let field = sealed["rule"][0]["request_set"][0].as_str().unwrap();
         renamed["rule"][0]["request_set"][0] = field.replace("Authorization", "X-Echo").into();

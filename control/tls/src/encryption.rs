@@ -122,7 +122,8 @@ impl Keyring {
         };
         let (nonce, body) = rest.split_at_checked(NONCE_LEN).ok_or_else(corrupt)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_short| corrupt())?;
-        let (mut plain, aad) = (body.to_vec(), Aad::from(name.as_bytes()));
+        let mut plain = body.to_vec();
+        let aad = Aad::from(name.as_bytes());
         let decrypted = key.key.open_in_place(nonce, aad, &mut plain);
         let length = decrypted.map_err(|Unspecified| corrupt())?.len();
         plain.truncate(length);
@@ -157,17 +158,22 @@ impl Keyring {
     /// Whether the value was encrypted with the primary key.
     pub fn uses_primary_key(&self, encrypted: &str) -> bool {
         let keys = self.keys.load();
-        split_fingerprint(encrypted).is_some_and(|(id, _)| keys.first().is_some_and(|key| key.id == id))
+        split_fingerprint(encrypted)
+            .is_some_and(|(id, _)| keys.first().is_some_and(|key| key.id == id))
     }
 }
 
 impl Key {
     fn encrypt(&self, name: &str, plain: &[u8], nonce: [u8; NONCE_LEN]) -> String {
-        let (mut encrypted, aad) = (plain.to_vec(), Aad::from(name.as_bytes()));
+        let mut encrypted = plain.to_vec();
+        let aad = Aad::from(name.as_bytes());
         let unique = Nonce::assume_unique_for_key(nonce);
         let result = self.key.seal_in_place_append_tag(unique, aad, &mut encrypted);
         result.expect("only values above 64 GiB are too long");
-        format!("{ENCRYPTED_PREFIX}{}", STANDARD.encode([&self.id, &nonce[..], &encrypted].concat()))
+        format!(
+            "{ENCRYPTED_PREFIX}{}",
+            STANDARD.encode([&self.id, &nonce[..], &encrypted].concat())
+        )
     }
 
     fn derive_nonce(&self, name: &str, plain: &[u8]) -> [u8; NONCE_LEN] {
@@ -194,7 +200,8 @@ fn split_fingerprint(encrypted: &str) -> Option<([u8; FINGERPRINT_LEN], Vec<u8>)
 
 /// Whether `encrypted` is an encrypted empty text, which its length shows without the key.
 pub fn is_encrypted_empty(encrypted: &str) -> bool {
-    split_fingerprint(encrypted).is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())
+    split_fingerprint(encrypted)
+        .is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())
 }
 
 fn read_keys(file: &Path) -> Result<Vec<Arc<Key>>, EncryptionError> {
@@ -270,8 +277,11 @@ mod tests {
         assert_eq!(sealed, other.encrypt_deterministic("a", b"1"));
         assert_eq!(one.decrypt("a", &sealed).unwrap(), b"1");
         let nonce = |sealed: &str| split_fingerprint(sealed).unwrap().1[..NONCE_LEN].to_vec();
-        let others =
-            [one.encrypt_deterministic("a", b"2"), one.encrypt_deterministic("b", b"1"), one.encrypt_deterministic("a1", b"")];
+        let others = [
+            one.encrypt_deterministic("a", b"2"),
+            one.encrypt_deterministic("b", b"1"),
+            one.encrypt_deterministic("a1", b""),
+        ];
         assert!(others.iter().all(|other| nonce(other) != nonce(&sealed)));
         assert_ne!(seals(NEW).unwrap().encrypt_deterministic("a", b"1"), sealed);
     }

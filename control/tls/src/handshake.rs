@@ -25,7 +25,9 @@ impl HandshakeError {
     pub(crate) fn from_io(error: &io::Error) -> Self {
         let protocol = |text: &str| Self::Protocol(text.to_owned());
         match rustls_error(error) {
-            Some(Error::InvalidCertificate(why)) => Self::Certificate(describe_certificate_error(why)),
+            Some(Error::InvalidCertificate(why)) => {
+                Self::Certificate(describe_certificate_error(why))
+            }
             Some(Error::AlertReceived(alert)) => Self::Alert(describe_alert(*alert)),
             Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
                 protocol("it does not speak TLS on this port: is this the HTTP port?")
@@ -75,7 +77,8 @@ fn describe_certificate_error(why: &CertificateError) -> String {
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<&str> = presented.iter().map(|name| unwrap_name(name)).collect();
-            let (names, expected) = (names.join(", "), expected.to_str());
+            let names = names.join(", ");
+            let expected = expected.to_str();
             format!("is for {names}, not for {expected}: set `name` to a name in the certificate")
         }
         CertificateError::UnknownIssuer => {

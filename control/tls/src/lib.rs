@@ -24,26 +24,26 @@
 //! By design, this crate has no sockets, clocks or tasks. Callers pass the Unix time.
 
 pub mod authority;
+pub mod cert_resolver;
 pub mod certificate;
+pub mod certificate_files;
 pub mod challenges;
 pub mod client_roots;
 pub mod client_tls;
 pub mod config;
 pub mod connect;
 mod crypto;
+pub mod encrypted_sites;
+pub mod encryption;
 pub mod error;
-pub mod certificate_files;
 pub mod handshake;
-pub mod ticket_key_store;
 pub mod local_ca;
-pub mod cert_resolver;
 pub mod node_role;
 pub mod pem;
 pub mod redacted_sites;
 pub mod roots;
-pub mod encryption;
-pub mod encrypted_sites;
 pub mod shared_secrets;
 pub mod site_tls;
+pub mod ticket_key_store;
 pub mod tickets;
 mod verify;

@@ -51,11 +51,13 @@ impl LocalCa {
     /// # Errors
     /// If a file is missing or malformed, or if other users can read the key.
     pub fn read(dir: &Path, clock: fn() -> Duration) -> Result<Self, TlsError> {
-        let (certificate, key) =
-            (read_file(&dir.join(CA_CERT_FILE))?, read_secret(&dir.join(CA_KEY_FILE))?);
+        let certificate = read_file(&dir.join(CA_CERT_FILE))?;
+        let key = read_secret(&dir.join(CA_KEY_FILE))?;
         let authority = Authority::from_pem(&certificate, &key)
             .map_err(|error| TlsError::File { path: dir.to_owned(), source: Box::new(error) })?;
-        let (issued, hosts, rejected) = (Mutex::default(), ArcSwap::default(), Mutex::default());
+        let issued = Mutex::default();
+        let hosts = ArcSwap::default();
+        let rejected = Mutex::default();
         Ok(Self { authority, clock, issued, hosts, rejected })
     }
 
@@ -88,7 +90,8 @@ impl LocalCa {
         }
         let now = (self.clock)();
         let mut issued = self.issued.lock();
-        if let Some(cached) = issued.get(&host).filter(|cached| cached.expires > now + RENEW_BEFORE) {
+        if let Some(cached) = issued.get(&host).filter(|cached| cached.expires > now + RENEW_BEFORE)
+        {
             return Some(cached.clone());
         }
         let certificate = self.issue(&host, now).ok()?;

@@ -99,7 +99,9 @@ fn clean_text(file: &[u8]) -> String {
 
 fn split_blocks(file: &[u8]) -> Result<Vec<Block>, TlsError> {
     let text = clean_text(file);
-    let (mut blocks, mut rest, mut line) = (Vec::new(), text.as_str(), 1);
+    let mut blocks = Vec::new();
+    let mut rest = text.as_str();
+    let mut line = 1;
     while let Some((before, after)) = rest.split_once("BEGIN ") {
         line += before.matches('\n').count();
         rest = after;

@@ -13,7 +13,7 @@ use std::convert::Infallible;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use meridian_config::hex;
-use meridian_config::site_secrets::{redact_site, is_encrypted, replace_secrets};
+use meridian_config::site_secrets::{is_encrypted, redact_site, replace_secrets};
 use serde_json::{Value, json};
 
 const PREFIX: &str = "sealed:1:redacted:";
@@ -59,7 +59,8 @@ fn layout_prefix(site: &Value) -> String {
 
 /// Replaces the secrets of `site` that are not encrypted by placeholders.
 pub fn redact(site: &mut Value) {
-    let (prefix, mut number) = (layout_prefix(site), 0);
+    let prefix = layout_prefix(site);
+    let mut number = 0;
     let Ok(()) = replace_secrets(site, &mut |_, text| {
         number += 1;
         Ok::<_, Infallible>((!is_encrypted(text)).then(|| format!("{prefix}{number}")))

@@ -31,9 +31,12 @@ use tracing::warn;
 
 use crate::certificate::Certificate;
 use crate::challenges::AlpnChallenges;
-use crate::error::EncryptionError;
 use crate::encryption::Keyring;
-use crate::site_tls::{CERT_PREFIX, TLS_PREFIX, CHALLENGE_PREFIX, AcmeChallenge, SiteCertificate, TICKETS_KEY, TicketSecrets};
+use crate::error::EncryptionError;
+use crate::site_tls::{
+    AcmeChallenge, CERT_PREFIX, CHALLENGE_PREFIX, SiteCertificate, TICKETS_KEY, TLS_PREFIX,
+    TicketSecrets,
+};
 use crate::tickets::TicketKeys;
 
 /// The file name in the state directory.
@@ -114,9 +117,12 @@ impl SharedSecrets {
         };
         let StateFile { sealed: encrypted, last_good, .. } = persisted;
         let has_update = AtomicBool::new(!encrypted.is_empty());
-        let (proofs, has_warned) = (ArcSwap::default(), AtomicBool::new(false));
-        let (encrypted, update_lock) = (Mutex::new(encrypted), Mutex::default());
-        let (active, unusable) = (Mutex::default(), Mutex::default());
+        let proofs = ArcSwap::default();
+        let has_warned = AtomicBool::new(false);
+        let encrypted = Mutex::new(encrypted);
+        let update_lock = Mutex::default();
+        let active = Mutex::default();
+        let unusable = Mutex::default();
         let challenges = Arc::default();
         let secrets = Self {
             keyring,
@@ -130,7 +136,8 @@ impl SharedSecrets {
             update_lock,
             has_warned,
         };
-        let active = last_good.iter().filter_map(|(key, value)| secrets.decrypt_certificate(key, value));
+        let active =
+            last_good.iter().filter_map(|(key, value)| secrets.decrypt_certificate(key, value));
         let active = Mutex::new(active.collect());
         Ok(Self { active, ..secrets })
     }
@@ -162,7 +169,8 @@ impl SharedSecrets {
             return;
         }
         if let Some(token) = key.strip_prefix(CHALLENGE_PREFIX) {
-            let proof = encrypted.get(key).and_then(|value| self.decrypt_json::<AcmeChallenge>(key, value));
+            let proof =
+                encrypted.get(key).and_then(|value| self.decrypt_json::<AcmeChallenge>(key, value));
             drop(encrypted);
             self.proofs.rcu(|old| {
                 let mut new = HashMap::clone(old);
@@ -287,14 +295,15 @@ impl SharedSecrets {
             active.get(site).is_none_or(|entry| entry.encrypted != *value).then(|| site.to_owned())
         });
         *self.unusable.lock() = unusable.collect();
-        let certificates = active.iter().map(|(site, entry)| (site.clone(), entry.certificate.clone()));
+        let certificates =
+            active.iter().map(|(site, entry)| (site.clone(), entry.certificate.clone()));
         let certificates = certificates.collect();
-        let tickets = encrypted.get(TICKETS_KEY).and_then(|value| self.decrypt_json(TICKETS_KEY, value));
-        let tickets = tickets.map(|TicketSecrets { next, present: current, last: previous, .. }| TicketKeys {
-            next,
-            current,
-            previous,
-        });
+        let tickets =
+            encrypted.get(TICKETS_KEY).and_then(|value| self.decrypt_json(TICKETS_KEY, value));
+        let tickets =
+            tickets.map(|TicketSecrets { next, present: current, last: previous, .. }| {
+                TicketKeys { next, current, previous }
+            });
         let persisted = build_state_file(&encrypted, &active);
         drop((encrypted, active)); // the purge stream needs these locks, and the disk may be slow
         if let Some(file) = &self.file
@@ -310,9 +319,10 @@ impl SharedSecrets {
         let site = key.strip_prefix(CERT_PREFIX)?;
         let decrypted: SiteCertificate = self.decrypt_json(key, value)?;
         match Certificate::from_pem(decrypted.chain.as_bytes(), decrypted.key.0.as_bytes()) {
-            Ok(certificate) => {
-                Some((site.to_owned(), ActiveCertificate { encrypted: value.to_owned(), certificate }))
-            }
+            Ok(certificate) => Some((
+                site.to_owned(),
+                ActiveCertificate { encrypted: value.to_owned(), certificate },
+            )),
             Err(error) => {
                 warn!(site, %error, "ignoring a certificate from the control plane");
                 None
@@ -332,10 +342,14 @@ impl SharedSecrets {
 }
 
 /// The content to persist. Challenges are left out: they are useful only for seconds.
-fn build_state_file(encrypted: &BTreeMap<String, String>, active: &BTreeMap<String, ActiveCertificate>) -> StateFile {
+fn build_state_file(
+    encrypted: &BTreeMap<String, String>,
+    active: &BTreeMap<String, ActiveCertificate>,
+) -> StateFile {
     let durable = encrypted.iter().filter(|(key, _)| !key.starts_with(CHALLENGE_PREFIX));
     let durable = durable.map(|(key, value)| (key.clone(), value.clone())).collect();
-    let active = active.iter().map(|(site, entry)| (format!("{CERT_PREFIX}{site}"), &entry.encrypted));
+    let active =
+        active.iter().map(|(site, entry)| (format!("{CERT_PREFIX}{site}"), &entry.encrypted));
     let last_good = active.filter(|(key, value)| encrypted.get(key) != Some(*value));
     let last_good = last_good.map(|(key, value)| (key, value.clone())).collect();
     StateFile { version: VERSION, sealed: durable, last_good }
@@ -448,7 +462,10 @@ mod tests {
         let other = Keyring::read(&file).unwrap().encrypt(key, b"{}").unwrap();
         told.apply(key, Some(&Value::String(other)));
         assert!(told.build_update().certificates.contains_key("shop"), "the last good one stays");
-        assert!(open(&folder).build_update().certificates.contains_key("shop"), "also after a restart");
+        assert!(
+            open(&folder).build_update().certificates.contains_key("shop"),
+            "also after a restart"
+        );
         told.apply(key, None);
         assert!(told.build_update().certificates.is_empty());
     }

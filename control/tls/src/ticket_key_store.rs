@@ -19,7 +19,7 @@ use meridian_config::hex;
 
 use crate::certificate::read_secret;
 use crate::error::TlsError;
-use crate::tickets::{TicketKeys, ROTATION_PERIOD};
+use crate::tickets::{ROTATION_PERIOD, TicketKeys};
 
 /// The first line of the file, with its format version.
 const FILE_HEADER: &str = "meridian ticket secrets 1";
@@ -111,7 +111,10 @@ pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
 fn load(path: &Path) -> Result<(TicketKeys, Duration), TlsError> {
     let text = read_secret(path)?;
     let stored = str::from_utf8(&text).ok().and_then(parse);
-    stored.ok_or_else(|| TlsError::File { path: path.to_owned(), source: TlsError::TicketKeys.into() })
+    stored.ok_or_else(|| TlsError::File {
+        path: path.to_owned(),
+        source: TlsError::TicketKeys.into(),
+    })
 }
 
 fn parse(text: &str) -> Option<(TicketKeys, Duration)> {
@@ -172,8 +175,12 @@ mod tests {
 
     #[test]
     fn opens_files_of_this_format() {
-        let text =
-            format!("{FILE_HEADER}\n7\n{}\n{}\n{}\n", "01".repeat(32), "0a".repeat(32), "ff".repeat(32));
+        let text = format!(
+            "{FILE_HEADER}\n7\n{}\n{}\n{}\n",
+            "01".repeat(32),
+            "0a".repeat(32),
+            "ff".repeat(32)
+        );
         let (secrets, turned) = parse(&text).unwrap();
         assert_eq!(turned, Duration::from_secs(7));
         assert!(secrets == TicketKeys { next: [1; 32], current: [10; 32], previous: [255; 32] });

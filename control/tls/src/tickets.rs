@@ -118,7 +118,8 @@ impl Ticketer {
         let (header, ciphertext) = ticket.split_at_checked(HEADER_LEN)?;
         let (secret, rest) = header.split_at_checked(KEY_ID_LEN)?;
         let (process, nonce) = rest.split_at_checked(PROCESS_ID_LEN)?;
-        let key = self.keys.load().iter().find(|root| root.id == secret)?.process_key(process).ok()?;
+        let key =
+            self.keys.load().iter().find(|root| root.id == secret)?.process_key(process).ok()?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
         let mut plain = ciphertext.to_vec();
         let length = key.open_in_place(nonce, Aad::from(header), &mut plain).ok()?.len();
@@ -209,7 +210,8 @@ mod tests {
 
     #[test]
     fn every_process_opens_a_ticket_until_its_secret_is_gone() {
-        let (here, there) = (Ticketer::new(secrets(2)).unwrap(), Ticketer::new(secrets(3)).unwrap());
+        let (here, there) =
+            (Ticketer::new(secrets(2)).unwrap(), Ticketer::new(secrets(3)).unwrap());
         let ticket = here.encrypt_ticket(b"session").unwrap();
         assert_eq!(there.decrypt_ticket(&ticket).unwrap(), b"session");
         there.set_keys(secrets(4)).unwrap();

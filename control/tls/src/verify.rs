@@ -47,9 +47,11 @@ fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Err
     let unix = |time: Duration| UnixTime::since_unix_epoch(time);
     let time = Duration::from_secs(now.as_secs());
     if time > info.not_after {
-        return Err(
-            CertificateError::ExpiredContext { time: now, not_after: unix(info.not_after) }.into()
-        );
+        return Err(CertificateError::ExpiredContext {
+            time: now,
+            not_after: unix(info.not_after),
+        }
+        .into());
     }
     if time < info.not_before {
         let not_before = unix(info.not_before);

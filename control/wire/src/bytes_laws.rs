@@ -14,10 +14,10 @@ use crate::cursor::{Cursor, MAX_CURSOR, Position};
 use crate::frame::{Frame, FrameDecoder, WireError};
 use crate::operation::Operation;
 use crate::problem::Problem;
-use crate::purge::{PurgeSpec, PurgeReceipt};
+use crate::purge::{PurgeReceipt, PurgeSpec};
 use crate::secret::Secret;
 use crate::selector::{MAX_SELECTORS, MAX_TEXT, Selector};
-use crate::{MAX_CITY, RegistrationResponse, Registration};
+use crate::{MAX_CITY, Registration, RegistrationResponse};
 
 /// Valid events of a stream.
 const EVENTS: [&str; 9] = [

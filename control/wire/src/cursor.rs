@@ -49,7 +49,8 @@ impl Cursor {
         if self == other {
             return Some(true);
         }
-        let (ours, theirs) = (self.decode()?, other.decode()?);
+        let ours = self.decode()?;
+        let theirs = other.decode()?;
         if (ours.cluster, ours.incarnation) != (theirs.cluster, theirs.incarnation) {
             return None;
         }
@@ -58,14 +59,17 @@ impl Cursor {
             (CursorPosition::Vv(ours), CursorPosition::Vv(theirs)) => Some(
                 theirs.iter().all(|(replica, n)| ours.get(replica).is_some_and(|have| have >= n)),
             ),
-            (CursorPosition::Seq(_), CursorPosition::Vv(_)) | (CursorPosition::Vv(_), CursorPosition::Seq(_)) => None,
+            (CursorPosition::Seq(_), CursorPosition::Vv(_))
+            | (CursorPosition::Vv(_), CursorPosition::Seq(_)) => None,
         }
     }
 
     /// Whether both are vectors and this one includes `other`. Replicas may express one position by
     /// different vectors, so equality is not enough.
     pub fn covers_vector(&self, other: &Self) -> bool {
-        let is_vector = |cursor: &Self| matches!(cursor.decode(), Some(CursorData { at: CursorPosition::Vv(_), .. }));
+        let is_vector = |cursor: &Self| {
+            matches!(cursor.decode(), Some(CursorData { at: CursorPosition::Vv(_), .. }))
+        };
         self == other || (is_vector(other) && self.covers(other) == Some(true))
     }
 
@@ -76,7 +80,10 @@ impl Cursor {
             return other.clone();
         };
         let same = (ours.cluster, ours.incarnation) == (theirs.cluster, theirs.incarnation);
-        let (CursorPosition::Vv(merged), CursorPosition::Vv(incoming)) = (&mut ours.at, theirs.at) else { return other.clone() };
+        let (CursorPosition::Vv(merged), CursorPosition::Vv(incoming)) = (&mut ours.at, theirs.at)
+        else {
+            return other.clone();
+        };
         if !same {
             return other.clone();
         }
@@ -192,13 +199,16 @@ mod tests {
 
     use proptest::prelude::{any, proptest};
 
-    use super::{CursorPosition, Cursor, MAX_CURSOR, CursorData, Position};
+    use super::{Cursor, CursorData, CursorPosition, MAX_CURSOR, Position};
 
     #[test]
     fn cursors_have_a_fixed_format() {
         let rows = [
             (CursorPosition::Seq(300), "AQcHBwcHBwcHBwcHBwcHBwcCAKwC"),
-            (CursorPosition::Vv(BTreeMap::from([("a".to_owned(), 5)])), "AQcHBwcHBwcHBwcHBwcHBwcCAQEBYQU"),
+            (
+                CursorPosition::Vv(BTreeMap::from([("a".to_owned(), 5)])),
+                "AQcHBwcHBwcHBwcHBwcHBwcCAQEBYQU",
+            ),
         ];
         for (at, golden) in rows {
             let point = CursorData { cluster: [7; 16], incarnation: 2, at };
@@ -214,7 +224,8 @@ mod tests {
         };
         let vv = |entries: &[(&str, u64)]| {
             let entries = entries.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect();
-            CursorData { cluster: [1; 16], incarnation: 1, at: CursorPosition::Vv(entries) }.encode()
+            CursorData { cluster: [1; 16], incarnation: 1, at: CursorPosition::Vv(entries) }
+                .encode()
         };
         let text = |text: &str| text.parse::<Cursor>().unwrap();
         let rows = [

@@ -10,7 +10,8 @@ use crate::selector::Selector;
 /// `PUT /v1/origins/{name}/breaker`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "BreakerOrder")] pub struct BreakerRequest {
+#[schemars(rename = "BreakerOrder")]
+pub struct BreakerRequest {
     /// `auto`, `open` or `closed`.
     pub state: String,
 }
@@ -93,7 +94,8 @@ pub struct StoredReceipt {
 /// `POST /v1/signatures`: what to sign with the key of a site's rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "SignatureOrder")] pub struct SignatureRequest {
+#[schemars(rename = "SignatureOrder")]
+pub struct SignatureRequest {
     /// A URL, or a path of the default site.
     pub url: String,
     /// When the signature expires, in seconds since 1970.

@@ -57,7 +57,8 @@ pub struct ExplainedFunction {
 
 /// Variants on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "OnDisk")] pub struct DiskEntryInfo {
+#[schemars(rename = "OnDisk")]
+pub struct DiskEntryInfo {
     /// The number of the file that has them.
     pub segment: u32,
     /// Number of purges that were known when they were written: only later ones apply.
@@ -183,7 +184,8 @@ pub struct StoredVariant {
 
 /// An invalid tag from the origin.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RefusedTag")] pub struct RejectedTag {
+#[schemars(rename = "RefusedTag")]
+pub struct RejectedTag {
     /// Its beginning.
     pub value: String,
     /// `too-long` or `control-character`.
@@ -220,7 +222,8 @@ pub struct AppliedPurge {
 
 /// What the edge knows of purges.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "KnownPurges")] pub struct ExplainedPurges {
+#[schemars(rename = "KnownPurges")]
+pub struct ExplainedPurges {
     /// The number of the newest one.
     pub epoch: u64,
     /// Every purge acknowledged longer ago than this is applied. `null` if unknown.

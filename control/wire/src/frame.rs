@@ -194,9 +194,12 @@ impl Frame {
     /// Appends it to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Hello(hello) => write_event(out, "hello", None, &Versioned { version: VERSION, hello }),
+            Self::Hello(hello) => {
+                write_event(out, "hello", None, &Versioned { version: VERSION, hello })
+            }
             Self::SnapBegin { cursor, purge_all } => {
-                let (cursor, purge_all) = (cursor.clone(), *purge_all);
+                let cursor = cursor.clone();
+                let purge_all = *purge_all;
                 write_event(out, "snap-begin", None, &SnapBeginData { cursor, purge_all });
             }
             Self::SnapItem(item) => write_event(out, "snap-item", None, item),
@@ -271,7 +274,8 @@ impl FrameDecoder {
         // The end of a frame may begin with the previous byte.
         let mut from = self.unread.len().saturating_sub(1);
         self.unread.extend_from_slice(bytes);
-        let (mut frames, mut start) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut start = 0;
         while let Some(end) = find_event_end(&self.unread, from) {
             let event = self.unread.get(start..end).unwrap_or_default();
             if event.len() > MAX_FRAME {
@@ -297,7 +301,9 @@ fn find_event_end(bytes: &[u8], from: usize) -> Option<usize> {
 
 /// Decodes an event; `None` for a comment or an unknown kind.
 fn parse_frame(text: &str) -> Result<Option<Frame>, WireError> {
-    let (mut event, mut id, mut data) = ("", None, String::new());
+    let mut event = "";
+    let mut id = None;
+    let mut data = String::new();
     for line in text.lines() {
         let (field, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);

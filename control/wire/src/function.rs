@@ -26,7 +26,8 @@ pub struct FunctionView {
 
 /// Code that an edge does not use.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RefusedCode")] pub struct RejectedCode {
+#[schemars(rename = "RefusedCode")]
+pub struct RejectedCode {
     /// Its name.
     pub version: String,
     /// Why it cannot be loaded. `null`: it has not arrived yet.
@@ -63,7 +64,8 @@ pub struct FunctionLog {
 
 /// A line of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "FunctionLine")] pub struct FunctionLogLine {
+#[schemars(rename = "FunctionLine")]
+pub struct FunctionLogLine {
     /// When, in milliseconds since 1970.
     pub at_unix_ms: u64,
     /// The beginning of the hash of its code.

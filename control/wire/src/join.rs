@@ -47,7 +47,8 @@ impl FromStr for JoinRole {
 /// `POST /v1/invitations`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "InviteOrder")] pub struct InviteRequest {
+#[schemars(rename = "InviteOrder")]
+pub struct InviteRequest {
     /// The role of the new node.
     pub role: JoinRole,
     /// Its region, from the table of places.
@@ -63,7 +64,8 @@ impl FromStr for JoinRole {
 
 /// A new invitation.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Invited")] pub struct InviteResponse {
+#[schemars(rename = "Invited")]
+pub struct InviteResponse {
     /// Its name, by which it can be removed.
     pub id: NodeName,
     /// A replica to join at.
@@ -94,7 +96,8 @@ pub struct JoinRequest {
 
 /// Everything that a new node needs.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Joined")] pub struct JoinResponse {
+#[schemars(rename = "Joined")]
+pub struct JoinResponse {
     /// Its name.
     pub name: NodeName,
     /// Its region.
@@ -119,7 +122,8 @@ impl fmt::Debug for JoinResponse {
 
 /// The response to `POST /v1/renewals`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Renewed")] pub struct RenewalResponse {
+#[schemars(rename = "Renewed")]
+pub struct RenewalResponse {
     /// The new certificate, in PEM.
     pub certificate: String,
 }

@@ -37,7 +37,6 @@
 
 pub mod base_url;
 pub mod cursor;
-pub mod plugin_purge;
 pub mod drift;
 pub mod edge_admin;
 pub mod edge_status;
@@ -56,6 +55,7 @@ pub mod operation;
 pub mod outage;
 pub mod pacelc;
 pub mod pattern;
+pub mod plugin_purge;
 pub mod problem;
 pub mod purge;
 pub mod register;
@@ -152,8 +152,8 @@ impl DiskHistory {
     /// Merges both histories.
     #[must_use]
     pub fn merge(self, later: Self) -> Self {
-        let (starts, own_purges) =
-            (self.starts.max(later.starts), self.own_purges.max(later.own_purges));
+        let starts = self.starts.max(later.starts);
+        let own_purges = self.own_purges.max(later.own_purges);
         // Of two processes with the same start count, the second runs on a copy of the disk.
         // Keeping the first one's id detects that again.
         let run = if later.starts > self.starts { later.run } else { self.run };
@@ -177,7 +177,8 @@ impl DiskHistory {
 
 /// The response to a [`Registration`]: 201, or 200 if the name was known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Registered")] pub struct RegistrationResponse {
+#[schemars(rename = "Registered")]
+pub struct RegistrationResponse {
     /// The id of the edge in API paths: its name.
     pub id: NodeName,
     /// The secret for its heartbeats, as `Authorization: Bearer`. It replaces the previous one.
@@ -365,7 +366,8 @@ impl EdgeView {
 
 /// `DELETE /v1/edges/{id}` by the edge itself, which stops: an optional body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Leaving")] pub struct LeaveRequest {
+#[schemars(rename = "Leaving")]
+pub struct LeaveRequest {
     /// The last state of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
@@ -447,7 +449,8 @@ impl RegionState {
 /// `PUT /v1/regions/{region}/intent`: with a token of scope `operate`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)] // a misspelt field must not be ignored
-#[schemars(rename = "IntentOrder")] pub struct IntentRequest {
+#[schemars(rename = "IntentOrder")]
+pub struct IntentRequest {
     /// The new intent.
     pub state: Intent,
 }
@@ -490,7 +493,9 @@ fn beat_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DiskHistory, Edges, FailClosed, IntentRequest, Ping, RegistrationResponse, Registration};
+    use super::{
+        DiskHistory, Edges, FailClosed, IntentRequest, Ping, Registration, RegistrationResponse,
+    };
 
     const REGISTRATION: &str = r#"{"name":"fra-1","region":"fra","city":"Frankfurt",
         "location":[50.03,8.57],"url":"http://127.0.0.1:8083","admin":"http://127.0.0.1:8084"}"#;

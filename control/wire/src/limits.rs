@@ -48,7 +48,8 @@ impl LimitBatch {
 
 /// A position in the batches that a replica has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Heard")] pub struct BatchCursor {
+#[schemars(rename = "Heard")]
+pub struct BatchCursor {
     /// A random number of the process of the replica.
     pub replica: u64,
     /// The position.
@@ -57,7 +58,8 @@ impl LimitBatch {
 
 /// The response: what other edges of the region have reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "LimitNews")] pub struct LimitResponse {
+#[schemars(rename = "LimitNews")]
+pub struct LimitResponse {
     /// To be sent with the next report.
     pub heard: BatchCursor,
     /// The batches, in the order in which the replica got them.
@@ -66,7 +68,8 @@ impl LimitBatch {
 
 /// A batch of another edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ToldBatch")] pub struct PeerBatch {
+#[schemars(rename = "ToldBatch")]
+pub struct PeerBatch {
     /// Its name.
     pub edge: NodeName,
     /// `run` of its report.

@@ -53,7 +53,8 @@ pub struct FrontStatus {
 impl NodeProblem {
     /// A problem whose texts are cut to one line of bounded length.
     pub fn new(code: &str, subject: &str, message: impl Display) -> Self {
-        let (subject, message) = (truncate_line(subject, MAX_TEXT), truncate_line(&message.to_string(), MAX_TEXT));
+        let subject = truncate_line(subject, MAX_TEXT);
+        let message = truncate_line(&message.to_string(), MAX_TEXT);
         Self { code: truncate_line(code, MAX_TEXT), subject, message, more: 0 }
     }
 
@@ -123,7 +124,11 @@ fn shrink(problems: &[NodeProblem], per_code: usize, length: usize) -> Vec<NodeP
             Some(last) => last.more = last.more.saturating_add(*more).saturating_add(1),
             None => shrunk.push(NodeProblem {
                 more: *more,
-                ..NodeProblem::new(code, &truncate_line(subject, length), truncate_line(message, length))
+                ..NodeProblem::new(
+                    code,
+                    &truncate_line(subject, length),
+                    truncate_line(message, length),
+                )
             }),
         }
     }

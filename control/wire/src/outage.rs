@@ -88,7 +88,8 @@ pub enum Fix {
 /// `POST /v1/rehearsals`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "RehearsalOrder")] pub struct RehearsalRequest {
+#[schemars(rename = "RehearsalOrder")]
+pub struct RehearsalRequest {
     /// A URL of the site, or a path of the default site.
     pub url: String,
     /// How long the mark is valid. Default and max: 900.

@@ -35,7 +35,8 @@ pub fn regex_prefix(regex: &str) -> Prefix {
 
 /// The literal text at the start of `regex` without its escapes, and the rest.
 pub(crate) fn split_literal(regex: &str) -> (String, &str) {
-    let (mut text, mut rest) = (String::new(), regex.chars());
+    let mut text = String::new();
+    let mut rest = regex.chars();
     loop {
         let before = rest.as_str();
         let next = match rest.next() {
@@ -60,7 +61,7 @@ mod tests {
     use proptest::test_runner::TestRunner;
     use regex::Regex;
 
-    use super::{Prefix, regex_prefix, wildcard_prefix, split_literal};
+    use super::{Prefix, regex_prefix, split_literal, wildcard_prefix};
 
     #[test]
     fn finds_the_prefix() {

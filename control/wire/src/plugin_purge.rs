@@ -5,7 +5,7 @@
 //! - A request that has no exact translation purges more, never less.
 //! - No purge reaches beyond its site.
 
-use crate::pattern::{Prefix, regex_prefix, wildcard_prefix, split_literal};
+use crate::pattern::{Prefix, regex_prefix, split_literal, wildcard_prefix};
 use crate::purge::PurgeSpec;
 use crate::selector::{Selector, check_batch};
 
@@ -16,7 +16,8 @@ pub const METHODS: [&str; 4] = ["PURGE", "BAN", "PURGEKEYS", "SOFTPURGE"];
 pub const TAG_HEADERS: [&str; 4] = ["surrogate-key", "cache-tag", "xkey", "x-cache-tags"];
 
 /// Request headers that list tags.
-const TAG_LIST_HEADERS: [&str; 5] = ["xkey", "xkey-purge", "xkey-softpurge", "surrogate-key", "cache-tag"];
+const TAG_LIST_HEADERS: [&str; 5] =
+    ["xkey", "xkey-purge", "xkey-softpurge", "surrogate-key", "cache-tag"];
 /// Request headers with a regular expression for `X-Cache-Tags`.
 const TAG_REGEX_HEADERS: [&str; 2] = ["x-cache-tags", "x-cache-tags-pattern"];
 /// Request headers that select by tags, which a site has only if `tag_headers` names them.
@@ -78,8 +79,10 @@ impl PluginRequest<'_> {
     /// The tags of the request. An error says why the whole site has to be purged.
     fn read_tags(&self) -> Result<Vec<Selector>, String> {
         let is_unknown = |name: &&&str| !self.tag_headers.contains(name);
-        if let Some(name) =
-            OPT_IN_TAG_HEADERS.iter().filter(is_unknown).find(|name| !(self.header)(name).is_empty())
+        if let Some(name) = OPT_IN_TAG_HEADERS
+            .iter()
+            .filter(is_unknown)
+            .find(|name| !(self.header)(name).is_empty())
         {
             return Err(format!("the site does not read tags from {name}: see tag_headers"));
         }
@@ -92,7 +95,9 @@ impl PluginRequest<'_> {
                 );
             }
         }
-        for line in TAG_LIST_HEADERS.iter().chain(self.tag_headers).flat_map(|name| (self.header)(name)) {
+        for line in
+            TAG_LIST_HEADERS.iter().chain(self.tag_headers).flat_map(|name| (self.header)(name))
+        {
             // A tag may contain a separator, so the parts are added.
             tags.extend(line.split(['|', ',']).map(str::to_owned).chain([line.clone()]));
         }

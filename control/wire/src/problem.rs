@@ -32,7 +32,8 @@ pub struct Problem {
 
 /// A violated rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Broken")] pub struct RuleViolation {
+#[schemars(rename = "Broken")]
+pub struct RuleViolation {
     /// Position in the value, such as `query.keep[0]`; empty for the whole value.
     pub key: String,
     /// The actual value, shortened.

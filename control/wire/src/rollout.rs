@@ -17,7 +17,8 @@ pub const MAX_ROLLOUTS: usize = 32;
 /// `POST /v1/sites/{name}/rollout`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "RolloutOrder")] pub struct RolloutRequest {
+#[schemars(rename = "RolloutOrder")]
+pub struct RolloutRequest {
     /// The new site.
     pub value: Value,
     /// Regions in order. The remaining ones follow as the stage `rest`.
@@ -36,7 +37,8 @@ pub const MAX_ROLLOUTS: usize = 32;
 /// `POST /v1/sites/{name}/rollout/promote`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "PromoteOrder")] pub struct PromoteRequest {
+#[schemars(rename = "PromoteOrder")]
+pub struct PromoteRequest {
     /// Promotes only this rollout.
     pub id: Option<u64>,
     /// Promotes only this stage, so that a repeated request skips none.
@@ -49,7 +51,8 @@ pub const MAX_ROLLOUTS: usize = 32;
 /// `POST /v1/sites/{name}/rollout/abort`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "AbortOrder")] pub struct AbortRequest {
+#[schemars(rename = "AbortOrder")]
+pub struct AbortRequest {
     /// Aborts only this rollout.
     pub id: Option<u64>,
 }

@@ -102,7 +102,9 @@ impl FromStr for Timestamp {
         let time = humantime::parse_rfc3339_weak(text)
             .map_err(|error| format!("{text:?} {rule}: {error}"))?;
         let unix_time = time.duration_since(UNIX_EPOCH);
-        unix_time.map(Self::from_unix).map_err(|_before| format!("{text:?} {rule}: it is before 1970"))
+        unix_time
+            .map(Self::from_unix)
+            .map_err(|_before| format!("{text:?} {rule}: it is before 1970"))
     }
 }
 
@@ -375,7 +377,7 @@ pub struct SeedTask {
 
 #[cfg(test)]
 mod tests {
-    use super::{Timestamp, SeedOrder, SeedUrl};
+    use super::{SeedOrder, SeedUrl, Timestamp};
 
     #[test]
     fn urls_use_their_shortest_form() {

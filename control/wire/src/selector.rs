@@ -229,8 +229,8 @@ impl<'de> Visitor<'de> for SelectorVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Selector, A::Error> {
         let mut found: Option<Selector> = None;
         while let Some(name) = map.next_key::<String>()? {
-            let selector =
-                read_selector(&name, &mut map)?.ok_or_else(|| de::Error::unknown_field(&name, &KINDS))?;
+            let selector = read_selector(&name, &mut map)?
+                .ok_or_else(|| de::Error::unknown_field(&name, &KINDS))?;
             if let Some(first) = &found {
                 let kinds = format!("{} and {}", first.kind(), selector.kind());
                 return Err(de::Error::custom(format!("a selector has one kind, not {kinds}")));

@@ -47,7 +47,8 @@ pub struct SiteDiff {
 /// `POST /v1/sites/{name}/rollback`. If the site already equals that revision, it is only purged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "RollbackOrder")] pub struct RollbackRequest {
+#[schemars(rename = "RollbackOrder")]
+pub struct RollbackRequest {
     /// The revision to restore.
     pub to: u64,
     /// Changes the site only if this is its newest revision.

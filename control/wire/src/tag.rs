@@ -50,7 +50,7 @@ pub fn normalize_tag(text: &str) -> Result<&str, InvalidTag> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_TAG, InvalidTag, normalize_tag};
+    use super::{InvalidTag, MAX_TAG, normalize_tag};
 
     #[test]
     fn tags_have_one_spelling() {

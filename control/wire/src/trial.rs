@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Starts a trial. Repeating it with the same `id` changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "TrialOrder")] pub struct TrialRequest {
+#[schemars(rename = "TrialOrder")]
+pub struct TrialRequest {
     /// Chosen by the caller.
     pub id: String,
     /// The proposed site, as the JSON that `site put` stores. Its function is not run.

@@ -40,7 +40,11 @@ impl AccessControl {
     pub(crate) fn new(address: SocketAddr, hosts: &[Host], key: &str) -> Self {
         let guard = LoopbackGuard::new(address);
         let is_private = guard.is_loopback() && hosts.is_empty();
-        Self { guard: guard.with_hosts(hosts, None), is_private, key: Fingerprint::from_secret(key) }
+        Self {
+            guard: guard.with_hosts(hosts, None),
+            is_private,
+            key: Fingerprint::from_secret(key),
+        }
     }
 
     /// Rejects a request for an unknown host name.
@@ -154,7 +158,8 @@ mod tests {
             let fields = fields.into_iter().filter_map(|(name, value)| {
                 Some((name.parse::<http::HeaderName>().unwrap(), value?.parse().unwrap()))
             });
-            let caller = access(address).authenticate(&fields.collect()).map_err(|problem| problem.code);
+            let caller =
+                access(address).authenticate(&fields.collect()).map_err(|problem| problem.code);
             assert_eq!(caller, want, "{address} {key:?} {site:?}");
         }
         let by_proxy =

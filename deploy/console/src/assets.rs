@@ -102,7 +102,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
-    use super::{FILES, Assets, media_type};
+    use super::{Assets, FILES, media_type};
 
     #[test]
     fn has_all_files_of_the_folder() {

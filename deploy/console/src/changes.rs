@@ -62,7 +62,8 @@ pub(crate) fn diff_breakers(
     now: &BTreeMap<String, EdgeView>,
 ) -> Vec<Change> {
     let changed = now.iter().filter_map(|(name, edge)| {
-        let (before, now) = (breaker_state(before.get(name)?)?, breaker_state(edge)?);
+        let before = breaker_state(before.get(name)?)?;
+        let now = breaker_state(edge)?;
         (before != now).then(|| Change::new("breaker", name, now))
     });
     changed.collect()
@@ -71,7 +72,7 @@ pub(crate) fn diff_breakers(
 #[cfg(test)]
 mod tests {
     use super::{Change, diff_views};
-    use crate::view::{NodeState, NodeView, RegionView, GeoLocation, ClusterView};
+    use crate::view::{ClusterView, GeoLocation, NodeState, NodeView, RegionView};
 
     fn cluster(state: NodeState, intent: &'static str, cut: bool) -> ClusterView {
         let node = NodeView {
@@ -83,7 +84,8 @@ mod tests {
             admin: None,
         };
         let region = "fra".to_owned();
-        let region = RegionView { region, spot: GeoLocation::default(), state: "healthy", intent, cut };
+        let region =
+            RegionView { region, spot: GeoLocation::default(), state: "healthy", intent, cut };
         ClusterView { nodes: vec![node], regions: vec![region], ..ClusterView::default() }
     }
 
@@ -98,7 +100,10 @@ mod tests {
             ("region", "fra", "drained"),
             ("region", "fra", "cut"),
         ];
-        assert_eq!(diff_views(&usual(), &now), want.map(|(what, of, to)| Change::new(what, of, to)));
+        assert_eq!(
+            diff_views(&usual(), &now),
+            want.map(|(what, of, to)| Change::new(what, of, to))
+        );
         let healed = diff_views(&now, &usual());
         assert_eq!(healed.last(), Some(&Change::new("region", "fra", "healed")));
     }

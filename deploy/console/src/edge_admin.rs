@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::node_client::{NodeClient, ReadConsistency};
 use crate::cluster::Role;
+use crate::node_client::{NodeClient, ReadConsistency};
 use crate::nodes::Nodes;
 use crate::outage::{Edge, EdgeApi};
 
@@ -82,7 +82,10 @@ impl EdgeAdmin {
     /// Needs at most the read token.
     pub(crate) async fn get_status(&self) -> Result<EdgeStatus, String> {
         let url = self.url.as_ref().ok_or(NO_LISTENER)?;
-        let status = self.client.get_json(Role::Edge, url, "/v1/status", ReadConsistency::Local, self.timeout).await;
+        let status = self
+            .client
+            .get_json(Role::Edge, url, "/v1/status", ReadConsistency::Local, self.timeout)
+            .await;
         status.map_err(|error| error.to_string())
     }
 
@@ -121,7 +124,8 @@ impl EdgeApi for EdgeAdmin {
 }
 
 fn parse_response<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, String> {
-    let (status, body) = (response.status(), response.body());
+    let status = response.status();
+    let body = response.body();
     if status.is_success() {
         return serde_json::from_slice(body)
             .map_err(|error| format!("cannot read the response: {error}"));

@@ -153,7 +153,8 @@ fn find_only_site(responses: &Responses<EdgeTraffic>) -> Option<String> {
 }
 
 fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>) -> Tail {
-    let (mut tail, mut next) = (Tail::default(), Vec::new());
+    let mut tail = Tail::default();
+    let mut next = Vec::new();
     for (edge, response) in responses {
         match response {
             Ok(page) => {

@@ -8,9 +8,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::task::JoinSet;
 
-use crate::node_client::ReadConsistency;
 use crate::cluster::Role;
-use crate::nodes::{Topology, Nodes};
+use crate::node_client::ReadConsistency;
+use crate::nodes::{Nodes, Topology};
 
 /// Max edges that are queried for their view of the origins.
 const MAX_EDGES: usize = 12;
@@ -62,16 +62,24 @@ pub(crate) async fn fetch_origins(nodes: &Nodes) -> OriginsView {
     let more = targets.len().saturating_sub(MAX_EDGES);
     let mut tasks = JoinSet::new();
     for (index, node) in targets.into_iter().take(MAX_EDGES).enumerate() {
-        let (client, api) = (nodes.client.clone(), node.api.clone().unwrap_or_default());
+        let client = nodes.client.clone();
+        let api = node.api.clone().unwrap_or_default();
         tasks.spawn(async move {
             let path = "/v1/status";
-            let status = client.get_json::<EdgeStatus>(Role::Edge, &api, path, ReadConsistency::Local, TIMEOUT);
+            let status = client.get_json::<EdgeStatus>(
+                Role::Edge,
+                &api,
+                path,
+                ReadConsistency::Local,
+                TIMEOUT,
+            );
             (index, status.await.ok())
         });
     }
     let mut responses: Vec<_> = tasks.join_all().await;
     responses.sort_by_key(|(index, _)| *index);
     let responses = responses.into_iter().filter_map(|(_, status)| status);
-    let edges = responses.map(|EdgeStatus { name, origins, .. }| EdgeOrigins { edge: name, origins });
+    let edges =
+        responses.map(|EdgeStatus { name, origins, .. }| EdgeOrigins { edge: name, origins });
     OriginsView { edges: edges.collect(), more }
 }

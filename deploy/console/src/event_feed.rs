@@ -123,7 +123,9 @@ impl Subscriber {
     /// registers only with a token.
     fn should_receive(&self, event: &Event) -> bool {
         match event.name {
-            RESPONSE_EVENT => self.topics.iter().any(|topic| event.key.as_deref() == Some(&*topic.0)),
+            RESPONSE_EVENT => {
+                self.topics.iter().any(|topic| event.key.as_deref() == Some(&*topic.0))
+            }
             CHANGE_EVENT => self.has_key || !event.data.contains(REGISTER_MARKER),
             _ => true,
         }
@@ -201,7 +203,8 @@ impl EventFeed {
         })?;
         let (chunks, receiver) = mpsc::channel(QUEUE_LEN);
         let stream = EventStream { feed: Arc::clone(self), sent: 0, subscriber, chunks };
-        let (last, stop) = (last.and_then(|id| self.parse_event_id(id)), self.stop.clone());
+        let last = last.and_then(|id| self.parse_event_id(id));
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
             stop.run_until_cancelled(stream.run(last)).await;
             drop(permit);
@@ -233,7 +236,10 @@ impl EventFeed {
                 (*self.newest.borrow(), format!("\"seconds\":[{}],", seconds.join(",")))
             }
         };
-        let responses = history.events.iter().filter(|event| event.name == RESPONSE_EVENT && subscriber.should_receive(event));
+        let responses = history
+            .events
+            .iter()
+            .filter(|event| event.name == RESPONSE_EVENT && subscriber.should_receive(event));
         let responses = responses.filter(|event| event.number <= number).cloned();
         let responses: Vec<Event> = responses.collect(); // later ones follow anyway
         drop(history);
@@ -266,7 +272,8 @@ impl EventFeed {
             return None;
         }
         let from = history.events.partition_point(|event| event.number <= sent);
-        let (mut number, mut text) = (sent, String::new());
+        let mut number = sent;
+        let mut text = String::new();
         for event in history.events.range(from..) {
             number = event.number;
             match (event.name, event.data.get(1..)) {
@@ -288,7 +295,8 @@ impl EventFeed {
 impl History {
     fn push(&mut self, event: Event) {
         if event.key.is_some() {
-            let (before, key) = (self.bytes, &event.key);
+            let before = self.bytes;
+            let key = &event.key;
             let mut freed = 0;
             self.events.retain(|old| {
                 let keep = old.name != event.name || old.key != *key;
@@ -360,9 +368,9 @@ mod tests {
     use meridian_control_node::sys;
     use tokio_util::sync::CancellationToken;
 
-    use super::{CLUSTER_EVENT, EventFeed, RETENTION, MAX_STREAMS, SECOND_EVENT, Subscriber};
+    use super::{CLUSTER_EVENT, EventFeed, MAX_STREAMS, RETENTION, SECOND_EVENT, Subscriber};
     use crate::request_rates::RequestCounts;
-    use crate::view::{NodeState, NodeView, RegionView, GeoLocation, ClusterView};
+    use crate::view::{ClusterView, GeoLocation, NodeState, NodeView, RegionView};
 
     /// The names of the events in a piece, and whether one has the last seconds.
     fn events(text: &str) -> String {
@@ -394,7 +402,8 @@ mod tests {
         assert_eq!(feed.events_after(3, &viewer(true)), Some((3, String::new())));
 
         let id = |number: u64| format!("{}-{number}", feed.boot_id);
-        let (number, text) = feed.initial_events(feed.parse_event_id(&id(1)), &viewer(false)).unwrap();
+        let (number, text) =
+            feed.initial_events(feed.parse_event_id(&id(1)), &viewer(false)).unwrap();
         assert_eq!((number, events(&text).as_str()), (1, "cluster"), "the browser has the seconds");
         assert!(text.contains("\"may_change\":false"), "{text}");
         let (number, text) = feed.events_after(1, &viewer(false)).unwrap();
@@ -445,10 +454,19 @@ mod tests {
             cut: false,
         };
         let (nodes, regions) = ((0..100).map(node).collect(), (0..100).map(region).collect());
-        feed.publish(CLUSTER_EVENT, None, &ClusterView { nodes, regions, ..ClusterView::default() });
+        feed.publish(
+            CLUSTER_EVENT,
+            None,
+            &ClusterView { nodes, regions, ..ClusterView::default() },
+        );
         let many = Some(100_000);
-        let counts =
-            RequestCounts { requests: 100_000, hits: many, stale: many, errors: many, attempts: many };
+        let counts = RequestCounts {
+            requests: 100_000,
+            hits: many,
+            stale: many,
+            errors: many,
+            attempts: many,
+        };
         let edges: BTreeMap<_, _> = (0..100).map(|n| (name(n), counts)).collect();
         feed.publish(SECOND_EVENT, None, &serde_json::json!({"at": 100_000.001, "edges": edges}));
         let (_, text) = feed.events_after(0, &viewer(false)).unwrap();

@@ -35,7 +35,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
-use crate::subscriptions::Subscriptions;
 use crate::cluster::{LAB_DIR_PREFIX, Role};
 use crate::event_feed::EventFeed;
 use crate::lab::breaker::Breaker;
@@ -47,6 +46,7 @@ use crate::lab::record::{Cell, LabView, Note, Record};
 use crate::lab::stale_pages::StalePages;
 use crate::lab::undo::UndoFile;
 use crate::nodes::Nodes;
+use crate::subscriptions::Subscriptions;
 use crate::view::ActiveFault;
 
 /// An experiment ends when no page has shown it for this long.
@@ -81,7 +81,8 @@ const EXPERIMENTS: [Spec; 4] = [
 /// The body of `POST /v1/lab`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "LabOrder")] pub(crate) struct StartRequest {
+#[schemars(rename = "LabOrder")]
+pub(crate) struct StartRequest {
     /// `cap`, `copies`, `orders` or `breaker`.
     experiment: String,
     /// The variant to run, such as `ap`; the first one by default.
@@ -92,7 +93,8 @@ const EXPERIMENTS: [Spec; 4] = [
 /// The body of `POST /v1/lab/ID/steps`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "StepOrder")] pub(crate) struct StepRequest {
+#[schemars(rename = "StepOrder")]
+pub(crate) struct StepRequest {
     /// The name of one of its steps.
     step: String,
 }
@@ -312,7 +314,9 @@ impl Lab {
         let count_role =
             |role| main.nodes.iter().filter(|node| node.role == role && node.api.is_some()).count();
         let is_suitable = match spec.name {
-            "cap" => main.consistency == variant && main.net.is_some() && count_role(Role::Control) >= 3,
+            "cap" => {
+                main.consistency == variant && main.net.is_some() && count_role(Role::Control) >= 3
+            }
             "orders" => count_role(Role::Origin) > 0 && count_role(Role::Edge) > 0,
             _ => false, // real visitors would get stale pages and errors
         };

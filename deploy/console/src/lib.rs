@@ -22,30 +22,30 @@
 pub mod changes;
 pub mod cluster;
 pub mod error;
-pub mod request_rates;
 pub mod load_tests;
 pub mod outage;
+pub mod request_rates;
 pub mod traffic;
 pub mod view;
 pub mod watch;
 
 mod access;
-mod subscriptions;
-mod test_request;
-mod node_client;
-mod partitions;
+mod assets;
 mod edge_admin;
 mod edge_traffic;
 mod edges;
 mod event_feed;
-mod assets;
-mod poller;
 mod lab;
+mod node_client;
 mod nodes;
+mod partitions;
+mod poller;
 mod routes;
 mod service;
 mod sites;
 mod state;
+mod subscriptions;
+mod test_request;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,29 +54,29 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
-use tokio_util::sync::CancellationToken;
 use meridian_config::units::Host;
 use meridian_control_client::client::ClusterCa;
+use meridian_control_node::sys::{self, TcpListener};
 use meridian_edge_http::listener::api::serve_api;
 use meridian_edge_http::listener::limits::Limits;
-use meridian_control_node::sys::{self, TcpListener};
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
 
 use crate::access::AccessControl;
-use crate::subscriptions::Subscriptions;
-use crate::node_client::NodeClient;
+use crate::assets::Assets;
 use crate::changes::Change;
 use crate::cluster::{DescribeCluster, DescribeClusterAt};
 use crate::error::ConsoleError;
 use crate::event_feed::{CHANGE_EVENT, CLUSTER_EVENT, EventFeed, SECOND_EVENT};
-use crate::request_rates::RequestCounts;
-use crate::assets::Assets;
 use crate::lab::Lab;
 use crate::lab::cluster::Launcher;
 use crate::load_tests::{LoadCommand, LoadTests};
+use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
+use crate::request_rates::RequestCounts;
 use crate::service::Service;
 use crate::state::Console;
+use crate::subscriptions::Subscriptions;
 use crate::view::ClusterView;
 use crate::watch::ClusterWatcher;
 
@@ -191,7 +191,8 @@ impl BoundConsole {
             feed,
             lab,
         });
-        let publishing = publish_cluster(&console, ClusterWatcher::with_client(client, settings.describe));
+        let publishing =
+            publish_cluster(&console, ClusterWatcher::with_client(client, settings.describe));
         let service = Arc::new(Service(Arc::clone(&console)));
         tokio::join!(
             stop.run_until_cancelled(publishing),

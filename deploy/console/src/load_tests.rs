@@ -85,7 +85,8 @@ struct Run {
 /// The body of `POST /v1/loads`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "LoadOrder")] pub(crate) struct LoadRequest {
+#[schemars(rename = "LoadOrder")]
+pub(crate) struct LoadRequest {
     /// How many.
     requests: u64,
     /// Requests per second; unlimited if absent.
@@ -158,7 +159,8 @@ impl LoadTests {
 
     /// All load tests, newest first, without their timelines and reports.
     pub(crate) fn list(&self) -> LoadList {
-        let summarize = |run: &Run| LoadView { timeline: Vec::new(), report: None, ..run.view.clone() };
+        let summarize =
+            |run: &Run| LoadView { timeline: Vec::new(), report: None, ..run.view.clone() };
         LoadList { loads: self.runs().recent.iter().map(summarize).collect() }
     }
 
@@ -225,11 +227,15 @@ impl LoadTests {
 
     /// Reads the output of a process until it exits, and records the result.
     async fn supervise(&self, id: &str, mut child: Child, stop: CancellationToken) {
-        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        let stdout = child.stdout.take();
+        let stderr = child.stderr.take();
         let mut errors = VecDeque::new();
         let mut report = Vec::new();
         let reading = async {
-            tokio::join!(read_report(stdout, &mut report), self.read_steps(id, stderr, &mut errors));
+            tokio::join!(
+                read_report(stdout, &mut report),
+                self.read_steps(id, stderr, &mut errors)
+            );
         };
         let pid = child.id();
         let stopping = async {

@@ -10,8 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
 use http::{HeaderName, Request, Response, StatusCode};
-use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use meridian_control_client::client::pool::{Pool, Retry};
 use meridian_control_client::client::request::{BuilderExt, CONSISTENCY};
 use meridian_control_client::client::{ApiClient, CallError, ClusterCa};
@@ -19,6 +17,8 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::format_bearer;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::base_url::BaseUrl;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, Role};
 

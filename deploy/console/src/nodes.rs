@@ -26,8 +26,8 @@ use meridian_control_wire::uncounted::UncountedMark;
 use parking_lot::RwLock;
 
 use crate::access::{Caller, key_required};
-use crate::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
 use crate::cluster::{Cluster, Node, Role};
+use crate::node_client::{NodeClient, NodeError, ReadConsistency, UNCOUNTED};
 
 /// The allowed methods and paths, by role.
 const PROXIED_ROUTES: &[(Role, &str, &[&str])] = &[
@@ -161,14 +161,25 @@ impl Nodes {
         }
         let started_at = sys::now();
         let response = self.client.send(node.role, &node.url, request, max_size, timeout).await;
-        ClientFetch { response, elapsed: sys::now().saturating_duration_since(started_at), is_counted }
+        ClientFetch {
+            response,
+            elapsed: sys::now().saturating_duration_since(started_at),
+            is_counted,
+        }
     }
 
     /// The header value that excludes a request from the statistics of this edge. Valid until the
     /// edge restarts.
     async fn fetch_mark(&self, api: &str) -> Option<HeaderValue> {
-        let (role, path) = (Role::Edge, "/v1/uncounted");
-        let response = self.client.get_json::<UncountedMark>(role, api, path, ReadConsistency::Local, MARK_TIMEOUT);
+        let role = Role::Edge;
+        let path = "/v1/uncounted";
+        let response = self.client.get_json::<UncountedMark>(
+            role,
+            api,
+            path,
+            ReadConsistency::Local,
+            MARK_TIMEOUT,
+        );
         HeaderValue::try_from(response.await.ok()?.mark).ok()
     }
 
@@ -180,7 +191,8 @@ impl Nodes {
         timeout: Duration,
     ) -> Result<http::Response<Bytes>, Problem> {
         if let (Role::Edge, Some(url), true) = (node.role, &node.api, request.method().is_safe()) {
-            let response = self.client.send_read(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
+            let response =
+                self.client.send_read(node.role, url, request, MAX_RESPONSE_SIZE, timeout).await;
             return response.map_err(|error| unreachable_error(&node.name, &error));
         }
         let cluster = self.cluster();
@@ -282,13 +294,16 @@ fn copy_headers(names: &[HeaderName], from: &HeaderMap, to: &mut HeaderMap) {
 
 fn is_proxied(role: Role, method: &Method, path: &str) -> bool {
     let method = if *method == Method::HEAD { "GET" } else { method.as_str() };
-    let rows = PROXIED_ROUTES.iter().filter(|(row_role, row_method, _)| *row_role == role && *row_method == method);
+    let rows = PROXIED_ROUTES
+        .iter()
+        .filter(|(row_role, row_method, _)| *row_role == role && *row_method == method);
     rows.flat_map(|(_, _, paths)| *paths).any(|pattern| matches_pattern(pattern, path))
 }
 
 /// Whether a path matches `pattern`.
 fn matches_pattern(pattern: &str, path: &str) -> bool {
-    let (mut segments, mut expected) = (path.split('/'), pattern.split('/'));
+    let mut segments = path.split('/');
+    let mut expected = pattern.split('/');
     loop {
         match (expected.next(), segments.next()) {
             (None, None) => return true,

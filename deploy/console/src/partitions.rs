@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
-use meridian_links::selector::REST;
 use meridian_links::change::{Action, LinkChange};
+use meridian_links::selector::REST;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of `POST`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "CutOrder")] pub(crate) struct CutRequest {
+#[schemars(rename = "CutOrder")]
+pub(crate) struct CutRequest {
     /// The region to cut off.
     region: String,
 }
@@ -39,7 +40,10 @@ struct LinksResponse {
 }
 
 /// Cuts the links between a region and all others.
-pub(crate) async fn cut_region(nodes: &Nodes, request: &CutRequest) -> Result<ChangedLinks, Problem> {
+pub(crate) async fn cut_region(
+    nodes: &Nodes,
+    request: &CutRequest,
+) -> Result<ChangedLinks, Problem> {
     change_links(nodes, &LinkChange::between(Action::Cut, &request.region, REST)).await
 }
 
@@ -49,16 +53,21 @@ pub(crate) async fn heal_links(nodes: &Nodes) -> Result<ChangedLinks, Problem> {
 }
 
 /// Sends a change to the links API.
-pub(crate) async fn change_links(nodes: &Nodes, change: &LinkChange) -> Result<ChangedLinks, Problem> {
+pub(crate) async fn change_links(
+    nodes: &Nodes,
+    change: &LinkChange,
+) -> Result<ChangedLinks, Problem> {
     let Some(net) = nodes.cluster().net.clone() else {
         let detail = "the nodes of this cluster are connected directly: their links cannot be cut";
         return Err(Problem::new(Code::Conflict, detail));
     };
-    let bad_request = |error: &dyn std::fmt::Display| Problem::new(Code::BadRequest, error.to_string());
+    let bad_request =
+        |error: &dyn std::fmt::Display| Problem::new(Code::BadRequest, error.to_string());
     let body = serde_json::to_vec(change).map_err(|error| bad_request(&error))?;
     let request =
         Request::post("/v1/links").body(Bytes::from(body)).map_err(|error| bad_request(&error))?;
-    let (name, role) = ("the network".to_owned(), Role::Control);
+    let name = "the network".to_owned();
+    let role = Role::Control;
     let node = Node { name, role, region: None, url: net.clone(), api: Some(net) };
     let response = nodes.send(&node, request, TIMEOUT).await?;
     if !response.status().is_success() {
@@ -71,6 +80,7 @@ pub(crate) async fn change_links(nodes: &Nodes, change: &LinkChange) -> Result<C
         let detail = problem.map_or_else(|_| status.to_string(), |problem| problem.detail);
         return Err(Problem::new(Code::BadRequest, detail));
     }
-    let links: LinksResponse = serde_json::from_slice(response.body()).map_err(|error| bad_request(&error))?;
+    let links: LinksResponse =
+        serde_json::from_slice(response.body()).map_err(|error| bad_request(&error))?;
     Ok(ChangedLinks { links: links.links.len() })
 }

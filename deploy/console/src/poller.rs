@@ -21,8 +21,8 @@ use meridian_control_wire::{EdgeState, EdgeView, Edges};
 use meridian_links::view::Cuts;
 use serde::Deserialize;
 
-use crate::node_client::{NodeClient, NodeError, ReadConsistency};
 use crate::cluster::{Cluster, DescribeCluster, Node, Role};
+use crate::node_client::{NodeClient, NodeError, ReadConsistency};
 use crate::request_rates::RequestCounts;
 
 /// Timeout of all requests of a round.
@@ -112,7 +112,8 @@ impl ClusterPoller {
             self.described = described;
         }
         let mut tasks = self.spawn_requests();
-        let (mut replicas, mut registries) = (BTreeMap::new(), BTreeMap::new());
+        let mut replicas = BTreeMap::new();
+        let mut registries = BTreeMap::new();
         (self.snapshot.probed, self.snapshot.faults) = (BTreeMap::new(), BTreeMap::new());
         while let Some(result) = tasks.join_next().await {
             match result {
@@ -132,7 +133,11 @@ impl ClusterPoller {
                 }
                 Ok(PollResult::Cuts(Some(cuts))) => self.snapshot.cuts = cuts,
                 Ok(PollResult::Front(is_open)) => self.snapshot.is_front_up = is_open,
-                Ok(PollResult::Replica(_, None) | PollResult::Registry(_, None) | PollResult::Origin(_, None)) => {}
+                Ok(
+                    PollResult::Replica(_, None)
+                    | PollResult::Registry(_, None)
+                    | PollResult::Origin(_, None),
+                ) => {}
                 Ok(PollResult::Cuts(None)) => {}
                 Err(error) => {
                     tracing::error!(%error, "internal error: a request to a node panicked")
@@ -156,8 +161,10 @@ impl ClusterPoller {
         let leader = leader.filter(|_| self.direct.is_empty());
         let cluster = self.resolve_cluster();
         for node in &cluster.nodes {
-            let (client, role) = (Arc::clone(&self.client), node.role);
-            let (name, url) = (node.name.clone(), node.api.clone());
+            let client = Arc::clone(&self.client);
+            let role = node.role;
+            let name = node.name.clone();
+            let url = node.api.clone();
             match (role, url) {
                 (Role::Control, Some(url)) => {
                     if leader.is_none_or(|leader| leader == name) {
@@ -173,9 +180,9 @@ impl ClusterPoller {
                 }
                 (Role::Front, _) => {
                     let url = node.url.clone();
-                    tasks.spawn(
-                        async move { PollResult::Front(client.is_reachable(role, &url, POLL_TIMEOUT).await) },
-                    );
+                    tasks.spawn(async move {
+                        PollResult::Front(client.is_reachable(role, &url, POLL_TIMEOUT).await)
+                    });
                 }
                 (Role::Control | Role::Origin | Role::Edge, _) => {}
             }
@@ -236,17 +243,24 @@ impl ClusterPoller {
 }
 
 async fn poll_replica(client: Arc<NodeClient>, url: String) -> PollResult {
-    let status = client.get_json(Role::Control, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT).await;
+    let status = client
+        .get_json(Role::Control, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT)
+        .await;
     PollResult::Replica(url, status.ok().map(Box::new))
 }
 
 async fn poll_registry(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let edges = client.get_json(Role::Control, &url, "/v1/edges", ReadConsistency::Local, POLL_TIMEOUT).await;
+    let edges = client
+        .get_json(Role::Control, &url, "/v1/edges", ReadConsistency::Local, POLL_TIMEOUT)
+        .await;
     PollResult::Registry(name, edges.ok())
 }
 
 async fn poll_edge(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let probe = match client.get_json(Role::Edge, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT).await {
+    let probe = match client
+        .get_json(Role::Edge, &url, "/v1/status", ReadConsistency::Local, POLL_TIMEOUT)
+        .await
+    {
         Ok(status) => EdgeProbe::Status(Box::new(status)),
         Err(NodeError::Status(_)) => EdgeProbe::Legacy,
         Err(_) => EdgeProbe::Unreachable,
@@ -255,18 +269,26 @@ async fn poll_edge(client: Arc<NodeClient>, name: String, url: String) -> PollRe
 }
 
 async fn poll_faults(client: Arc<NodeClient>, name: String, url: String) -> PollResult {
-    let list = client.get_json::<Faults>(Role::Origin, &url, "/v1/faults", ReadConsistency::Local, POLL_TIMEOUT).await;
+    let list = client
+        .get_json::<Faults>(Role::Origin, &url, "/v1/faults", ReadConsistency::Local, POLL_TIMEOUT)
+        .await;
     PollResult::Origin(name, list.ok().map(|list| list.faults.len()))
 }
 
 async fn poll_cuts(client: Arc<NodeClient>, url: String) -> PollResult {
-    PollResult::Cuts(client.get_json(Role::Control, &url, "/v1/cuts", ReadConsistency::Local, POLL_TIMEOUT).await.ok())
+    PollResult::Cuts(
+        client
+            .get_json(Role::Control, &url, "/v1/cuts", ReadConsistency::Local, POLL_TIMEOUT)
+            .await
+            .ok(),
+    )
 }
 
 impl ClusterSnapshot {
     /// The leader; if several replicas claim to lead, the one with the highest term.
     pub(crate) fn leader(&self) -> Option<&ReplicaStatus> {
-        let is_leader = |status: &&ReplicaStatus| matches!(status.role.as_str(), "leader" | "single");
+        let is_leader =
+            |status: &&ReplicaStatus| matches!(status.role.as_str(), "leader" | "single");
         self.replicas.values().filter(is_leader).max_by_key(|status| status.term)
     }
 
@@ -305,7 +327,10 @@ impl ClusterSnapshot {
 }
 
 /// One view of each edge: the leader's state, with the newest counters that any replica has.
-fn merge_registries(leader: Option<&str>, registries: BTreeMap<String, Edges>) -> BTreeMap<String, EdgeView> {
+fn merge_registries(
+    leader: Option<&str>,
+    registries: BTreeMap<String, Edges>,
+) -> BTreeMap<String, EdgeView> {
     let mut registries: Vec<(String, Edges)> = registries.into_iter().collect();
     registries.sort_by_key(|(replica, _)| leader != Some(replica.as_str()));
     let mut all: BTreeMap<String, EdgeView> = BTreeMap::new();
@@ -316,7 +341,8 @@ fn merge_registries(leader: Option<&str>, registries: BTreeMap<String, Edges>) -
         };
         let age = |edge: &EdgeView| edge.heard_ms_ago.unwrap_or(u64::MAX);
         if age(&edge) < age(existing) {
-            let (state, intent) = (existing.state, existing.intent);
+            let state = existing.state;
+            let intent = existing.intent;
             *existing = EdgeView { state, intent, ..edge };
         }
     }

@@ -55,7 +55,8 @@ impl RateMeter {
         &mut self,
         now: impl IntoIterator<Item = (String, RequestCounts)>,
     ) -> BTreeMap<String, RequestCounts> {
-        let (mut deltas, mut last) = (BTreeMap::new(), BTreeMap::new());
+        let mut deltas = BTreeMap::new();
+        let mut last = BTreeMap::new();
         for (edge, now) in now {
             let before = self.last.get(&edge).copied();
             let Some(before) = before else {
@@ -67,7 +68,8 @@ impl RateMeter {
                 last.insert(edge, before);
                 continue;
             }
-            let start = if now.requests < before.requests { RequestCounts::default() } else { before };
+            let start =
+                if now.requests < before.requests { RequestCounts::default() } else { before };
             let counts = now.zip_with(start, u64::saturating_sub);
             last.insert(edge.clone(), now);
             if counts.requests > 0 || counts.attempts.is_some_and(|attempts| attempts > 0) {
@@ -83,7 +85,7 @@ impl RateMeter {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{RequestCounts, RateMeter};
+    use super::{RateMeter, RequestCounts};
 
     fn counts(requests: u64, hits: u64) -> RequestCounts {
         let attempts = Some(requests - hits);

@@ -4,17 +4,17 @@ use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::openapi;
 use serde_json::Value;
 
-use crate::test_request::{TestResult, TestRequest};
-use crate::partitions::{ChangedLinks, CutRequest};
 use crate::edge_traffic::Tail;
 use crate::edges::{OriginsView, StoresView};
 use crate::lab::record::LabView;
 use crate::lab::{StartRequest, StepRequest};
 use crate::load_tests::{LoadList, LoadRequest, LoadView};
 use crate::outage;
+use crate::partitions::{ChangedLinks, CutRequest};
 use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
 use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
+use crate::test_request::{TestRequest, TestResult};
 use crate::traffic::Report;
 
 /// An endpoint and its operation.

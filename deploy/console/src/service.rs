@@ -14,27 +14,27 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderName, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
-use tokio::time::timeout;
 use meridian_control_node::boxed::BoxFuture;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::api::ApiHandler;
-use meridian_edge_http::listener::connection::Connection;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::query::{Plus, find_params};
 use meridian_control_node::response::{ApiResponse, from_bytes, json, text, without_body};
 use meridian_control_wire::endpoint::RouteMatch;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::api::ApiHandler;
+use meridian_edge_http::listener::connection::Connection;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::access::Caller;
-use crate::subscriptions::PolledResponse;
-use crate::test_request::send_test_request;
 use crate::event_feed::Subscriber;
-use crate::routes::{Operation, ROUTES, Route, SiteAction, self};
+use crate::routes::{self, Operation, ROUTES, Route, SiteAction};
 use crate::sites::edge_queries::poll_trial;
 use crate::sites::stored::list_sites;
 use crate::state::Console;
-use crate::{partitions, edge_traffic, edges, sites};
+use crate::subscriptions::PolledResponse;
+use crate::test_request::send_test_request;
+use crate::{edge_traffic, edges, partitions, sites};
 
 /// The Content Security Policy: the page may only load its own files and call the console.
 const CSP: HeaderValue = HeaderValue::from_static(
@@ -66,7 +66,8 @@ impl ApiHandler for Service {
     ) -> BoxFuture<'_, ApiResponse> {
         Box::pin(async move {
             let is_head = *request.method() == Method::HEAD;
-            let response = self.0.route_request(request).await.unwrap_or_else(|problem| problem.to_response());
+            let response =
+                self.0.route_request(request).await.unwrap_or_else(|problem| problem.to_response());
             let mut response = if is_head { without_body(response) } else { response };
             add_security_headers(response.headers_mut());
             response
@@ -82,7 +83,10 @@ fn add_security_headers(headers: &mut HeaderMap) {
 }
 
 impl Console {
-    async fn route_request(self: &Arc<Self>, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
+    async fn route_request(
+        self: &Arc<Self>,
+        request: Request<ClientBody>,
+    ) -> Result<ApiResponse, Problem> {
         let (head, body) = request.into_parts();
         self.access.check_host(&head)?;
         if !head.uri.path().starts_with("/v1/") {
@@ -114,19 +118,26 @@ impl Console {
         body: Bytes,
         caller: Caller,
     ) -> Result<ApiResponse, Problem> {
-        let (ok, lab) = (StatusCode::OK, &self.lab);
+        let ok = StatusCode::OK;
+        let lab = &self.lab;
         let query = head.uri.query().unwrap_or_default();
         Ok(match operation {
             Operation::Live => return Err(not_found(head)), // an endless stream cannot be watched
-            Operation::TestRequest => json(ok, &send_test_request(&self.nodes, &parse_json(&body)?).await?),
-            Operation::Cut => json(ok, &partitions::cut_region(&self.nodes, &parse_json(&body)?).await?),
+            Operation::TestRequest => {
+                json(ok, &send_test_request(&self.nodes, &parse_json(&body)?).await?)
+            }
+            Operation::Cut => {
+                json(ok, &partitions::cut_region(&self.nodes, &parse_json(&body)?).await?)
+            }
             Operation::HealCuts => {
                 let healed = partitions::heal_links(&self.nodes).await?;
                 lab.on_links_healed().await;
                 json(ok, &healed)
             }
             Operation::ListLoads => json(ok, &self.loads.list()),
-            Operation::StartLoad => json(StatusCode::CREATED, &self.loads.start(&parse_json(&body)?)?),
+            Operation::StartLoad => {
+                json(StatusCode::CREATED, &self.loads.start(&parse_json(&body)?)?)
+            }
             Operation::ShowLoad => json(ok, &self.loads.get(name)?),
             Operation::StopLoad => json(ok, &self.loads.stop(name)?),
             Operation::ShowLab => json(ok, &lab.view()),
@@ -165,12 +176,16 @@ impl Console {
         query: &str,
         body: &[u8],
     ) -> Result<ApiResponse, Problem> {
-        let (ok, nodes, name) = (StatusCode::OK, &*self.nodes, sites::parse_name(name));
+        let ok = StatusCode::OK;
+        let nodes = &*self.nodes;
+        let name = sites::parse_name(name);
         Ok(match action {
             SiteAction::List => json(ok, &list_sites(nodes).await?),
             SiteAction::Read => json(ok, &sites::read_text(nodes, name?).await?),
             SiteAction::Save => json(ok, &sites::save_edit(nodes, name?, parse_json(body)?).await?),
-            SiteAction::Check => json(ok, &sites::check_edit(nodes, name?, parse_json(body)?).await?),
+            SiteAction::Check => {
+                json(ok, &sites::check_edit(nodes, name?, parse_json(body)?).await?)
+            }
             SiteAction::ShowState => json(ok, &sites::read_state(nodes, name?).await?),
             SiteAction::RollOut => {
                 json(ok, &sites::start_rollout(nodes, name?, parse_json(body)?).await?)
@@ -184,7 +199,11 @@ impl Console {
     }
 
     /// Subscribes a stream to the paths in its `watch` parameters.
-    fn build_subscriber(self: &Arc<Self>, head: &Parts, caller: Caller) -> Result<Subscriber, Problem> {
+    fn build_subscriber(
+        self: &Arc<Self>,
+        head: &Parts,
+        caller: Caller,
+    ) -> Result<Subscriber, Problem> {
         let paths: Vec<_> = find_params(head.uri.query().unwrap_or_default(), "watch").collect();
         if paths.len() > MAX_WATCHED {
             let detail = format!("a stream watches at most {MAX_WATCHED} paths");
@@ -193,11 +212,13 @@ impl Console {
         let mut topics = Vec::new();
         for param in paths {
             let path = param.decode_value_lossy(Plus::Literal);
-            let bad_request = |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
+            let bad_request =
+                |error| Problem::new(Code::BadRequest, format!("watch={path}: {error}"));
             let target: Uri = path.parse().map_err(bad_request)?;
             let console = Arc::clone(self);
             topics.push(self.subscriptions.subscribe(&path, caller, move || {
-                let (console, target) = (Arc::clone(&console), target.clone());
+                let console = Arc::clone(&console);
+                let target = target.clone();
                 async move { console.poll_path(target, caller).await }
             }));
         }
@@ -209,12 +230,15 @@ impl Console {
         let (mut head, ()) = Request::new(()).into_parts();
         head.uri = target;
         let response = match find_route(&head) {
-            Ok((route, name)) => self.dispatch(route.operation, name, &head, Bytes::new(), caller).await,
+            Ok((route, name)) => {
+                self.dispatch(route.operation, name, &head, Bytes::new(), caller).await
+            }
             Err(problem) => Err(problem),
         };
         let response: ApiResponse = response.unwrap_or_else(|problem| problem.to_response());
         let status = response.status().as_u16();
-        let body = response.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
+        let body =
+            response.into_body().collect().await.map(Collected::to_bytes).unwrap_or_default();
         let text = || Value::String(String::from_utf8_lossy(&body).into_owned());
         PolledResponse { status, answer: serde_json::from_slice(&body).unwrap_or_else(|_| text()) }
     }
@@ -226,7 +250,8 @@ impl Console {
         match head.uri.path() {
             "/healthz" | "/readyz" => Ok(text(StatusCode::OK, "ok\n")),
             path => {
-                let (content_type, bytes) = self.assets.find(path).ok_or_else(|| not_found(head))?;
+                let (content_type, bytes) =
+                    self.assets.find(path).ok_or_else(|| not_found(head))?;
                 Ok(from_bytes(StatusCode::OK, content_type, bytes))
             }
         }
@@ -237,7 +262,9 @@ impl Console {
 fn find_route(head: &Parts) -> Result<(&'static Route, &str), Problem> {
     match RouteMatch::find(ROUTES, head.method.as_str(), head.uri.path()) {
         RouteMatch::Route(route, name) => Ok((route, name)),
-        RouteMatch::MethodNotAllowed(_, allowed) => Err(Problem::not_allowed(&head.method, allowed)),
+        RouteMatch::MethodNotAllowed(_, allowed) => {
+            Err(Problem::not_allowed(&head.method, allowed))
+        }
         RouteMatch::NotFound => Err(not_found(head)),
     }
 }

@@ -10,9 +10,9 @@
 //! - No response has a stored secret, and no text makes the console read a file or an environment
 //!   variable.
 
-pub(crate) mod edge_queries;
 mod comments;
 mod draft;
+pub(crate) mod edge_queries;
 mod layout;
 mod secrets;
 pub(crate) mod stored;
@@ -33,8 +33,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::nodes::Nodes;
-use crate::sites::edge_queries::{EdgeSiteState, Trial};
 use crate::sites::draft::{Draft, Finding, OriginalSite};
+use crate::sites::edge_queries::{EdgeSiteState, Trial};
 use crate::sites::stored::{Source, StoredSite, call_control};
 
 /// A site as a site file.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::access::AccessControl;
-use crate::subscriptions::Subscriptions;
-use crate::event_feed::EventFeed;
 use crate::assets::Assets;
+use crate::event_feed::EventFeed;
 use crate::lab::Lab;
 use crate::load_tests::LoadTests;
 use crate::nodes::Nodes;
+use crate::subscriptions::Subscriptions;
 
 #[derive(Debug)]
 pub(crate) struct Console {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access::Caller;
-use crate::event_feed::{RESPONSE_EVENT, EventFeed, Topic};
+use crate::event_feed::{EventFeed, RESPONSE_EVENT, Topic};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -69,7 +69,8 @@ fn topic_key(path: &str, caller: Caller) -> String {
 
 impl Subscriptions {
     pub(crate) fn new(feed: Arc<EventFeed>, stop: CancellationToken) -> Self {
-        let (generation, tasks) = (watch::Sender::new(0), TaskTracker::new());
+        let generation = watch::Sender::new(0);
+        let tasks = TaskTracker::new();
         Self { feed, by_key: Mutex::default(), generation, tasks, stop }
     }
 
@@ -94,21 +95,35 @@ impl Subscriptions {
         let mut by_key = self.by_key.lock();
         by_key.retain(|_, entry| entry.topic.strong_count() > 0);
         let existing = by_key.get(&key);
-        if let Some((topic, existing)) = existing.and_then(|existing| Some((existing.topic.upgrade()?, existing)))
+        if let Some((topic, existing)) =
+            existing.and_then(|existing| Some((existing.topic.upgrade()?, existing)))
         {
             existing.needs_resend.store(true, Ordering::Relaxed);
             drop(by_key);
             self.refresh_all();
             return topic;
         }
-        let (topic, needs_resend) = (Arc::new(Topic(key.clone())), Arc::new(AtomicBool::new(true)));
-        let entry = Subscription { topic: Arc::downgrade(&topic), needs_resend: Arc::clone(&needs_resend) };
-        let (weak, generation) = (Weak::clone(&entry.topic), self.generation.subscribe());
+        let topic = Arc::new(Topic(key.clone()));
+        let needs_resend = Arc::new(AtomicBool::new(true));
+        let entry =
+            Subscription { topic: Arc::downgrade(&topic), needs_resend: Arc::clone(&needs_resend) };
+        let weak = Weak::clone(&entry.topic);
+        let generation = self.generation.subscribe();
         by_key.insert(key, entry);
         drop(by_key);
-        let (feed, path, stop) = (Arc::clone(&self.feed), path.to_owned(), self.stop.clone());
+        let feed = Arc::clone(&self.feed);
+        let path = path.to_owned();
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
-            stop.run_until_cancelled(poll_and_publish(&feed, &path, &weak, &needs_resend, generation, fetch)).await
+            stop.run_until_cancelled(poll_and_publish(
+                &feed,
+                &path,
+                &weak,
+                &needs_resend,
+                generation,
+                fetch,
+            ))
+            .await
         });
         topic
     }
@@ -136,7 +151,11 @@ async fn poll_and_publish<A, F>(
         }
         let Some(topic) = topic.upgrade() else { return };
         if needs_resend.swap(false, Ordering::Relaxed) || last.as_ref() != Some(&response) {
-            feed.publish(RESPONSE_EVENT, Some(&topic.0), &ResponseEvent { of: path, told: &response });
+            feed.publish(
+                RESPONSE_EVENT,
+                Some(&topic.0),
+                &ResponseEvent { of: path, told: &response },
+            );
             last = Some(response);
         }
         drop(topic);
@@ -159,9 +178,9 @@ mod tests {
     use tokio::time::timeout;
     use tokio_util::sync::CancellationToken;
 
-    use super::{Subscriptions, PolledResponse};
+    use super::{PolledResponse, Subscriptions};
     use crate::access::Caller;
-    use crate::event_feed::{CLUSTER_EVENT, EventFeed, Topic, Subscriber};
+    use crate::event_feed::{CLUSTER_EVENT, EventFeed, Subscriber, Topic};
 
     /// Reads a stream until it says `text`.
     async fn until(stream: &mut ApiResponse, text: &str) {
@@ -197,7 +216,10 @@ mod tests {
         until(&mut open(vec![watch()]), r#""answer":2"#).await; // although it has not changed since
         let others = Subscriber { has_key: false, topics: Vec::new() };
         let (_, told) = feed.events_after(0, &others).unwrap();
-        assert!(told.contains(CLUSTER_EVENT) && !told.contains("/v1/a"), "others do not get it: {told}");
+        assert!(
+            told.contains(CLUSTER_EVENT) && !told.contains("/v1/a"),
+            "others do not get it: {told}"
+        );
         drop(first);
         answers.join().await; // as no stream is left
     }

@@ -13,9 +13,9 @@ use meridian_control_wire::steering::Steering;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::node_client::ReadConsistency;
 use crate::cluster::{Cluster, Node, Role};
-use crate::nodes::{Nodes, ClientFetch, unreachable_error};
+use crate::node_client::ReadConsistency;
+use crate::nodes::{ClientFetch, Nodes, unreachable_error};
 
 const MAX_PATH_LEN: usize = 8 << 10;
 
@@ -31,7 +31,8 @@ const STEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The body of the request.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Question")] pub(crate) struct TestRequest {
+#[schemars(rename = "Question")]
+pub(crate) struct TestRequest {
     /// The region of the client.
     from: String,
     /// Path and query.
@@ -40,7 +41,8 @@ const STEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the client got.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
-#[schemars(rename = "Asked")] pub(crate) struct TestResult {
+#[schemars(rename = "Asked")]
+pub(crate) struct TestResult {
     /// The status.
     status: u16,
     /// The edge that answered.
@@ -65,7 +67,10 @@ impl TestRequest {
 }
 
 /// Sends the request to the edge that serves clients of the region.
-pub(crate) async fn send_test_request(nodes: &Nodes, params: &TestRequest) -> Result<TestResult, Problem> {
+pub(crate) async fn send_test_request(
+    nodes: &Nodes,
+    params: &TestRequest,
+) -> Result<TestResult, Problem> {
     params.validate()?;
     let cluster = nodes.cluster();
     let edge = select_edge(nodes, &cluster, &params.from).await?;
@@ -75,7 +80,8 @@ pub(crate) async fn send_test_request(nodes: &Nodes, params: &TestRequest) -> Re
         nodes.fetch_as_client(&edge, request, MAX_BODY_SIZE, REQUEST_TIMEOUT).await;
     let response = response.map_err(|error| unreachable_error(&edge.name, &error))?;
     let took_ms = (elapsed.as_secs_f64() * 10_000.0).round() / 10.0;
-    let (status, cache_status) = (response.status().as_u16(), cache_status(&response));
+    let status = response.status().as_u16();
+    let cache_status = cache_status(&response);
     Ok(TestResult { status, edge: edge.name, took_ms, cache_status, counted })
 }
 
@@ -84,14 +90,21 @@ pub(crate) async fn send_test_request(nodes: &Nodes, params: &TestRequest) -> Re
 async fn select_edge(nodes: &Nodes, cluster: &Cluster, region: &str) -> Result<Node, Problem> {
     let is_label =
         region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    let is_in_region = |node: &&Node| node.role == Role::Edge && node.region.as_deref() == Some(region);
+    let is_in_region =
+        |node: &&Node| node.role == Role::Edge && node.region.as_deref() == Some(region);
     let fallback = cluster.nodes.iter().find(is_in_region).filter(|_| is_label);
-    let fallback = fallback.ok_or_else(|| Problem::new(Code::NotFound, format!("no edge in {region:?}")))?;
+    let fallback =
+        fallback.ok_or_else(|| Problem::new(Code::NotFound, format!("no edge in {region:?}")))?;
     let Some(control) = nodes.find("control") else { return Ok(fallback.clone()) };
     let url = control.api.as_deref().unwrap_or(&control.url);
     let target = format!("/v1/steer?from={region}");
-    let steered =
-        nodes.client.get_json::<Steering>(Role::Control, url, &target, ReadConsistency::Local, STEER_TIMEOUT);
+    let steered = nodes.client.get_json::<Steering>(
+        Role::Control,
+        url,
+        &target,
+        ReadConsistency::Local,
+        STEER_TIMEOUT,
+    );
     let chosen = steered.await.ok().and_then(|steered| steered.edge);
     let named = chosen.and_then(|chosen| nodes.find(chosen.name.as_str()));
     Ok(named.unwrap_or_else(|| fallback.clone()))

@@ -83,7 +83,8 @@ pub struct CauseRow {
 
 /// Merges the responses of the named `edges` to a query about `site`, or about all sites.
 pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&str>) -> Report {
-    let (mut responses, mut unreachable) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut unreachable = Vec::new();
     for (edge, response) in edges {
         match response {
             Ok(traffic) => responses.push(traffic),
@@ -140,7 +141,8 @@ fn split_causes(all: &EdgeTraffic) -> Vec<Detail> {
     let mut rows = Vec::new();
     for (&cause, &total) in &all.totals.causes {
         let mut rest = total;
-        for detail in all.details.iter().filter(|detail| detail.cause == cause && !detail.detail.is_empty())
+        for detail in
+            all.details.iter().filter(|detail| detail.cause == cause && !detail.detail.is_empty())
         {
             // An edge reads its totals and its details at slightly different times.
             let requests = detail.requests.min(rest);

@@ -11,7 +11,7 @@ use meridian_control_wire::{EdgeState, EdgeView, Intent};
 use serde::Serialize;
 
 use crate::cluster::{Node, Role};
-use crate::poller::{EdgeProbe, ClusterSnapshot};
+use crate::poller::{ClusterSnapshot, EdgeProbe};
 
 /// The state of the cluster, as the page shows it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -182,7 +182,9 @@ pub(crate) fn build_view(snapshot: &ClusterSnapshot, before: &ClusterView) -> Cl
         consistency: describe_consistency(snapshot),
         site: cluster.site.clone(),
         regions: region_views(snapshot, &nodes, &cut),
-        replicas: with_role(Role::Control).map(|node| replica_view(snapshot, node, before)).collect(),
+        replicas: with_role(Role::Control)
+            .map(|node| replica_view(snapshot, node, before))
+            .collect(),
         origins: origins.collect(),
         broken: list_faults(snapshot),
         nodes,
@@ -190,7 +192,8 @@ pub(crate) fn build_view(snapshot: &ClusterSnapshot, before: &ClusterView) -> Cl
 }
 
 fn describe_consistency(snapshot: &ClusterSnapshot) -> String {
-    let reported = || snapshot.replicas.values().next().map(|status| status.consistency.to_string());
+    let reported =
+        || snapshot.replicas.values().next().map(|status| status.consistency.to_string());
     match snapshot.cluster.consistency.as_str() {
         "" => reported().unwrap_or_default(),
         configured => configured.to_owned(),
@@ -201,7 +204,9 @@ fn node_view(snapshot: &ClusterSnapshot, node: &Node) -> NodeView {
     let state = match node.role {
         Role::Control if snapshot.replicas.contains_key(&node.name) => NodeState::Healthy,
         Role::Front if snapshot.is_front_up => NodeState::Healthy,
-        Role::Origin if node.api.is_none() => external_origin_state(count_breakers(&snapshot.edges)),
+        Role::Origin if node.api.is_none() => {
+            external_origin_state(count_breakers(&snapshot.edges))
+        }
         Role::Origin if snapshot.faults.contains_key(&node.name) => NodeState::Healthy,
         Role::Control | Role::Front | Role::Origin => NodeState::Unreachable,
         Role::Edge => edge_state(snapshot.edges.get(&node.name), snapshot.probed.get(&node.name)),
@@ -235,7 +240,11 @@ fn edge_state(view: Option<&EdgeView>, probe: Option<&EdgeProbe>) -> NodeState {
 }
 
 /// Regions with their edges, in the order of the nodes.
-fn region_views(snapshot: &ClusterSnapshot, nodes: &[NodeView], cut: &BTreeSet<&str>) -> Vec<RegionView> {
+fn region_views(
+    snapshot: &ClusterSnapshot,
+    nodes: &[NodeView],
+    cut: &BTreeSet<&str>,
+) -> Vec<RegionView> {
     let mut regions: Vec<RegionView> = Vec::new();
     for node in nodes.iter().filter(|node| node.role == Role::Edge.as_str()) {
         let Some(region) = &node.region else { continue };
@@ -300,8 +309,9 @@ fn replica_view(snapshot: &ClusterSnapshot, node: &Node, before: &ClusterView) -
         };
         return ReplicaView { reachable: false, ..previous.unwrap_or_else(unknown) };
     };
-    let peer =
-        |source: &ReplicaStatus| source.peers.iter().find(|peer| peer.name.as_str() == node.name).cloned();
+    let peer = |source: &ReplicaStatus| {
+        source.peers.iter().find(|peer| peer.name.as_str() == node.name).cloned()
+    };
     let by_leader = snapshot.leader().and_then(peer);
     let others = snapshot.replicas.values().filter(|other| other.name != status.name);
     let reachable = match &by_leader {
@@ -323,7 +333,10 @@ fn replica_view(snapshot: &ClusterSnapshot, node: &Node, before: &ClusterView) -
 fn list_faults(snapshot: &ClusterSnapshot) -> Vec<ActiveFault> {
     let cut = snapshot.cuts.regions.iter();
     let mut broken: Vec<ActiveFault> = cut
-        .map(|region| ActiveFault { what: "cut", text: format!("{region} is cut off from the others") })
+        .map(|region| ActiveFault {
+            what: "cut",
+            text: format!("{region} is cut off from the others"),
+        })
         .collect();
     if broken.is_empty() && snapshot.cuts.links > 0 {
         let links = snapshot.cuts.links;
@@ -333,7 +346,8 @@ fn list_faults(snapshot: &ClusterSnapshot) -> Vec<ActiveFault> {
     }
     for (origin, faults) in snapshot.faults.iter().filter(|(_, faults)| **faults > 0) {
         let noun = if *faults == 1 { "a fault" } else { "faults" };
-        broken.push(ActiveFault { what: "faults", text: format!("{origin} has {noun} on purpose") });
+        broken
+            .push(ActiveFault { what: "faults", text: format!("{origin} has {noun} on purpose") });
     }
     broken
 }

@@ -5,21 +5,21 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
-use tokio::time::{Interval, MissedTickBehavior, interval};
 use meridian_config::control::consistency::Engine;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::purge::PurgeHistory;
 use meridian_control_wire::register::{Register, Registers};
+use serde::Serialize;
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::node_client::{NodeClient, ReadConsistency};
 use crate::changes::{Change, diff_breakers, diff_views};
 use crate::cluster::{DescribeCluster, Role};
-use crate::request_rates::{RequestCounts, RateMeter};
-use crate::poller::ClusterPoller;
+use crate::node_client::{NodeClient, ReadConsistency};
 use crate::nodes::Topology;
+use crate::poller::ClusterPoller;
+use crate::request_rates::{RateMeter, RequestCounts};
 use crate::view::{ClusterView, build_view};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,7 +114,8 @@ impl ClusterWatcher {
         let nodes = &snapshot.cluster.nodes;
         let node = nodes.iter().find(|node| node.name == replica.name.as_str());
         let Some(url) = node.and_then(|node| node.api.clone()) else { return Vec::new() };
-        let (last, token) = (replica.journal.last.clone(), snapshot.cluster.token.clone());
+        let last = replica.journal.last.clone();
+        let token = snapshot.cluster.token.clone();
         let since = self.cursor.replace((log.clone(), last.clone()));
         let since = since.filter(|(owner, _)| *owner == log).map(|(_, position)| position);
         if since.as_ref().is_some_and(|since| *since >= last) {
@@ -139,15 +140,23 @@ impl ClusterWatcher {
     async fn fetch_new_purges(&self, url: &str, since: &Position) -> Vec<Change> {
         let target = format!("/v1/purges?most={MAX_CHANGES}");
         let consistency = ReadConsistency::Consistent(None);
-        let purges = self.client.get_json::<PurgeHistory>(Role::Control, url, &target, consistency, LOG_TIMEOUT);
+        let purges = self.client.get_json::<PurgeHistory>(
+            Role::Control,
+            url,
+            &target,
+            consistency,
+            LOG_TIMEOUT,
+        );
         let purges = purges.await.map(|history| history.purges).unwrap_or_default();
         let new = purges.iter().map(|listed| &listed.purge).filter(|entry| entry.position > *since);
         new.map(|purge| Change::new("purge", &purge.id, "accepted")).collect()
     }
 
     async fn fetch_new_registers(&self, url: &str, token: &str, since: &Position) -> Vec<Change> {
-        let (target, consistency) = ("/v1/config?only=keys", ReadConsistency::Consistent(Some(token)));
-        let keys = self.client.get_json::<Registers>(Role::Control, url, target, consistency, LOG_TIMEOUT);
+        let target = "/v1/config?only=keys";
+        let consistency = ReadConsistency::Consistent(Some(token));
+        let keys =
+            self.client.get_json::<Registers>(Role::Control, url, target, consistency, LOG_TIMEOUT);
         let keys = keys.await.ok().and_then(|registers| registers.keys).unwrap_or_default();
         let new = keys.iter().filter(|entry| entry.position > *since).take(MAX_CHANGES);
         new.map(|entry| Change::new("config", &entry.key, "changed")).collect()
@@ -156,9 +165,16 @@ impl ClusterWatcher {
     /// Finds changed registers by their values, where registers have no log positions.
     async fn compare_registers(&mut self, url: &str, token: &str) -> Vec<Change> {
         let consistency = ReadConsistency::Consistent(Some(token));
-        let all = self.client.get_json::<Registers>(Role::Control, url, "/v1/config", consistency, LOG_TIMEOUT);
+        let all = self.client.get_json::<Registers>(
+            Role::Control,
+            url,
+            "/v1/config",
+            consistency,
+            LOG_TIMEOUT,
+        );
         let Ok(all) = all.await else { return Vec::new() }; // the next response is compared instead
-        let now = all.registers.iter().map(|entry| (entry.key().key, hash_register(entry))).collect();
+        let now =
+            all.registers.iter().map(|entry| (entry.key().key, hash_register(entry))).collect();
         let before = self.registers.replace(now);
         let (Some(before), Some(now)) = (before, &self.registers) else { return Vec::new() };
         diff_hashes(&before, now)

@@ -9,22 +9,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::{Request, StatusCode};
-use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::consistency::Consistency;
 use meridian_console::cluster::{Cluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
 use meridian_control_node::response::{ApiResponse, Body, json};
 use meridian_control_node::sys::{self, TcpStream};
 use meridian_control_wire::cursor::Position;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::listener::service::HttpService;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 const EDGES: u64 = 100;
 const KEY: &str = "0123456789abcdef";
@@ -158,7 +158,8 @@ async fn follow(console: SocketAddr) -> usize {
     stream.write_all(head.as_bytes()).await.unwrap();
     let (mut read, mut buffer) = (String::new(), vec![0; 1 << 16]);
     loop {
-        let more = timeout(CLIENT_TIMEOUT, stream.read(&mut buffer)).await.expect("one each second");
+        let more =
+            timeout(CLIENT_TIMEOUT, stream.read(&mut buffer)).await.expect("one each second");
         let more = more.unwrap();
         assert!(more > 0, "the stream has ended: {read}");
         read += &String::from_utf8_lossy(&buffer[..more]);

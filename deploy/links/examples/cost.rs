@@ -10,8 +10,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use meridian_links::selector::Node;
 use meridian_links::net::{LinkSpec, Net, NetSpec};
+use meridian_links::selector::Node;
 use meridian_links::shape::PerDirection;
 
 /// Number of rounds; the best counts, because disturbances only slow things down.

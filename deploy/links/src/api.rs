@@ -12,20 +12,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
 use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::response::{ApiResponse, json, text};
+use meridian_control_node::sys::TcpListener;
+use meridian_control_node::tokens::Tokens;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::listener::api::{ApiHandler, serve_api};
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::loopback;
-use meridian_control_node::problem::{Code, Problem};
-use meridian_control_node::response::{ApiResponse, json, text};
-use meridian_control_node::sys::TcpListener;
-use meridian_control_node::tokens::Tokens;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::change::LinkChange;
 use crate::table::LinkTable;
@@ -78,9 +78,9 @@ impl ApiHandler for Api {
         request: Request<ClientBody>,
         _connection: Arc<Connection>,
     ) -> BoxFuture<'_, ApiResponse> {
-        Box::pin(
-            async move { self.route(request).await.unwrap_or_else(|problem| problem.to_response()) },
-        )
+        Box::pin(async move {
+            self.route(request).await.unwrap_or_else(|problem| problem.to_response())
+        })
     }
 }
 
@@ -88,7 +88,8 @@ impl Api {
     async fn route(&self, request: Request<ClientBody>) -> Result<ApiResponse, Problem> {
         let checked = loopback::check_request(&self.guard, &request);
         checked.map_err(|reason| Problem::new(Code::ForeignRequest, reason))?;
-        let (path, method) = (request.uri().path().to_owned(), request.method().clone());
+        let path = request.uri().path().to_owned();
+        let method = request.method().clone();
         match (&*path, &method) {
             ("/healthz", &(Method::GET | Method::HEAD)) => Ok(text(StatusCode::OK, "ok\n")),
             ("/v1/links", &(Method::GET | Method::HEAD)) => {

@@ -79,7 +79,8 @@ pub struct LinkChange {
 impl LinkChange {
     /// Applies `action` to all links between `a` and `b`.
     pub fn between(action: Action, a: &str, b: &str) -> Self {
-        let (a, b) = (Some(a.to_owned()), Some(b.to_owned()));
+        let a = Some(a.to_owned());
+        let b = Some(b.to_owned());
         Self {
             action,
             a,
@@ -114,7 +115,9 @@ impl LinkChange {
             ("slice", self.slice.is_some(), action == Action::Slice),
             ("one_way", self.one_way, !matches!(action, Action::Reset | Action::Heal)),
         ];
-        if let Some((name, ..)) = given.iter().find(|(_, is_given, is_allowed)| *is_given && !is_allowed) {
+        if let Some((name, ..)) =
+            given.iter().find(|(_, is_given, is_allowed)| *is_given && !is_allowed)
+        {
             return Err(format!("{name}: does not belong to this action"));
         }
         Ok(Change { a, b, one_way: self.one_way, effect: self.effect()? })

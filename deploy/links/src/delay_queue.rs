@@ -210,7 +210,7 @@ mod tests {
     use proptest::prelude::*;
     use tokio::time::Instant;
 
-    use super::{DelayQueue, End, MAX_QUEUED, ItemRef, CHUNK_SIZE};
+    use super::{CHUNK_SIZE, DelayQueue, End, ItemRef, MAX_QUEUED};
     use crate::rate_limiter::RateLimiter;
     use crate::shape::Shape;
 
@@ -232,7 +232,10 @@ mod tests {
         line.consume(2, now);
         assert_eq!(line.peek(), Some(ItemRef::Bytes(b"c")));
         line.consume(1, now);
-        assert_eq!((line.next_due(), line.peek()), (Some(now + ms(35)), Some(ItemRef::End(End::Close))));
+        assert_eq!(
+            (line.next_due(), line.peek()),
+            (Some(now + ms(35)), Some(ItemRef::End(End::Close)))
+        );
         line.consume(0, now);
         assert!(line.is_empty() && line.queued() == 0);
     }

@@ -38,8 +38,8 @@ pub mod view;
 mod delay_queue;
 mod rate_limiter;
 
-mod listener;
 mod link;
+mod listener;
 mod relay;
 
 mod table;

@@ -13,11 +13,11 @@ use meridian_config::units::{Address, ByteSize, HumanDuration, NodeName};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::selector::Node;
 use crate::change::Effect;
 use crate::rate_limiter::RateLimiter;
-use crate::shape::{Shape, Direction, PerDirection};
-use crate::view::{Connections, LinkView, DirectionView};
+use crate::selector::Node;
+use crate::shape::{Direction, PerDirection, Shape};
+use crate::view::{Connections, DirectionView, LinkView};
 
 /// The timeout for the listener to apply a change; after it, the API responds anyway.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -151,7 +151,8 @@ impl Link {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let state = *self.state.borrow();
         let direction = |direction: Direction| {
-            let (shape, traffic) = (state.shapes.get(direction), self.traffic.get(direction));
+            let shape = state.shapes.get(direction);
+            let traffic = self.traffic.get(direction);
             let queued = traffic.queued.load(Ordering::Relaxed);
             DirectionView {
                 cut: shape.cut,
@@ -192,9 +193,15 @@ impl Link {
         let matches = |from: &NodeName, to: &NodeName| {
             is_a(from) && is_b(to) || !one_way && is_b(from) && is_a(to)
         };
-        let (from, to) = (&self.from.name, &self.to.name);
-        let directions = [(Direction::Forward, matches(from, to)), (Direction::Reverse, matches(to, from))];
-        directions.into_iter().filter(|(_, is_selected)| *is_selected).map(|(direction, _)| direction).collect()
+        let from = &self.from.name;
+        let to = &self.to.name;
+        let directions =
+            [(Direction::Forward, matches(from, to)), (Direction::Reverse, matches(to, from))];
+        directions
+            .into_iter()
+            .filter(|(_, is_selected)| *is_selected)
+            .map(|(direction, _)| direction)
+            .collect()
     }
 }
 
@@ -206,9 +213,9 @@ mod tests {
     use meridian_config::units::NodeName;
 
     use super::Link;
-    use crate::selector::Node;
     use crate::change::Effect;
-    use crate::shape::{Shape, Direction, PerDirection};
+    use crate::selector::Node;
+    use crate::shape::{Direction, PerDirection, Shape};
 
     fn link(base: PerDirection<Shape>) -> Arc<Link> {
         let node = |name: &str| Node { name: name.parse().unwrap(), role: "edge", region: None };

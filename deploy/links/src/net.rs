@@ -22,11 +22,11 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::api::{self, Api};
 use crate::error::NetError;
-use crate::listener;
 use crate::link::Link;
-use crate::selector::Node;
+use crate::listener;
 use crate::relay::MemoryBudget;
-use crate::shape::{Shape, PerDirection};
+use crate::selector::Node;
+use crate::shape::{PerDirection, Shape};
 use crate::table::LinkTable;
 use crate::view::Links;
 
@@ -96,7 +96,9 @@ impl Net {
         let api = Api { table: Arc::clone(&table), tokens, guard: LoopbackGuard::new(address) };
         drop(runtime.spawn(api::serve(Arc::new(api), listener)));
         drop(entered);
-        let (pool, seed, link_count) = (Arc::default(), spec.seed, AtomicU64::new(0));
+        let pool = Arc::default();
+        let seed = spec.seed;
+        let link_count = AtomicU64::new(0);
         let net = Self { runtime: Some(runtime), table, pool, seed, link_count };
         net.add_links(spec.nodes, spec.links)?;
         Ok(net)
@@ -119,7 +121,8 @@ impl Net {
                 return Err(NetError::UnknownNode { from: link.from, to: link.to });
             };
             let (listener, address) = listen(link.listener)?;
-            let seed = self.seed.wrapping_add(self.link_count.fetch_add(1, Ordering::Relaxed) << 40);
+            let seed =
+                self.seed.wrapping_add(self.link_count.fetch_add(1, Ordering::Relaxed) << 40);
             let link = Link::new(from, to, address, link.dial, link.base, seed);
             let serving = listener::serve(Arc::clone(&link), listener, Arc::clone(&self.pool));
             created.push((link, runtime.spawn(serving).abort_handle()));

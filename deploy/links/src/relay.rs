@@ -24,8 +24,8 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::delay_queue::{DelayQueue, End, ItemRef, CHUNK_SIZE};
-use crate::link::{Traffic, Link, LinkState};
+use crate::delay_queue::{CHUNK_SIZE, DelayQueue, End, ItemRef};
+use crate::link::{Link, LinkState, Traffic};
 use crate::shape::{Direction, PerDirection};
 
 /// A local node that takes longer to accept is treated as down.
@@ -131,7 +131,10 @@ async fn copy_bidirectional(
         from,
         to,
         states: states.clone(),
-        queue: DelayQueue::new(*state.shapes.get(direction), seed | u64::from(direction == Direction::Reverse)),
+        queue: DelayQueue::new(
+            *state.shapes.get(direction),
+            seed | u64::from(direction == Direction::Reverse),
+        ),
         half_closes: *state.half_closes.get(direction),
         is_reading: true,
         is_discarding: false,
@@ -183,7 +186,8 @@ impl Forwarder<'_> {
             if self.queue.is_empty() && !self.is_reading {
                 return Ok(());
             }
-            let is_unshaped = self.queue.shape().is_unshaped() && self.queue.is_empty() && !self.is_discarding;
+            let is_unshaped =
+                self.queue.shape().is_unshaped() && self.queue.is_empty() && !self.is_discarding;
             if is_unshaped { self.copy_direct().await? } else { self.copy_shaped().await? }
         }
     }
@@ -192,7 +196,8 @@ impl Forwarder<'_> {
     fn apply_state(&mut self) -> Result<(), Aborted> {
         if self.states.has_changed().map_err(|_link_is_gone| Aborted)? {
             let state = *self.states.borrow_and_update();
-            let (shape, half_closes) = (state.shapes.get(self.direction), *state.half_closes.get(self.direction));
+            let shape = state.shapes.get(self.direction);
+            let half_closes = *state.half_closes.get(self.direction);
             let now = Instant::now();
             if shape != self.queue.shape() {
                 let lost = self.queue.set_shape(*shape, now);

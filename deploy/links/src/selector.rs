@@ -81,7 +81,10 @@ pub fn select_nodes(nodes: &[Node], selector: &str) -> Result<BTreeSet<NodeName>
     let selected: BTreeSet<NodeName> =
         nodes.iter().filter(is_match).map(|node| node.name.clone()).collect();
     if selected.is_empty() {
-        return Err(SelectorError::Unknown { selector: selector.to_owned(), known: describe_selectors(nodes) });
+        return Err(SelectorError::Unknown {
+            selector: selector.to_owned(),
+            known: describe_selectors(nodes),
+        });
     }
     Ok(selected)
 }
@@ -106,7 +109,7 @@ fn describe_selectors(nodes: &[Node]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{SelectorError, Node, select_sides};
+    use super::{Node, SelectorError, select_sides};
 
     fn nodes() -> Vec<Node> {
         let rows = [

@@ -8,9 +8,9 @@ use meridian_control_node::problem::{Code, Problem};
 use parking_lot::RwLock;
 use tokio::task::AbortHandle;
 
-use crate::link::Link;
-use crate::selector::{SelectorError, Node, select_sides};
 use crate::change::LinkChange;
+use crate::link::Link;
+use crate::selector::{Node, SelectorError, select_sides};
 use crate::view::Links;
 
 #[derive(Debug, Default)]
@@ -71,7 +71,11 @@ impl LinkTable {
         })?;
         let mut changed = Vec::new();
         for (link, _) in &links {
-            let directions = link.select_directions(|name| a.contains(name), |name| b.contains(name), change.one_way);
+            let directions = link.select_directions(
+                |name| a.contains(name),
+                |name| b.contains(name),
+                change.one_way,
+            );
             if !directions.is_empty() {
                 link.apply(&directions, change.effect);
                 changed.push(link);

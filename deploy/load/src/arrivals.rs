@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache_status::CacheClaim;
 use crate::client::{Client, RequestError};
+use crate::client_stats::{PathKind, SharedStats};
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::client_stats::{SharedStats, PathKind};
 
 /// Parameters of an open-loop run.
 #[derive(Debug, Clone)]
@@ -172,8 +172,9 @@ pub async fn run_burst(
             let elapsed = due.elapsed();
             let timed_out = matches!(outcome, Err(RequestError::Timeout));
             let response = outcome.ok();
-            let is_collapsed =
-                response.as_ref().is_some_and(|response| matches!(response.claim, CacheClaim::Collapsed(_)));
+            let is_collapsed = response
+                .as_ref()
+                .is_some_and(|response| matches!(response.claim, CacheClaim::Collapsed(_)));
             let status = response.map(|response| response.status.as_u16());
             ClientResult { status, is_collapsed, timed_out, elapsed }
         });

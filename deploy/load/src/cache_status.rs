@@ -198,7 +198,8 @@ pub fn is_stale<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
 
 /// The index of the first `,` or `;` outside quoted strings (RFC 9651 §3.3.3), or the length.
 fn find_separator(text: &[u8]) -> usize {
-    let (mut quoted, mut bytes) = (false, text.iter().enumerate());
+    let mut quoted = false;
+    let mut bytes = text.iter().enumerate();
     while let Some((index, byte)) = bytes.next() {
         match byte {
             b',' | b';' if !quoted => return index,
@@ -214,7 +215,10 @@ fn find_separator(text: &[u8]) -> usize {
 mod tests {
     use http::StatusCode;
 
-    use super::{CacheClaim, CacheStatus, ForwardReason, parse_claim, is_stale, parse_x_cache, parse_x_varnish};
+    use super::{
+        CacheClaim, CacheStatus, ForwardReason, is_stale, parse_claim, parse_x_cache,
+        parse_x_varnish,
+    };
 
     #[test]
     fn the_nearest_cache_decides() {
@@ -236,7 +240,10 @@ mod tests {
                 &["shield-1; hit, \"fra, 1; hit\"; fwd=miss; detail=\"a, b; hit\""],
                 CacheClaim::Forwarded(ForwardReason::Miss),
             ),
-            (&["fra-1; detail=\"\\\", x; hit\"; fwd=vary-miss"], CacheClaim::Forwarded(ForwardReason::VaryMiss)),
+            (
+                &["fra-1; detail=\"\\\", x; hit\"; fwd=vary-miss"],
+                CacheClaim::Forwarded(ForwardReason::VaryMiss),
+            ),
             (&["fra-1; detail=\"never closed, x; hit"], CacheClaim::Unknown),
             (&["", " , "], CacheClaim::Unknown),
             (&[], CacheClaim::Unknown),

@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 use crate::client::fetch_admin;
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::ttls::TtlDistribution;
 use crate::options::ListedObject;
 use crate::sizes::SizeDistribution;
+use crate::ttls::TtlDistribution;
 
 /// Max size of one page of an origin's path list.
 const MAX_PAGE_SIZE: usize = 16 << 20;
@@ -146,7 +146,8 @@ pub async fn list_origin(origin: &Endpoint) -> Result<Vec<ListedObject>, LoadErr
     let mut paths = Vec::new();
     let mut path = PathAndQuery::from_static("/v1/paths");
     loop {
-        let body = fetch_admin(origin, &path, MAX_PAGE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+        let body =
+            fetch_admin(origin, &path, MAX_PAGE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
         let page: Page =
             serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))?;
         let has_more = !page.paths.is_empty();
@@ -169,7 +170,7 @@ mod tests {
 
     use meridian_origin_trace::reader::Reader;
 
-    use super::{read_paths, write_trace_objects, write_trace};
+    use super::{read_paths, write_trace, write_trace_objects};
     use crate::sizes::SizeDistribution;
 
     #[test]

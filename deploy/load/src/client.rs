@@ -26,7 +26,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::cache_status::{CacheClaim, CacheStatus};
 use crate::endpoint::Endpoint;
-use crate::http1::{SendError, Connection, ResponseHead};
+use crate::http1::{Connection, ResponseHead, SendError};
 
 /// Connect timeout; within a region, connecting takes far less.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,7 +107,10 @@ impl Client {
     }
 
     /// Requests `path` and reads the complete response. Dropping the future cancels the request.
-    pub(crate) async fn get(&mut self, path: &PathAndQuery) -> Result<ResponseSummary, RequestError> {
+    pub(crate) async fn get(
+        &mut self,
+        path: &PathAndQuery,
+    ) -> Result<ResponseSummary, RequestError> {
         self.get_since(path, Instant::now()).await
     }
 
@@ -117,7 +120,9 @@ impl Client {
         path: &PathAndQuery,
         now: Instant,
     ) -> Result<ResponseSummary, RequestError> {
-        let Some(deadline) = now.checked_add(self.timeout) else { return self.exchange(path).await };
+        let Some(deadline) = now.checked_add(self.timeout) else {
+            return self.exchange(path).await;
+        };
         let mut timer = self.timer.take().unwrap_or_else(|| Box::pin(sleep_until(deadline)));
         timer.as_mut().reset(deadline);
         let outcome = tokio::select! {
@@ -207,14 +212,17 @@ impl Http1Client {
                 Err(SendError::Other(error)) => return Err(RequestError::Io(error)),
             }
         }
-        let mut fresh =
-            Connection::new(connect(server, HttpVersion::Http1).await.map_err(RequestError::Connect)?);
+        let mut fresh = Connection::new(
+            connect(server, HttpVersion::Http1).await.map_err(RequestError::Connect)?,
+        );
         match fresh.send_request(&self.request, on_chunk).await {
             Ok(head) => {
                 self.connection = Some(fresh);
                 Ok((head, retried))
             }
-            Err(SendError::IdleClosed) => Err(RequestError::Io(io::ErrorKind::UnexpectedEof.into())),
+            Err(SendError::IdleClosed) => {
+                Err(RequestError::Io(io::ErrorKind::UnexpectedEof.into()))
+            }
             Err(SendError::Other(error)) => Err(RequestError::Io(error)),
         }
     }
@@ -239,7 +247,8 @@ impl SharedHttp2 {
             return Ok(sender);
         }
         let stream = connect(server, HttpVersion::Http2).await.map_err(RequestError::Connect)?;
-        let (mut builder, [stream_window, total_window]) = (Builder::new(), HTTP2_WINDOWS);
+        let mut builder = Builder::new();
+        let [stream_window, total_window] = HTTP2_WINDOWS;
         builder.initial_window_size(stream_window).initial_connection_window_size(total_window);
         // Assume the usual stream limit until the server's `SETTINGS` arrive.
         builder.enable_push(false).initial_max_send_streams(100);
@@ -252,7 +261,10 @@ impl SharedHttp2 {
 }
 
 /// Uses h2 directly: hyper would add a channel and a task to each request.
-async fn send_http2(mut sender: SendRequest<Bytes>, target: Uri) -> Result<ResponseSummary, h2::Error> {
+async fn send_http2(
+    mut sender: SendRequest<Bytes>,
+    target: Uri,
+) -> Result<ResponseSummary, h2::Error> {
     let mut request = Request::new(());
     *request.uri_mut() = target;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT_NAME));
@@ -266,7 +278,12 @@ async fn send_http2(mut sender: SendRequest<Bytes>, target: Uri) -> Result<Respo
     }
     let values =
         |name: &str| head.headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    Ok(ResponseSummary::new(head.status, CacheStatus::from_headers(head.status, values), bytes, false))
+    Ok(ResponseSummary::new(
+        head.status,
+        CacheStatus::from_headers(head.status, values),
+        bytes,
+        false,
+    ))
 }
 
 fn is_retryable(error: &h2::Error) -> bool {
@@ -332,7 +349,8 @@ async fn fetch_once(
     credentials: Option<&HeaderValue>,
 ) -> Result<(StatusCode, Vec<u8>), String> {
     let host = HeaderValue::try_from(server.address()).map_err(|error| error.to_string())?;
-    let (mut body, mut is_too_long) = (Vec::new(), false);
+    let mut body = Vec::new();
+    let mut is_too_long = false;
     let collect = |chunk: &[u8]| {
         body.extend_from_slice(chunk);
         is_too_long = body.len() > limit;
@@ -341,7 +359,9 @@ async fn fetch_once(
     let mut client = Http1Client::new(&host);
     if let Some(credentials) = credentials {
         client.header_bytes.truncate(client.header_bytes.len().saturating_sub(2)); // the empty line
-        client.header_bytes.extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());
+        client
+            .header_bytes
+            .extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());
     }
     let result = tokio::time::timeout(timeout, client.send_get(server, path, collect)).await;
     let result = result.map_err(|_elapsed| format!("no answer within {timeout:?}"))?;
@@ -371,8 +391,9 @@ mod tests {
         let mut own = Http1Client::new(&HeaderValue::from_static("a.example"));
         for (uri, target) in [("http://a.example?b", "/?b"), ("/", "/"), ("/b?c", "/b?c")] {
             own.encode_request(uri.parse::<Uri>().unwrap().path_and_query().unwrap());
-            let want =
-                format!("GET {target} HTTP/1.1\r\nHost: a.example\r\nUser-Agent: {AGENT_NAME}\r\n\r\n");
+            let want = format!(
+                "GET {target} HTTP/1.1\r\nHost: a.example\r\nUser-Agent: {AGENT_NAME}\r\n\r\n"
+            );
             assert_eq!(str::from_utf8(&own.request).unwrap(), want);
         }
     }

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::cache_status::CacheClaim;
-use crate::client::{ResponseSummary, RequestError};
+use crate::client::{RequestError, ResponseSummary};
 
 /// The kind of path that was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,11 @@ fn quantile(histogram: &Histogram<u64>, quantile: f64) -> Option<Duration> {
 }
 
 impl RequestStats {
-    pub(crate) fn record(&mut self, outcome: &Result<ResponseSummary, RequestError>, elapsed: Duration) {
+    pub(crate) fn record(
+        &mut self,
+        outcome: &Result<ResponseSummary, RequestError>,
+        elapsed: Duration,
+    ) {
         self.requests += 1;
         self.latency.saturating_record(micros(elapsed));
         let is_error = match outcome {
@@ -152,7 +156,12 @@ impl ClientStats {
         all
     }
 
-    pub(crate) fn record(&mut self, kind: PathKind, outcome: &Result<ResponseSummary, RequestError>, elapsed: Duration) {
+    pub(crate) fn record(
+        &mut self,
+        kind: PathKind,
+        outcome: &Result<ResponseSummary, RequestError>,
+        elapsed: Duration,
+    ) {
         match kind {
             PathKind::Cached => self.cached.record(outcome, elapsed),
             PathKind::Unique => self.unique.record(outcome, elapsed),
@@ -181,11 +190,15 @@ mod tests {
 
     use http::StatusCode;
 
-    use super::{SharedStats, PathKind};
+    use super::{PathKind, SharedStats};
     use crate::cache_status::{CacheClaim, ForwardReason};
-    use crate::client::{ResponseSummary, RequestError};
+    use crate::client::{RequestError, ResponseSummary};
 
-    fn answer(status: u16, claim: CacheClaim, stale: bool) -> Result<ResponseSummary, RequestError> {
+    fn answer(
+        status: u16,
+        claim: CacheClaim,
+        stale: bool,
+    ) -> Result<ResponseSummary, RequestError> {
         let status = StatusCode::from_u16(status).unwrap();
         Ok(ResponseSummary { status, bytes: 1, claim, stale, relayed: false, retried: false })
     }
@@ -195,7 +208,11 @@ mod tests {
         let board = SharedStats::default();
         let ms = Duration::from_millis;
         board.lock().record(PathKind::Cached, &answer(200, CacheClaim::Hit, false), ms(1));
-        board.lock().record(PathKind::Cached, &answer(200, CacheClaim::Forwarded(ForwardReason::Stale), true), ms(2));
+        board.lock().record(
+            PathKind::Cached,
+            &answer(200, CacheClaim::Forwarded(ForwardReason::Stale), true),
+            ms(2),
+        );
         board.lock().record(PathKind::Cached, &answer(200, CacheClaim::Hit, true), ms(2));
         board.lock().record(
             PathKind::Unique,

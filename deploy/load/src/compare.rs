@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::report::{Latency, Report};
-use crate::table::{placeholder, align_rows, format_bytes, format_duration, format_ratio};
+use crate::table::{align_rows, format_bytes, format_duration, format_ratio, placeholder};
 
 /// The comparison of two reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -91,7 +91,8 @@ pub fn compare(before: &Report, after: &Report) -> Comparison {
     ];
     let notes = differs.into_iter().filter(|(_, differ)| *differ);
     let row = |(figure, unit, get): (&str, Unit, MetricGetter)| {
-        let (before, after) = (get(before), get(after));
+        let before = get(before);
+        let after = get(after);
         let change = before.zip(after).and_then(|(before, after)| match unit {
             Unit::Ratio => Some(after - before),
             _ => (before != 0.0).then(|| after / before - 1.0),
@@ -108,7 +109,9 @@ pub fn compare(before: &Report, after: &Report) -> Comparison {
 pub fn render(comparison: &Comparison) -> String {
     let mut rows = vec![["", "before", "after", "change"].map(str::to_owned).to_vec()];
     for row in &comparison.rows {
-        let value = |value: Option<f64>| value.map_or_else(placeholder, |value| format_value(row.unit, value));
+        let value = |value: Option<f64>| {
+            value.map_or_else(placeholder, |value| format_value(row.unit, value))
+        };
         let change = row.change.map_or_else(placeholder, |change| match row.unit {
             Unit::Ratio => format!("{:+.2} points", change * 100.0),
             _ => format!("{:+.1} %", change * 100.0),

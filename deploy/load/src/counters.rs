@@ -13,7 +13,7 @@ use http::StatusCode;
 use tokio::time::Instant;
 
 use crate::cache_status::{CacheClaim, ForwardReason};
-use crate::client::{ResponseSummary, RequestError};
+use crate::client::{RequestError, ResponseSummary};
 use crate::workload::{Job, ObjectKind};
 
 /// Counters of one edge, or the sum of several.
@@ -212,7 +212,12 @@ impl EdgeCounters {
     }
 
     /// Counts one finished request.
-    pub(crate) fn record(&mut self, job: &Job, timing: RequestTiming, outcome: Result<ResponseSummary, RequestError>) {
+    pub(crate) fn record(
+        &mut self,
+        job: &Job,
+        timing: RequestTiming,
+        outcome: Result<ResponseSummary, RequestError>,
+    ) {
         self.requests += 1;
         self.window.requests += 1;
         self.lag.saturating_record(micros(timing.lag));
@@ -226,7 +231,8 @@ impl EdgeCounters {
         self.responses += 1;
         self.response_bytes += response.bytes;
         self.window.bytes += response.bytes;
-        let is_expected = job.kind == ObjectKind::Missing && response.status == StatusCode::NOT_FOUND;
+        let is_expected =
+            job.kind == ObjectKind::Missing && response.status == StatusCode::NOT_FOUND;
         if response.status.as_u16() >= 400 && !is_expected {
             let count = ResponseCount { responses: 1, bytes: response.bytes };
             self.error_responses.merge(count);
@@ -237,7 +243,10 @@ impl EdgeCounters {
             return self.record_error(ErrorKind::Status(response.status), job);
         }
         self.private += u64::from(job.kind == ObjectKind::Private);
-        if matches!(response.claim, CacheClaim::Forwarded(ForwardReason::UriMiss | ForwardReason::Miss)) {
+        if matches!(
+            response.claim,
+            CacheClaim::Forwarded(ForwardReason::UriMiss | ForwardReason::Miss)
+        ) {
             let before = self.fetched_at.insert(job.key, timing.sent_at + timing.response_time);
             self.duplicate_fetches += u64::from(before.is_some_and(|ended| timing.sent_at < ended));
         }
@@ -351,9 +360,9 @@ mod tests {
     use http::StatusCode;
     use tokio::time::Instant;
 
-    use super::{ErrorKind, EdgeCounters, RequestTiming, ResponseCount};
+    use super::{EdgeCounters, ErrorKind, RequestTiming, ResponseCount};
     use crate::cache_status::{CacheClaim, ForwardReason};
-    use crate::client::{ResponseSummary, RequestError};
+    use crate::client::{RequestError, ResponseSummary};
     use crate::workload::{Job, ObjectKind};
 
     fn job(key: u64, size: Option<u64>) -> Job {
@@ -362,7 +371,13 @@ mod tests {
     }
 
     fn took(latency: Duration) -> RequestTiming {
-        RequestTiming { sent_at: Instant::now(), response_time: latency, latency, lag: Duration::ZERO, queued: false }
+        RequestTiming {
+            sent_at: Instant::now(),
+            response_time: latency,
+            latency,
+            lag: Duration::ZERO,
+            queued: false,
+        }
     }
 
     fn answer(status: u16, bytes: u64, claim: CacheClaim) -> Result<ResponseSummary, RequestError> {
@@ -381,8 +396,16 @@ mod tests {
         let mut tally = EdgeCounters::new();
         let took = took(Duration::from_millis(2));
         tally.record(&job(1, Some(10)), took, answer(200, 10, CacheClaim::Hit));
-        tally.record(&job(1, None), took, answer(200, 7, CacheClaim::Collapsed(ForwardReason::UriMiss)));
-        tally.record(&job(2, Some(9)), took, answer(304, 0, CacheClaim::Forwarded(ForwardReason::Stale)));
+        tally.record(
+            &job(1, None),
+            took,
+            answer(200, 7, CacheClaim::Collapsed(ForwardReason::UriMiss)),
+        );
+        tally.record(
+            &job(2, Some(9)),
+            took,
+            answer(304, 0, CacheClaim::Forwarded(ForwardReason::Stale)),
+        );
         tally.record(&job(3, Some(10)), took, answer(200, 9, CacheClaim::Hit));
         tally.record(&job(3, Some(0)), took, answer(404, 80, CacheClaim::Hit));
         tally.record(&job(4, None), took, answer(502, 0, CacheClaim::Unknown));
@@ -424,7 +447,11 @@ mod tests {
         // second.
         for (after, key, want) in [(0, 1, 0), (5, 1, 1), (5, 2, 1), (16, 1, 1)] {
             let times = RequestTiming { sent_at: began + ms(after), ..took(ms(10)) };
-            tally.record(&job(key, None), times, answer(200, 1, CacheClaim::Forwarded(ForwardReason::UriMiss)));
+            tally.record(
+                &job(key, None),
+                times,
+                answer(200, 1, CacheClaim::Forwarded(ForwardReason::UriMiss)),
+            );
             assert_eq!(tally.duplicate_fetches, want, "after {after} ms, object {key}");
         }
     }
@@ -433,8 +460,16 @@ mod tests {
     fn adding_keeps_all_counts() {
         let (mut one, mut other) = (EdgeCounters::new(), EdgeCounters::new());
         let took = took(Duration::from_micros(500));
-        one.record(&job(1, None), took, answer(200, 1, CacheClaim::Forwarded(ForwardReason::UriMiss)));
-        other.record(&job(1, None), took, answer(200, 2, CacheClaim::Forwarded(ForwardReason::UriMiss)));
+        one.record(
+            &job(1, None),
+            took,
+            answer(200, 1, CacheClaim::Forwarded(ForwardReason::UriMiss)),
+        );
+        other.record(
+            &job(1, None),
+            took,
+            answer(200, 2, CacheClaim::Forwarded(ForwardReason::UriMiss)),
+        );
         other.record(&job(2, None), took, Err(RequestError::Timeout));
         one.merge(&other);
         assert_eq!((one.requests, one.served, one.bytes, one.failed()), (3, 2, 3, 1));

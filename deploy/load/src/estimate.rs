@@ -4,8 +4,8 @@
 use meridian_control_wire::edge_status::EdgeStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::upstream_counts::fetch_edge_status;
 use crate::options::Options;
+use crate::upstream_counts::fetch_edge_status;
 
 /// Estimated hit ratios for multiples of the current size.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,10 @@ pub(crate) async fn fetch_estimates(options: &Options) -> [Option<Estimate>; 2] 
     [average(&statuses, for_memory), average(&statuses, for_disk)]
 }
 
-fn average(edges: &[EdgeStatus], get: impl Fn(&EdgeStatus, f64) -> Option<f64>) -> Option<Estimate> {
+fn average(
+    edges: &[EdgeStatus],
+    get: impl Fn(&EdgeStatus, f64) -> Option<f64>,
+) -> Option<Estimate> {
     let times = |times: f64| -> Option<f64> {
         let ratios: Option<Vec<f64>> = edges.iter().map(|edge| get(edge, times)).collect();
         ratios.map(|ratios| ratios.iter().sum::<f64>() / edges.len() as f64)

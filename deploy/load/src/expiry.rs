@@ -49,8 +49,10 @@ impl<'a> ExpiringCache<'a> {
     }
 
     pub(crate) fn request(&mut self, object: u32, now: f64) -> CacheOutcome {
-        let freshness = self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
-        let Some((freshness, fetched_at)) = freshness.zip(self.fetched_at.get_mut(object as usize)) else {
+        let freshness =
+            self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
+        let Some((freshness, fetched_at)) = freshness.zip(self.fetched_at.get_mut(object as usize))
+        else {
             return CacheOutcome::Uncacheable;
         };
         let is_cached = self.cache.access(object);
@@ -58,7 +60,9 @@ impl<'a> ExpiringCache<'a> {
             None => CacheOutcome::First,
             Some(_) if !is_cached => CacheOutcome::Evicted,
             Some(age) if age < freshness.ttl => return CacheOutcome::Hit,
-            Some(age) if age < freshness.ttl + freshness.stale_while_revalidate => CacheOutcome::Stale,
+            Some(age) if age < freshness.ttl + freshness.stale_while_revalidate => {
+                CacheOutcome::Stale
+            }
             Some(_) => CacheOutcome::Expired,
         };
         *fetched_at = Some(now);
@@ -68,7 +72,9 @@ impl<'a> ExpiringCache<'a> {
     /// Gives an object the age that it has at `shield`, as the `Age` header does.
     pub(crate) fn copy_age(&mut self, shield: &Self, object: u32) {
         let index = object as usize;
-        if let Some((own, theirs)) = self.fetched_at.get_mut(index).zip(shield.fetched_at.get(index)) {
+        if let Some((own, theirs)) =
+            self.fetched_at.get_mut(index).zip(shield.fetched_at.get(index))
+        {
             *own = *theirs;
         }
     }

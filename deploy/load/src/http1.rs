@@ -14,11 +14,11 @@ use std::pin::Pin;
 use std::task::ready;
 
 use http::StatusCode;
-use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
+use meridian_control_node::stream::Stream;
 use meridian_edge_http::http1::body::{BodyDecoder, Part};
 use meridian_edge_http::http1::head::parse_head;
 use meridian_edge_http::http1::limits::HeadLimits;
-use meridian_control_node::stream::Stream;
+use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf};
 
 use crate::cache_status::CacheStatus;
 
@@ -101,7 +101,9 @@ impl Connection {
                 self.is_reusable = head.keep_alive;
                 Ok(head)
             }
-            Err(error) if is_reused && !parser.has_data && is_closed(&error) => Err(SendError::IdleClosed),
+            Err(error) if is_reused && !parser.has_data && is_closed(&error) => {
+                Err(SendError::IdleClosed)
+            }
             Err(error) => Err(SendError::Other(error)),
         }
     }
@@ -177,7 +179,10 @@ impl ResponseParser {
             return Err(malformed("unexpected protocol switch"));
         }
         if !status.is_informational() {
-            self.head = Some((ResponseHead { status, cache_status, keep_alive: !head.must_close }, head.decoder));
+            self.head = Some((
+                ResponseHead { status, cache_status, keep_alive: !head.must_close },
+                head.decoder,
+            ));
         }
         Ok(Some(head.length))
     }
@@ -258,7 +263,11 @@ mod tests {
             }
         }
         assert!(
-            !read(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n", 99).0.unwrap().unwrap().keep_alive
+            !read(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n", 99)
+                .0
+                .unwrap()
+                .unwrap()
+                .keep_alive
         );
         let more = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\nwhat nobody asked for";
         assert!(!read(more, 99).0.unwrap().unwrap().keep_alive);

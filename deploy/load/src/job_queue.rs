@@ -51,7 +51,8 @@ impl JobQueue {
     /// Yields the first `budget` requests, and then reports the end.
     pub(crate) fn new(source: JobSource, budget: u64) -> Self {
         let waiting = (0..source.region_count()).map(|_| VecDeque::new()).collect();
-        let state = QueueState { source, budget, waiting, blocked: None, stream_state: StreamState::Open };
+        let state =
+            QueueState { source, budget, waiting, blocked: None, stream_state: StreamState::Open };
         Self { state: Mutex::new(state), changed: Notify::new() }
     }
 

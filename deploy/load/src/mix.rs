@@ -111,11 +111,12 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
 
-    use super::{RequestChoice, MixSampler, RequestMix};
+    use super::{MixSampler, RequestChoice, RequestMix};
 
     #[test]
     fn kinds_get_their_shares() {
-        let mix = RequestMix { once: 0.1, scan: 0.2, private: 0.05, missing: 0.01, flash_crowd: 0.5 };
+        let mix =
+            RequestMix { once: 0.1, scan: 0.2, private: 0.05, missing: 0.01, flash_crowd: 0.5 };
         let mut chooser = MixSampler::new(mix, 50, 100_000);
         let mut random = ChaCha8Rng::seed_from_u64(1);
         let (mut found, mut scanned) = ([0_u32; 6], Vec::new());

@@ -13,8 +13,8 @@ use crate::endpoint::Endpoint;
 use crate::error::LoadError;
 use crate::mix::RequestMix;
 use crate::policies::Policy;
-use crate::sizes::SizeDistribution;
 use crate::region_shares::RegionShares;
+use crate::sizes::SizeDistribution;
 
 /// The options of a run.
 #[derive(Debug, Clone)]

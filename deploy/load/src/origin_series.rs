@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
-use crate::upstream_counts::{CounterSource, CounterSnapshot};
+use crate::upstream_counts::{CounterSnapshot, CounterSource};
 
 /// Equal to one step of the timeline.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +37,11 @@ impl OriginSeries {
     }
 
     /// Polls until `finished` is cancelled. A failed read is retried at the next tick.
-    async fn poll_until(finished: &CancellationToken, source: &CounterSource, before: &CounterSnapshot) -> Self {
+    async fn poll_until(
+        finished: &CancellationToken,
+        source: &CounterSource,
+        before: &CounterSnapshot,
+    ) -> Self {
         let mut series = Self::default();
         if let CounterSource::Unavailable = source {
             return series;
@@ -57,7 +61,12 @@ impl OriginSeries {
     }
 
     /// Adds the count since `before`.
-    pub(crate) fn push_snapshot(&mut self, seconds: f64, before: &CounterSnapshot, now: &CounterSnapshot) {
+    pub(crate) fn push_snapshot(
+        &mut self,
+        seconds: f64,
+        before: &CounterSnapshot,
+        now: &CounterSnapshot,
+    ) {
         let last = self.points.last().map_or(0, |(_, requests)| *requests);
         match now.total_since(before).filter(|count| count.requests >= last) {
             Some(count) => self.points.push((seconds, count.requests)),
@@ -86,7 +95,8 @@ mod tests {
 
     #[test]
     fn interpolates_between_readings() {
-        let growth = OriginSeries { points: vec![(1.0, 10), (2.0, 10), (4.0, 30)], was_reset: false };
+        let growth =
+            OriginSeries { points: vec![(1.0, 10), (2.0, 10), (4.0, 30)], was_reset: false };
         let rows = [(0.0, 1.0, Some(10.0)), (0.5, 1.0, Some(5.0)), (1.0, 3.0, Some(10.0))];
         for (from, to, want) in rows {
             assert_eq!(growth.requests_between(from, to), want, "{from} to {to}");

@@ -39,10 +39,16 @@ pub fn render_table(text_columns: usize, rows: &[Vec<String>]) -> String {
     let Some((header, rows)) = rows.split_first() else { return String::new() };
     let class = |column: usize| if column < text_columns { " class=\"words\"" } else { "" };
     let names = header.iter().enumerate();
-    let names: String =
-        names.map(|(index, name)| format!("<th{}>{}</th>", class(index), escape_html(name))).collect();
+    let names: String = names
+        .map(|(index, name)| format!("<th{}>{}</th>", class(index), escape_html(name)))
+        .collect();
     let cell = |((index, cell), name): ((usize, &String), &String)| {
-        format!("<td{} data-name=\"{}\">{}</td>", class(index), escape_html(name), escape_html(cell))
+        format!(
+            "<td{} data-name=\"{}\">{}</td>",
+            class(index),
+            escape_html(name),
+            escape_html(cell)
+        )
     };
     let row = |row: &Vec<String>| {
         let cells: String = row.iter().enumerate().zip(header).map(cell).collect();
@@ -100,7 +106,8 @@ mod tests {
         };
         let rows = [vec!["<f>".to_owned()], vec!["<g>".to_owned()]];
         let words = render_section("<i>", &render_paragraphs(&["<j>".to_owned()]));
-        let page = render_document("<h>", &(render_plots(&[plot]) + &render_table(1, &rows) + &words));
+        let page =
+            render_document("<h>", &(render_plots(&[plot]) + &render_table(1, &rows) + &words));
         for letter in ["a", "c", "d", "e", "f", "g", "h", "i", "j", "1"] {
             assert!(page.contains(&format!("&lt;{letter}&gt;")), "{letter} in {page}");
             assert!(!page.contains(&format!("<{letter}>")), "{letter} in {page}");
@@ -109,7 +116,10 @@ mod tests {
 
     #[test]
     fn text_cannot_reorder_or_hide_its_neighbours() {
-        assert_eq!(super::escape_html("a\u{202e}b\u{0}\tc\u{2067}é"), "a\u{fffd}b\u{fffd}\tc\u{fffd}é");
+        assert_eq!(
+            super::escape_html("a\u{202e}b\u{0}\tc\u{2067}é"),
+            "a\u{fffd}b\u{fffd}\tc\u{fffd}é"
+        );
     }
 
     #[test]

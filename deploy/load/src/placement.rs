@@ -124,7 +124,8 @@ mod tests {
             ("fra=0.1,nrt=0.3", [2500, 0, 7500]),
         ];
         for (text, want) in rows {
-            let shares = if text.is_empty() { RegionShares::default() } else { text.parse().unwrap() };
+            let shares =
+                if text.is_empty() { RegionShares::default() } else { text.parse().unwrap() };
             let spread = Placement::new(&three(), &shares).unwrap();
             let mut found = [0_i32; 3];
             for step in 0..10_000 {

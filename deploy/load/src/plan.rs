@@ -12,27 +12,27 @@ use std::time::Duration;
 use meridian_config::edge::Cache;
 use meridian_config::units::{ByteSize, Region};
 use meridian_origin_trace::error::TraceError;
-use meridian_origin_trace::reader::{SkippedLines, Reader};
+use meridian_origin_trace::reader::{Reader, SkippedLines};
 
-use crate::simulated_cache::{Strategy, SimulatedCache};
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::options::{RegionTarget, CacheSettings};
+use crate::options::{CacheSettings, RegionTarget};
 use crate::placement::Placement;
 use crate::plan::caching::{MIN_UNIX_TIME, SiteRules, TraceClock, TtlSources};
 use crate::plan::forecast::Forecaster;
 use crate::plan::results::{Plan, RegionResult, Unit};
 use crate::plan::simulation::Simulation;
 use crate::policies::Policy;
-use crate::requests::{TraceBuilder, SampledTrace};
 use crate::region_shares::RegionShares;
+use crate::requests::{SampledTrace, TraceBuilder};
+use crate::simulated_cache::{SimulatedCache, Strategy};
 
 pub mod caching;
 mod forecast;
-pub mod results;
 pub mod page;
-pub mod text;
+pub mod results;
 pub(crate) mod simulation;
+pub mod text;
 
 /// Parameters of a plan.
 #[derive(Debug, Clone)]
@@ -157,7 +157,12 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     let strategies: Vec<Strategy> =
         policies.iter().copied().map(Strategy::Policy).chain([Strategy::Bound]).collect();
 
-    let simulation = Simulation { requests: &requests, caches: &caches, strategies: &strategies, memory: &memory };
+    let simulation = Simulation {
+        requests: &requests,
+        caches: &caches,
+        strategies: &strategies,
+        memory: &memory,
+    };
     let hits = simulation.simulate_hits();
     let all: Vec<usize> = (0..caches.len()).collect();
     let regions = names.iter().enumerate().filter(|_| names.len() > 1);
@@ -169,7 +174,11 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     let default = if requests.is_sized { Cache::default().capacity.get() } else { total_size };
     let forecaster = Forecaster {
         simulation: &simulation,
-        policy: policies.first().copied().filter(|_| !has_edge_policy).unwrap_or(CacheSettings::EDGE_POLICY),
+        policy: policies
+            .first()
+            .copied()
+            .filter(|_| !has_edge_policy)
+            .unwrap_or(CacheSettings::EDGE_POLICY),
         memory: options.memory.first().map_or(default, |memory| memory.resolve(total_size)),
         has_ttls: ttls.has_any(),
         has_times: clock.has_times(),
@@ -185,7 +194,9 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
         goal: simulation.solve_goal(&hits, options.goal, total_size),
         total: simulation.build_result(&hits, &all),
         regions: regions.map(region).collect(),
-        shield: options.shield.map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
+        shield: options
+            .shield
+            .map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
         disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
         forecast: forecaster.build_forecast(total_size),
         assumptions,
@@ -242,7 +253,8 @@ fn read_traces(
 ) -> Result<(SampledTrace, Vec<String>, SkippedLines), LoadError> {
     let mut builder = TraceBuilder::new(options.max_requests);
     let mut assigner = CacheAssigner::new(&options.shares)?;
-    let (mut number, mut skipped) = (0_u64, SkippedLines::default());
+    let mut number = 0_u64;
+    let mut skipped = SkippedLines::default();
     let mut empty = LoadError::options("there is no trace to read");
     for file in sort_log_files(&options.traces)? {
         let mut reader = Reader::open(file)?;
@@ -253,7 +265,8 @@ fn read_traces(
             let (key, reuse) = ttls.classify_row(&row);
             let time = clock.read_time(&row, |cause| reader.row_error(cause).to_string());
             let cache = cache.map_err(|rule| reader.row_error(rule))?;
-            let (size, time) = (row.size.or(row.sent), time.unwrap_or(f64::NEG_INFINITY));
+            let size = row.size.or(row.sent);
+            let time = time.unwrap_or(f64::NEG_INFINITY);
             builder.add_timed(cache, key, size, time, reuse);
         }
         skipped.merge(reader.skipped());
@@ -283,7 +296,10 @@ fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
     }
     let mut dated = Vec::new();
     for file in files {
-        match Reader::open(file)?.next_row()?.map(|row| row.time.ok().filter(|time| *time > MIN_UNIX_TIME)) {
+        match Reader::open(file)?
+            .next_row()?
+            .map(|row| row.time.ok().filter(|time| *time > MIN_UNIX_TIME))
+        {
             Some(Some(time)) => dated.push((time, file)),
             Some(None) => return Ok(given),
             None => dated.push((0.0, file)), // without requests
@@ -307,7 +323,8 @@ impl CacheAssigner {
         let target = |name: &Region| RegionTarget { name: name.clone(), edges: Vec::new() };
         let regions: Vec<RegionTarget> = shares.iter().map(|(name, _)| target(name)).collect();
         let names = regions.iter().map(|region| region.name.to_string()).collect();
-        let placement = (!regions.is_empty()).then(|| Placement::new(&regions, shares)).transpose()?;
+        let placement =
+            (!regions.is_empty()).then(|| Placement::new(&regions, shares)).transpose()?;
         Ok(Self { names, placement })
     }
 
@@ -320,7 +337,9 @@ impl CacheAssigner {
         let index = match (region, client, &self.placement) {
             (Some(region), ..) => self.find_or_add(region),
             (None, Some(client), Some(placement)) => placement.region_for_client(client),
-            (None, None, Some(placement)) => placement.region_at(hash(&number) as f64 / u64::MAX as f64),
+            (None, None, Some(placement)) => {
+                placement.region_at(hash(&number) as f64 / u64::MAX as f64)
+            }
             (None, _, None) => self.find_or_add("all"),
         };
         let index = u16::try_from(index).ok().filter(|index| usize::from(*index) < MAX_REGIONS);

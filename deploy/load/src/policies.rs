@@ -17,15 +17,15 @@
 
 pub(crate) mod bound;
 pub(crate) mod cache;
-pub(crate) mod reuse_distance;
 pub(crate) mod disk_log;
 mod lru;
 mod meridian;
 #[cfg(test)]
 mod naive;
 mod queues;
-mod ranked;
 mod rank_heap;
+mod ranked;
+pub(crate) mod reuse_distance;
 mod s3fifo;
 mod sieve;
 mod tinylfu;

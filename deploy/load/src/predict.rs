@@ -9,17 +9,17 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::cache_status::ForwardReason;
-use crate::simulated_cache::{Strategy, SimulatedCache};
+use crate::counters::EdgeCounters;
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::options::{Options, CacheSettings};
-use crate::plan::results::{SimulationResult, HitRatios};
+use crate::options::{CacheSettings, Options};
+use crate::plan::results::{HitRatios, SimulationResult};
 use crate::plan::simulation::Simulation;
-use crate::plan::{MemorySize, DEFAULT_SHARES};
+use crate::plan::{DEFAULT_SHARES, MemorySize};
 use crate::policies::Policy;
-use crate::requests::{Traffic, TraceBuilder, SampledTrace};
-use crate::counters::EdgeCounters;
-use crate::workload::{ObjectKind, JobSource};
+use crate::requests::{SampledTrace, TraceBuilder, Traffic};
+use crate::simulated_cache::{SimulatedCache, Strategy};
+use crate::workload::{JobSource, ObjectKind};
 
 /// Results of the simulation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -133,7 +133,12 @@ pub(crate) fn simulate(
     let strategy = Strategy::Policy(caches.policy);
     let strategies: Vec<Strategy> =
         Policy::ALL.into_iter().map(Strategy::Policy).chain([Strategy::Bound]).collect();
-    let simulation = Simulation { requests: &requests, caches: &simulated, strategies: &strategies, memory: &memory };
+    let simulation = Simulation {
+        requests: &requests,
+        caches: &simulated,
+        strategies: &strategies,
+        memory: &memory,
+    };
     let all: Vec<usize> = (0..simulated.len()).collect();
     let outlook = simulation.build_result(&simulation.simulate_hits(), &all);
 
@@ -153,9 +158,11 @@ pub(crate) fn simulate(
         disk_hit_ratio: on_disk.map(|hits| simulation.ratios(hits, requests.total()).hit_ratio),
         outlook,
     };
-    let (first, missed) = (total - hits(u64::MAX).requests, total - expected.requests);
-    let count_rejected =
-        |cache: &SimulatedCache<'_>| limit.map_or(0.0, |limit| cache.count_rejected(caches.policy, limit));
+    let first = total - hits(u64::MAX).requests;
+    let missed = total - expected.requests;
+    let count_rejected = |cache: &SimulatedCache<'_>| {
+        limit.map_or(0.0, |limit| cache.count_rejected(caches.policy, limit))
+    };
     let rejected = simulated.iter().map(count_rejected).sum();
     Ok(SimulatedRun { prediction, first, missed, rejected })
 }
@@ -189,16 +196,27 @@ fn collect_requests(
 
 impl SimulatedRun {
     /// Explains the requests to the origin, using the prediction and the counts in `counters`.
-    pub(crate) fn attribute_causes(&self, counters: &EdgeCounters, origin_requests: u64) -> Vec<CauseCount> {
+    pub(crate) fn attribute_causes(
+        &self,
+        counters: &EdgeCounters,
+        origin_requests: u64,
+    ) -> Vec<CauseCount> {
         let claimed = |reasons: &[ForwardReason]| -> i64 {
-            reasons.iter()
+            reasons
+                .iter()
                 .filter_map(|fwd| counters.forwarded.get(fwd))
                 .map(|count| round_count(*count as f64))
                 .sum()
         };
         let private = round_count(counters.private as f64);
-        let passed = claimed(&[ForwardReason::Bypass, ForwardReason::Method, ForwardReason::Request, ForwardReason::Partial]);
-        let (stale, varied) = (claimed(&[ForwardReason::Stale]), claimed(&[ForwardReason::VaryMiss]));
+        let passed = claimed(&[
+            ForwardReason::Bypass,
+            ForwardReason::Method,
+            ForwardReason::Request,
+            ForwardReason::Partial,
+        ]);
+        let stale = claimed(&[ForwardReason::Stale]);
+        let varied = claimed(&[ForwardReason::VaryMiss]);
         let missed = claimed(&[ForwardReason::UriMiss, ForwardReason::Miss, ForwardReason::Other]);
         let origin = round_count(origin_requests as f64);
         // Without claims, the origin's count is used.

@@ -15,12 +15,12 @@ use meridian_config::units::{NodeName, Region};
 use serde::{Deserialize, Serialize};
 
 use crate::cache_status::ForwardReason;
-use crate::upstream_counts::UpstreamCount;
+use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
 use crate::machine::Machine;
 use crate::predict::{CauseCount, Prediction};
-use crate::counters::EdgeCounters;
 use crate::timeline::Step;
+use crate::upstream_counts::UpstreamCount;
 
 pub mod page;
 
@@ -223,18 +223,26 @@ impl TrafficStats {
     }
 
     /// Computes the statistics; `origin` is absent if requests were not counted there.
-    pub(crate) fn new(counters: &EdgeCounters, distinct: u64, origin: Option<UpstreamCount>, seconds: f64) -> Self {
+    pub(crate) fn new(
+        counters: &EdgeCounters,
+        distinct: u64,
+        origin: Option<UpstreamCount>,
+        seconds: f64,
+    ) -> Self {
         let claimed = ClaimedCounts {
             hit: counters.hits,
             collapsed: counters.collapsed,
             forwarded: counters.forwarded.clone(),
             nothing: counters.unclaimed,
         };
-        let examples = counters.examples.iter().map(|(kind, path)| (kind.to_string(), path.clone()));
+        let examples =
+            counters.examples.iter().map(|(kind, path)| (kind.to_string(), path.clone()));
         // Errors are neither hits nor misses, and neither are the requests to the origin that they
         // caused.
-        let (refused, relayed) = (counters.error_responses, counters.relayed);
-        let successful = (counters.responses - refused.responses, counters.response_bytes - refused.bytes);
+        let refused = counters.error_responses;
+        let relayed = counters.relayed;
+        let successful =
+            (counters.responses - refused.responses, counters.response_bytes - refused.bytes);
         let cost = |count: UpstreamCount| count.requests.saturating_sub(relayed.responses);
         let cost_bytes = |count: UpstreamCount| Some(count.bytes?.saturating_sub(relayed.bytes));
         Self {
@@ -250,15 +258,24 @@ impl TrafficStats {
             refused: refused.responses,
             relayed: relayed.responses,
             hit_ratio: origin.and_then(|count| saved_fraction(cost(count), successful.0)),
-            byte_hit_ratio: origin.and_then(|count| saved_fraction(cost_bytes(count)?, successful.1)),
+            byte_hit_ratio: origin
+                .and_then(|count| saved_fraction(cost_bytes(count)?, successful.1)),
             claimed_hit_ratio: fraction(
                 claimed.hit + claimed.collapsed,
                 successful.0.saturating_sub(counters.unclaimed),
             ),
             claimed,
-            requests_per_second: if seconds > 0.0 { counters.requests as f64 / seconds } else { 0.0 },
+            requests_per_second: if seconds > 0.0 {
+                counters.requests as f64 / seconds
+            } else {
+                0.0
+            },
             latency_seconds: Latency::from_histogram(&counters.total_latency()),
-            errors: counters.errors.iter().map(|(kind, count)| (kind.to_string(), *count)).collect(),
+            errors: counters
+                .errors
+                .iter()
+                .map(|(kind, count)| (kind.to_string(), *count))
+                .collect(),
             error_examples: examples.collect(),
         }
     }
@@ -317,9 +334,9 @@ mod tests {
 
     use super::TrafficStats;
     use crate::cache_status::{CacheClaim, ForwardReason};
-    use crate::client::{ResponseSummary, RequestError};
-    use crate::upstream_counts::UpstreamCount;
+    use crate::client::{RequestError, ResponseSummary};
     use crate::counters::{EdgeCounters, RequestTiming};
+    use crate::upstream_counts::UpstreamCount;
     use crate::workload::{Job, ObjectKind};
 
     fn tally(claims: &[(u64, CacheClaim)], timeouts: u64) -> EdgeCounters {
@@ -351,9 +368,16 @@ mod tests {
     fn measured_and_claimed_ratios_differ() {
         let forwarded = CacheClaim::Forwarded(ForwardReason::UriMiss);
         let collapsed = CacheClaim::Collapsed(ForwardReason::UriMiss);
-        let tally =
-            tally(&[(100, forwarded), (100, collapsed), (100, CacheClaim::Hit), (700, CacheClaim::Hit)], 1);
-        let figures = TrafficStats::new(&tally, 3, Some(UpstreamCount { requests: 1, bytes: Some(100) }), 2.0);
+        let tally = tally(
+            &[(100, forwarded), (100, collapsed), (100, CacheClaim::Hit), (700, CacheClaim::Hit)],
+            1,
+        );
+        let figures = TrafficStats::new(
+            &tally,
+            3,
+            Some(UpstreamCount { requests: 1, bytes: Some(100) }),
+            2.0,
+        );
         assert_eq!(figures.hit_ratio, Some(0.75));
         assert_eq!(figures.byte_hit_ratio, Some(0.9));
         assert_eq!(figures.claimed_hit_ratio, Some(0.75));

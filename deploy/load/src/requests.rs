@@ -41,7 +41,9 @@ impl Traffic {
         match outcome {
             CacheOutcome::Hit => Self { requests: 1.0, bytes: size },
             CacheOutcome::Stale | CacheOutcome::Expired => Self { requests: 0.0, bytes: size },
-            CacheOutcome::First | CacheOutcome::Evicted | CacheOutcome::Uncacheable => Self::default(),
+            CacheOutcome::First | CacheOutcome::Evicted | CacheOutcome::Uncacheable => {
+                Self::default()
+            }
         }
     }
 
@@ -60,7 +62,8 @@ impl Traffic {
     /// The difference, but at least zero.
     pub(crate) fn minus(self, other: Self) -> Self {
         let subtract = |one: f64, other: f64| (one - other).max(0.0);
-        let (requests, bytes) = (self.requests, self.bytes);
+        let requests = self.requests;
+        let bytes = self.bytes;
         Self { requests: subtract(requests, other.requests), bytes: subtract(bytes, other.bytes) }
     }
 
@@ -195,8 +198,8 @@ impl TraceBuilder {
         while self.requests.len() > self.max_requests && self.sample_shift < 60 {
             self.sample_shift += 1;
             let mut numbers = vec![None; self.hashes.len()];
-            let (hashes, sizes) =
-                (std::mem::take(&mut self.hashes), std::mem::take(&mut self.sizes));
+            let hashes = std::mem::take(&mut self.hashes);
+            let sizes = std::mem::take(&mut self.sizes);
             self.numbers.clear();
             let objects = hashes.into_iter().zip(sizes).zip(std::mem::take(&mut self.reuse));
             for (((key, size), reuse), number) in objects.zip(&mut numbers) {
@@ -209,7 +212,8 @@ impl TraceBuilder {
                     self.reuse.push(reuse);
                 }
             }
-            let (mut index, mut warm_up) = (0, 0);
+            let mut index = 0;
+            let mut warm_up = 0;
             self.requests.retain_mut(|(_, object, _)| {
                 let new = numbers.get(*object as usize).copied().flatten();
                 let keep = new.inspect(|new| *object = *new).is_some();

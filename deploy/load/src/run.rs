@@ -13,17 +13,17 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{HttpVersion, connect};
-use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
-use crate::workers::{WorkerPool, RunCounters, run_workers};
 use crate::error::LoadError;
 use crate::estimate::fetch_estimates;
 use crate::job_queue::JobQueue;
 use crate::options::{Options, Workload};
+use crate::origin_series::OriginSeries;
 use crate::predict::{SimulatedRun, simulate};
 use crate::progress::Progress;
 use crate::report::Report;
-use crate::summary::{UpstreamTotals, Measurements, build_report};
-use crate::origin_series::OriginSeries;
+use crate::summary::{Measurements, UpstreamTotals, build_report};
+use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
+use crate::workers::{RunCounters, WorkerPool, run_workers};
 use crate::workload::{JobSource, scan_trace, zipf_requests};
 
 /// Runs the load and returns a report. After `stop` it sends no more requests and reports the
@@ -43,12 +43,14 @@ pub async fn run(
         return Err(LoadError::Options { rule });
     }
     check_reachable(&options).await?;
-    let reported = if options.caches.is_none() { fetch_cache_settings(&options).await } else { None };
+    let reported =
+        if options.caches.is_none() { fetch_cache_settings(&options).await } else { None };
     let source = CounterSource::from_options(&options);
 
     let allowed = if warm_up == 0 { u64::MAX } else { warm_up };
     let queue = Arc::new(JobQueue::new(JobSource::new(&options, planned)?, allowed));
-    let (mut pool, mut sizes) = (WorkerPool::new(&options)?, HashMap::new());
+    let mut pool = WorkerPool::new(&options)?;
+    let mut sizes = HashMap::new();
     if warm_up > 0 {
         let unmeasured = RunCounters::new(&options.regions);
         (pool, _) = run_workers(pool, &queue, &unmeasured, (progress, warm_up), &stop).await?;
@@ -63,11 +65,14 @@ pub async fn run(
     let counters = RunCounters::new(&options.regions);
     let purges = upstream_counts::fetch_purge_count(&options).await;
     let causes = upstream_counts::read_miss_causes(&options).await;
-    let (started, cpu_time, cpu_wait) = (Instant::now(), processor_time(), read_cpu_wait());
+    let started = Instant::now();
+    let cpu_time = processor_time();
+    let cpu_wait = read_cpu_wait();
     let running = run_workers(pool, &queue, &counters, (progress, planned - warm_up), &stop);
     let (result, series) = OriginSeries::record_during(running, &source, &before).await;
     let (_, timeline) = result?;
-    let (duration, cpu_time) = (started.elapsed(), processor_time().saturating_sub(cpu_time));
+    let duration = started.elapsed();
+    let cpu_time = processor_time().saturating_sub(cpu_time);
     let cpu_wait = read_cpu_wait().saturating_sub(cpu_wait);
     if let Some(error) = queue.take_error() {
         return Err(error);
@@ -122,7 +127,8 @@ async fn count_requests(options: &Arc<Options>) -> Result<(u64, SkippedLines), L
     let Workload::Trace { file } = &options.workload else {
         return Ok((zipf_requests(options), SkippedLines::default()));
     };
-    let (file, options) = (file.clone(), Arc::clone(options));
+    let file = file.clone();
+    let options = Arc::clone(options);
     let scanned = spawn_blocking(move || scan_trace(&file, &options)).await;
     scanned.map_err(LoadError::Panicked).flatten()
 }

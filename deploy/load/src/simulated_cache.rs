@@ -7,13 +7,13 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-use crate::expiry::{ExpiringCache, CacheOutcome, Freshness};
+use crate::expiry::{CacheOutcome, ExpiringCache, Freshness};
 use crate::policies::Policy;
 use crate::policies::bound::{Bound, belady_hits};
 use crate::policies::cache::Cache;
-use crate::policies::reuse_distance::reuse_distances;
 use crate::policies::disk_log::WithDisk;
-use crate::requests::{Traffic, SampledTrace, CacheRequests};
+use crate::policies::reuse_distance::reuse_distances;
+use crate::requests::{CacheRequests, SampledTrace, Traffic};
 
 /// How a simulated cache decides what to evict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,8 @@ impl<'a> SimulatedCache<'a> {
         };
         let weight = |object: &u32| trace.weights.get(*object as usize).copied();
         let largest = requests.objects.iter().filter_map(weight).max().unwrap_or(0);
-        let (lru, bounds) = (OnceLock::new(), OnceLock::new());
+        let lru = OnceLock::new();
+        let bounds = OnceLock::new();
         let has_limits = trace.reuse.iter().any(|reuse| *reuse != Freshness::FOREVER);
         Self {
             trace,
@@ -101,12 +102,18 @@ impl<'a> SimulatedCache<'a> {
         // The bound ignores TTLs, but no policy has more hits than a cache that never evicts.
         let max =
             self.unlimited.get_or_init(|| self.replay(Policy::Lru, u64::MAX, &self.trace.reuse));
-        let (requests, bytes) = (hits.requests.min(max.requests), hits.bytes.min(max.bytes));
+        let requests = hits.requests.min(max.requests);
+        let bytes = hits.bytes.min(max.bytes);
         self.upscale_hits(Traffic { requests, bytes })
     }
 
     /// Hits of a cache with this `capacity`, if the objects had other TTLs.
-    pub(crate) fn count_hits_with(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
+    pub(crate) fn count_hits_with(
+        &self,
+        policy: Policy,
+        capacity: u64,
+        reuse: &[Freshness],
+    ) -> Traffic {
         self.upscale_hits(self.replay(policy, self.trace.scaled(capacity), reuse))
     }
 
@@ -120,7 +127,8 @@ impl<'a> SimulatedCache<'a> {
     }
 
     fn sampled_hits(&self, strategy: Strategy, capacity: u64) -> Traffic {
-        let (stream, sizes) = (self.requests, self.trace.sizes.as_slice());
+        let stream = self.requests;
+        let sizes = self.trace.sizes.as_slice();
         match strategy {
             Strategy::Policy(Policy::Lru)
                 if capacity >= self.largest && self.disk.is_none() && !self.has_limits =>
@@ -154,7 +162,9 @@ impl<'a> SimulatedCache<'a> {
 
     fn replay(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
         let outcomes = self.list_outcomes(policy, capacity, reuse);
-        Traffic::sum(outcomes.map(|(outcome, object)| Traffic::saved_by(outcome, self.size(object))))
+        Traffic::sum(
+            outcomes.map(|(outcome, object)| Traffic::saved_by(outcome, self.size(object))),
+        )
     }
 
     /// The outcome and the object of each measured request. `capacity` is scaled to the sample.
@@ -175,7 +185,8 @@ impl<'a> SimulatedCache<'a> {
     /// Misses of objects that were denied admission at their last request.
     pub(crate) fn count_rejected(&self, policy: Policy, capacity: u64) -> f64 {
         let mut cache = self.build_cache(policy, self.trace.scaled(capacity));
-        let (mut rejected, mut missed) = (vec![false; self.trace.weights.len()], 0.0);
+        let mut rejected = vec![false; self.trace.weights.len()];
+        let mut missed = 0.0;
         for (index, object) in self.requests.objects.iter().enumerate() {
             let is_hit = cache.access(*object);
             let Some(rejected) = rejected.get_mut(*object as usize) else { continue };

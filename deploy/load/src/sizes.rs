@@ -64,7 +64,9 @@ impl SizeDistribution {
     pub fn size_for(&self, number: u64) -> u64 {
         match &self.kind {
             SizeModel::Constant(size) => size.get(),
-            SizeModel::Uniform { sampler, .. } => sampler.sample(&mut ChaCha8Rng::seed_from_u64(number)),
+            SizeModel::Uniform { sampler, .. } => {
+                sampler.sample(&mut ChaCha8Rng::seed_from_u64(number))
+            }
             SizeModel::LogNormal { sampler, max, .. } => {
                 let drawn = sampler.sample(&mut ChaCha8Rng::seed_from_u64(number)).round();
                 to_bytes(drawn).clamp(1, max.get())
@@ -89,7 +91,9 @@ impl FromStr for SizeDistribution {
         let kind = match text.split_once(':') {
             None => SizeModel::Constant(text.parse().map_err(|rule| format!("{text:?} {rule}"))?),
             Some(("uniform", parameters)) => parse_uniform(&mut Parameters::parse(parameters)?)?,
-            Some(("lognormal", parameters)) => parse_lognormal(&mut Parameters::parse(parameters)?)?,
+            Some(("lognormal", parameters)) => {
+                parse_lognormal(&mut Parameters::parse(parameters)?)?
+            }
             Some(("quantiles", file)) => build_empirical(text, read_quantiles(Path::new(file))?)?,
             Some(("trace", file)) => build_empirical(text, read_trace_sizes(Path::new(file))?)?,
             Some((other, _)) => {
@@ -102,7 +106,8 @@ impl FromStr for SizeDistribution {
 }
 
 fn parse_uniform(parameters: &mut Parameters<'_>) -> Result<SizeModel, String> {
-    let (min, max) = (parameters.required("min")?, parameters.required("max")?);
+    let min = parameters.required("min")?;
+    let max = parameters.required("max")?;
     parameters.reject_unknown()?;
     let sampler = Uniform::new_inclusive(min.get(), max.get())
         .map_err(|error| format!("min={min},max={max}: min must not be above max ({error})"))?;
@@ -110,7 +115,8 @@ fn parse_uniform(parameters: &mut Parameters<'_>) -> Result<SizeModel, String> {
 }
 
 fn parse_lognormal(parameters: &mut Parameters<'_>) -> Result<SizeModel, String> {
-    let (median, p99) = (parameters.required("median")?, parameters.required("p99")?);
+    let median = parameters.required("median")?;
+    let p99 = parameters.required("p99")?;
     let max = parameters.take("max")?.unwrap_or(DEFAULT_MAX);
     parameters.reject_unknown()?;
     if median.get() == 0 || p99 < median {
@@ -119,7 +125,8 @@ fn parse_lognormal(parameters: &mut Parameters<'_>) -> Result<SizeModel, String>
     if max < median {
         return Err(format!("median={median},max={max}: max must not be below median"));
     }
-    let (log_median, log_p99) = ((median.get() as f64).ln(), (p99.get() as f64).ln());
+    let log_median = (median.get() as f64).ln();
+    let log_p99 = (p99.get() as f64).ln();
     let sampler = LogNormal::new(log_median, (log_p99 - log_median) / P99_DEVIATIONS)
         .map_err(|error| format!("median={median},p99={p99}: {error}"))?;
     Ok(SizeModel::LogNormal { median, p99, max, sampler })
@@ -132,7 +139,8 @@ fn interpolate(points: &[(f64, f64)], share: f64) -> f64 {
     match (above.checked_sub(1).and_then(point), point(above)) {
         (Some((low, small)), Some((high, large))) => {
             let part = (share - low) / (high - low);
-            let (small, large) = (small.max(1.0).ln(), large.max(1.0).ln());
+            let small = small.max(1.0).ln();
+            let large = large.max(1.0).ln();
             (small + (large - small) * part).exp()
         }
         (Some((_, end)), None) | (None, Some((_, end))) => end,
@@ -141,7 +149,8 @@ fn interpolate(points: &[(f64, f64)], share: f64) -> f64 {
 }
 
 fn build_empirical(text: &str, points: Vec<(f64, f64)>) -> Result<SizeModel, String> {
-    let (quantiles, sizes) = (points.iter().map(|point| point.0), points.iter().map(|point| point.1));
+    let quantiles = points.iter().map(|point| point.0);
+    let sizes = points.iter().map(|point| point.1);
     if points.is_empty() || !quantiles.is_sorted() || !sizes.is_sorted() {
         return Err(format!("{text:?}: quantiles and sizes are required, and both must increase"));
     }
@@ -309,9 +318,19 @@ mod tests {
             assert!(large.abs_diff(want) < 60, "{text}: {large}");
         }
         let falling = written("f.csv", "quantile,size\n0,2\n1,1\n");
-        assert!(format!("quantiles:{falling}").parse::<SizeDistribution>().unwrap_err().contains("increase"));
+        assert!(
+            format!("quantiles:{falling}")
+                .parse::<SizeDistribution>()
+                .unwrap_err()
+                .contains("increase")
+        );
         let percent = written("p.csv", "quantile,size\n0,1\n50,2\n100,3\n");
-        assert!(format!("quantiles:{percent}").parse::<SizeDistribution>().unwrap_err().contains("50 is no"));
+        assert!(
+            format!("quantiles:{percent}")
+                .parse::<SizeDistribution>()
+                .unwrap_err()
+                .contains("50 is no")
+        );
         assert!("trace:/none".parse::<SizeDistribution>().is_err());
     }
 

@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use crate::upstream_counts::{UpstreamCount, CounterSource, CounterSnapshot};
-use crate::workers::RunCounters;
+use crate::counters::EdgeCounters;
 use crate::estimate::Estimate;
 use crate::machine::Machine;
 use crate::options::{Objects, Options, Pacing, Protocol, Workload};
-use crate::predict::SimulatedRun;
-use crate::report::{CountedBy, LatencyDistribution, EdgeStats, TrafficStats, RegionStats, Report, GeneratorLoad};
-use crate::counters::EdgeCounters;
-use crate::timeline::{Timeline, steady_since};
 use crate::origin_series::OriginSeries;
+use crate::predict::SimulatedRun;
+use crate::report::{
+    CountedBy, EdgeStats, GeneratorLoad, LatencyDistribution, RegionStats, Report, TrafficStats,
+};
+use crate::timeline::{Timeline, steady_since};
+use crate::upstream_counts::{CounterSnapshot, CounterSource, UpstreamCount};
+use crate::workers::RunCounters;
 
 /// Upstream requests during the run, if they were counted.
 pub(crate) struct UpstreamTotals {
@@ -117,7 +119,8 @@ pub(crate) fn build_report(
                 }
             });
         }
-        let (region, stats) = (region.name.clone(), sum.stats(seconds));
+        let region = region.name.clone();
+        let stats = sum.stats(seconds);
         regions.push(RegionStats { region, figures: stats, edges });
     }
     if options.is_third_party {
@@ -129,7 +132,8 @@ pub(crate) fn build_report(
     // The simulation assumes empty caches and no failures; otherwise its causes would be wrong.
     let is_clean = !measured.was_warm && !has_many_failures(&total.counters);
     let causes = simulated.as_ref().zip(total.origin).filter(|_| is_clean);
-    let causes = causes.map(|(simulated, origin)| simulated.attribute_causes(&total.counters, origin.requests));
+    let causes = causes
+        .map(|(simulated, origin)| simulated.attribute_causes(&total.counters, origin.requests));
     Report {
         version: 1,
         workload: describe_workload(&options.workload),
@@ -225,7 +229,8 @@ fn build_notes(
         .flat_map(|region| region.edges.iter().map(|edge| edge.name.as_str()))
         .collect();
     let others = if options.is_third_party { 0 } else { upstream.count_others(&edges) };
-    let (lost, counters) = (upstream.snapshots.is_some() && total.origin.is_none(), &total.counters);
+    let lost = upstream.snapshots.is_some() && total.origin.is_none();
+    let counters = &total.counters;
     let unanswered = counters.requests.saturating_sub(counters.responses);
     let queued = counters.queued * 100 > counters.requests;
     let stats = total.stats(1.0);
@@ -283,7 +288,8 @@ fn list_generator_notes(
     generator: &GeneratorLoad,
 ) -> [(bool, String); 4] {
     let counters = &total.counters;
-    let is_late = generator.lag_p99_seconds > MAX_LAG && !matches!(options.pacing, Pacing::ClosedLoop { .. });
+    let is_late =
+        generator.lag_p99_seconds > MAX_LAG && !matches!(options.pacing, Pacing::ClosedLoop { .. });
     let is_long = measured.duration >= MIN_CHECKED_RUN;
     [
         (

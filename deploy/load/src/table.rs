@@ -7,7 +7,7 @@ use crate::columns::{Align, align_columns};
 use crate::estimate::Estimate;
 use crate::plan::results::HitRatios;
 use crate::predict::{CauseCount, Prediction};
-use crate::report::{CountedBy, LatencyDistribution, TrafficStats, Latency, Report};
+use crate::report::{CountedBy, Latency, LatencyDistribution, Report, TrafficStats};
 
 /// The complete report, ending with a line break.
 pub fn render(report: &Report) -> String {
@@ -49,14 +49,16 @@ pub(crate) fn headline(report: &Report) -> Vec<String> {
 
 /// The lines below the tables: predictions, causes, errors and notes.
 pub(crate) fn list_remarks(report: &Report) -> Vec<String> {
-    let (mut lines, stats) = (Vec::new(), &report.total);
+    let mut lines = Vec::new();
+    let stats = &report.total;
     if let Some(predicted) = &report.predicted {
         lines.push(format!("predicted: {}", describe_prediction(predicted)));
     }
     let estimates = [("memory", report.estimated), ("disk", report.estimated_by_disk)];
     for (item, estimate) in estimates {
         let Some(Estimate { half, twice, four_times }) = estimate else { continue };
-        let [half, twice, four_times] = [half, twice, four_times].map(|item| format_ratio(Some(item)));
+        let [half, twice, four_times] =
+            [half, twice, four_times].map(|item| format_ratio(Some(item)));
         lines.push(format!(
             "the edges' own estimates with half, twice and four times the {item}: {half}, {twice}, \
              {four_times}"
@@ -102,7 +104,8 @@ pub(crate) fn describe_prediction(predicted: &Prediction) -> String {
     let on_disk = predicted.disk_hit_ratio.filter(|share| *share > 0.0);
     let on_disk = on_disk.map(|share| format!("; {} are only on disk", format_ratio(Some(share))));
     let HitRatios { hit_ratio, byte_hit_ratio } = predicted.ratios;
-    let by_bytes = byte_hit_ratio.map(|bytes| format!(", {} of the bytes", format_ratio(Some(bytes))));
+    let by_bytes =
+        byte_hit_ratio.map(|bytes| format!(", {} of the bytes", format_ratio(Some(bytes))));
     format!(
         "{} of the requests{}, for {caches}{}",
         format_ratio(Some(hit_ratio)),

@@ -1,8 +1,8 @@
 //! Simulates two tiers: edge caches, and a shield between them and the origin.
 
-use crate::expiry::{ExpiringCache, CacheOutcome};
+use crate::expiry::{CacheOutcome, ExpiringCache};
 use crate::policies::Policy;
-use crate::requests::{Traffic, SampledTrace};
+use crate::requests::{SampledTrace, Traffic};
 
 /// Hits of each tier.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -12,14 +12,22 @@ pub(crate) struct TierHits {
 }
 
 /// Simulates all requests in order, with edge caches of size `edge` and a shield of size `shield`.
-pub(crate) fn simulate_tiers(trace: &SampledTrace, policy: Policy, edge: u64, shield: u64) -> TierHits {
-    let (edge, shield) = (trace.scaled(edge), trace.scaled(shield));
-    let build = |capacity| ExpiringCache::new(policy.build_cache(capacity, &trace.weights), &trace.reuse);
+pub(crate) fn simulate_tiers(
+    trace: &SampledTrace,
+    policy: Policy,
+    edge: u64,
+    shield: u64,
+) -> TierHits {
+    let edge = trace.scaled(edge);
+    let shield = trace.scaled(shield);
+    let build =
+        |capacity| ExpiringCache::new(policy.build_cache(capacity, &trace.weights), &trace.reuse);
     let mut shield = build(shield);
     let caches = trace.caches.iter();
     let mut edges: Vec<_> =
         caches.map(|traffic| (build(edge), traffic.objects.iter().zip(&traffic.times))).collect();
-    let (mut traffic, mut hits) = (Traffic::default(), TierHits::default());
+    let mut traffic = Traffic::default();
+    let mut hits = TierHits::default();
     for index in &trace.order {
         let Some((edge, requests)) = edges.get_mut(usize::from(*index)) else { continue };
         let Some((object, time)) = requests.next() else { continue };
@@ -48,7 +56,7 @@ pub(crate) fn simulate_tiers(trace: &SampledTrace, policy: Policy, edge: u64, sh
 mod tests {
     use super::simulate_tiers;
     use crate::policies::Policy;
-    use crate::requests::{Traffic, TraceBuilder};
+    use crate::requests::{TraceBuilder, Traffic};
 
     #[test]
     fn a_shield_answers_for_objects_of_other_edges() {

@@ -37,7 +37,9 @@ impl Step {
     /// known.
     pub(crate) fn new(seconds: f64, window: &WindowCounters, origin_count: Option<f64>) -> Self {
         let served = window.requests - window.failed;
-        let origin_count = origin_count.filter(|_| served > 0).map(|origin_count| origin_count - window.relayed as f64);
+        let origin_count = origin_count
+            .filter(|_| served > 0)
+            .map(|origin_count| origin_count - window.relayed as f64);
         let value_at = |quantile| {
             let is_empty = window.latency.is_empty();
             (!is_empty).then(|| window.latency.value_at_quantile(quantile) as f64 / 1e6)
@@ -47,7 +49,8 @@ impl Step {
             requests: window.requests,
             errors: window.failed,
             bytes: window.bytes,
-            hit_ratio: origin_count.map(|origin_count| (1.0 - origin_count / served as f64).clamp(0.0, 1.0)),
+            hit_ratio: origin_count
+                .map(|origin_count| (1.0 - origin_count / served as f64).clamp(0.0, 1.0)),
             claimed_hit_ratio: (window.claims > 0)
                 .then(|| window.hits as f64 / window.claims as f64),
             p50_seconds: value_at(0.5),
@@ -99,7 +102,8 @@ impl Timeline {
     pub(crate) fn steps(&self, series: &OriginSeries) -> Vec<Step> {
         let mut begin = 0.0;
         let step = |(seconds, window): &(f64, WindowCounters)| {
-            let origin_count = series.requests_between(std::mem::replace(&mut begin, *seconds), *seconds);
+            let origin_count =
+                series.requests_between(std::mem::replace(&mut begin, *seconds), *seconds);
             Step::new(*seconds, window, origin_count)
         };
         self.steps.iter().map(step).collect()
@@ -120,7 +124,9 @@ pub(crate) fn steady_since(steps: &[Step]) -> Option<f64> {
     let unsteady = ratios.iter().rposition(|(_, ratio)| (ratio - last).abs() > STEADY_TOLERANCE);
     match unsteady {
         None => Some(0.0),
-        Some(index) if index + end.len() < ratios.len() => ratios.get(index).map(|(seconds, _)| *seconds),
+        Some(index) if index + end.len() < ratios.len() => {
+            ratios.get(index).map(|(seconds, _)| *seconds)
+        }
         Some(_) => None,
     }
 }
@@ -135,7 +141,8 @@ mod tests {
     fn long_runs_merge_steps_without_losses() {
         let mut timeline = Timeline::default();
         for second in 1..=2_000_u32 {
-            let window = WindowCounters { requests: 3, hits: 1, claims: 2, ..WindowCounters::default() };
+            let window =
+                WindowCounters { requests: 3, hits: 1, claims: 2, ..WindowCounters::default() };
             timeline.add(f64::from(second), window);
         }
         let steps = timeline.steps(&OriginSeries::default());

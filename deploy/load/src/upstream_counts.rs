@@ -21,7 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::client::fetch_admin;
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
-use crate::options::{OriginStatsUrl, Options, CacheSettings};
+use crate::options::{CacheSettings, Options, OriginStatsUrl};
 
 /// Max size of an admin response: the status of an edge with thousands of sites.
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
@@ -136,8 +136,9 @@ impl CounterSnapshot {
 
     /// Total since `before`; `None` if the counters were reset.
     pub(crate) fn total_since(&self, before: &Self) -> Option<UpstreamCount> {
-        let all =
-            |snapshot: &Self| snapshot.by_edge.values().fold(snapshot.unattributed, |sum, count| sum.plus(*count));
+        let all = |snapshot: &Self| {
+            snapshot.by_edge.values().fold(snapshot.unattributed, |sum, count| sum.plus(*count))
+        };
         all(self).minus(all(before))
     }
 
@@ -150,7 +151,8 @@ impl CounterSnapshot {
     /// Requests since `before` that did not come from `edges`; zero if the counters were reset.
     pub(crate) fn others_since(&self, before: &Self, edges: &[&str]) -> u64 {
         let count_others = |snapshot: &Self| -> u64 {
-            let others = snapshot.by_edge.iter().filter(|(name, _)| !edges.contains(&name.as_str()));
+            let others =
+                snapshot.by_edge.iter().filter(|(name, _)| !edges.contains(&name.as_str()));
             others.map(|(_, count)| count.requests).sum::<u64>() + snapshot.unattributed.requests
         };
         count_others(self).saturating_sub(count_others(before))
@@ -183,11 +185,15 @@ impl UpstreamCount {
 }
 
 /// Reads the counts of an origin. `read_count` is the number of reads so far, including this one.
-async fn fetch_origin_counts(origin: &OriginStatsUrl, read_count: u64) -> Result<OriginRequests, LoadError> {
+async fn fetch_origin_counts(
+    origin: &OriginStatsUrl,
+    read_count: u64,
+) -> Result<OriginRequests, LoadError> {
     let OriginStatsUrl { server, path } = origin;
     let what = "the origin's request counts";
     let to_error = |reason| LoadError::Admin { what, url: server.clone(), reason };
-    let body = fetch_admin(server, path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+    let body =
+        fetch_admin(server, path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
     if let Some(requests) = parse_stub_status(&body) {
         // nginx also counts our own requests for its status page.
         let total = UpstreamCount { requests: requests.saturating_sub(read_count), bytes: None };
@@ -207,12 +213,17 @@ fn parse_stub_status(body: &[u8]) -> Option<u64> {
 /// The size of the edges' caches, and whether they already have content, if all edges report it.
 /// The smallest cache is used.
 pub(crate) async fn fetch_cache_settings(options: &Options) -> Option<(CacheSettings, bool)> {
-    let (mut min_capacity, mut is_warm, mut disks) = (u64::MAX, false, Vec::new());
+    let mut min_capacity = u64::MAX;
+    let mut is_warm = false;
+    let mut disks = Vec::new();
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
         let path = PathAndQuery::from_static("/v1/store");
-        let body = fetch_admin(edge.admin.as_ref()?, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.ok()?;
+        let body = fetch_admin(edge.admin.as_ref()?, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT)
+            .await
+            .ok()?;
         let store: StoreView = serde_json::from_slice(&body).ok()?;
-        let disk = fetch_edge_status(edge.admin.as_ref()?).await.ok().and_then(|status| status.disk);
+        let disk =
+            fetch_edge_status(edge.admin.as_ref()?).await.ok().and_then(|status| status.disk);
         min_capacity = min_capacity.min(store.capacity);
         is_warm |= store.urls > 0 || disk.as_ref().is_some_and(|disk| disk.urls > 0);
         disks.push(disk.map(|disk| disk.capacity_bytes));
@@ -241,7 +252,8 @@ pub(crate) async fn fetch_purge_count(options: &Options) -> u64 {
 pub(crate) async fn read_miss_causes(options: &Options) -> Option<BTreeMap<String, u64>> {
     let mut causes = BTreeMap::new();
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
-        for (cause, count) in fetch_edge_status(edge.admin.as_ref()?).await.ok()?.requests.by_cause {
+        for (cause, count) in fetch_edge_status(edge.admin.as_ref()?).await.ok()?.requests.by_cause
+        {
             *causes.entry(cause).or_default() += count;
         }
     }
@@ -271,10 +283,8 @@ fn subtract_causes(
 
 async fn fetch_edge_counts(admin: &Endpoint) -> Result<UpstreamCount, LoadError> {
     let EdgeStatus { origins, .. } = fetch_edge_status(admin).await?;
-    let (attempts, bytes) = (
-        origins.iter().map(|origin| origin.attempts).sum(),
-        origins.iter().map(|origin| origin.body_bytes).sum(),
-    );
+    let attempts = origins.iter().map(|origin| origin.attempts).sum();
+    let bytes = origins.iter().map(|origin| origin.body_bytes).sum();
     Ok(UpstreamCount { requests: attempts, bytes: Some(bytes) })
 }
 
@@ -283,7 +293,8 @@ pub(crate) async fn fetch_edge_status(admin: &Endpoint) -> Result<EdgeStatus, Lo
     let what = "the edge's counters";
     let path = PathAndQuery::from_static("/v1/status");
     let to_error = |reason| LoadError::Admin { what, url: admin.clone(), reason };
-    let body = fetch_admin(admin, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
+    let body =
+        fetch_admin(admin, &path, MAX_RESPONSE_SIZE, ADMIN_TIMEOUT).await.map_err(to_error)?;
     serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))
 }
 
@@ -291,7 +302,9 @@ pub(crate) async fn fetch_edge_status(admin: &Endpoint) -> Result<EdgeStatus, Lo
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{UpstreamCount, OriginRequests, CounterSnapshot, parse_stub_status, subtract_causes};
+    use super::{
+        CounterSnapshot, OriginRequests, UpstreamCount, parse_stub_status, subtract_causes,
+    };
 
     #[test]
     fn causes_count_from_the_start_of_the_run() {

@@ -19,11 +19,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{Client, RequestError, SharedHttp2};
+use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
 use crate::error::LoadError;
 use crate::job_queue::JobQueue;
 use crate::options::{Options, Pacing, Protocol, RegionTarget};
 use crate::progress::Progress;
-use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
 use crate::timeline::{Step, Timeline};
 
 /// Interval of progress reports.
@@ -45,8 +45,9 @@ pub(crate) struct RunCounters(Arc<Vec<Vec<Mutex<EdgeCounters>>>>);
 
 impl RunCounters {
     pub(crate) fn new(regions: &[RegionTarget]) -> Self {
-        let for_region =
-            |region: &RegionTarget| region.edges.iter().map(|_| Mutex::new(EdgeCounters::new())).collect();
+        let for_region = |region: &RegionTarget| {
+            region.edges.iter().map(|_| Mutex::new(EdgeCounters::new())).collect()
+        };
         Self(Arc::new(regions.iter().map(for_region).collect()))
     }
 
@@ -69,7 +70,8 @@ impl RunCounters {
 
     /// Number of finished requests, and of failures.
     pub(crate) fn progress(&self) -> (u64, u64) {
-        let (mut done, mut failed) = (0, 0);
+        let mut done = 0;
+        let mut failed = 0;
         self.for_each_edge(|edge| {
             done += edge.requests;
             failed += edge.failed();
@@ -152,8 +154,13 @@ impl Worker {
                 None => Ok(Client::new(&edge.url, &value, options.timeout)),
             }
         };
-        let think_time = if let Pacing::ClosedLoop { think_time } = options.pacing { think_time } else { Duration::ZERO };
-        let is_timed = !matches!(options.pacing, Pacing::ClosedLoop { .. }) || !think_time.is_zero();
+        let think_time = if let Pacing::ClosedLoop { think_time } = options.pacing {
+            think_time
+        } else {
+            Duration::ZERO
+        };
+        let is_timed =
+            !matches!(options.pacing, Pacing::ClosedLoop { .. }) || !think_time.is_zero();
         let alarm = is_timed.then(Alarm::new).transpose().map_err(LoadError::Timer)?;
         Ok(Self {
             region,
@@ -179,7 +186,8 @@ impl Worker {
             let Some(client) = self.clients.get_mut(job.edge) else { break };
             let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
             let outcome = client.get_since(&job.path, sent_at).await;
-            let (from, ended) = (due.unwrap_or(sent_at), Instant::now());
+            let from = due.unwrap_or(sent_at);
+            let ended = Instant::now();
             let times = RequestTiming {
                 sent_at,
                 response_time: ended - sent_at,
@@ -234,13 +242,19 @@ pub(crate) async fn run_workers(
     stop: &CancellationToken,
 ) -> Result<(WorkerPool, Timeline), LoadError> {
     let started_at = Instant::now();
-    let context =
-        WorkerContext { queue: Arc::clone(queue), counters: counters.clone(), started_at, stop: stop.clone() };
+    let context = WorkerContext {
+        queue: Arc::clone(queue),
+        counters: counters.clone(),
+        started_at,
+        stop: stop.clone(),
+    };
     let mut tasks = JoinSet::new();
     for worker in pool.0 {
         tasks.spawn(worker.run(context.clone()));
     }
-    let (mut finished, mut timeline, mut next) = (Vec::new(), Timeline::default(), started_at + TIMELINE_STEP);
+    let mut finished = Vec::new();
+    let mut timeline = Timeline::default();
+    let mut next = started_at + TIMELINE_STEP;
     let mut ticker = interval(PROGRESS_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let report_progress = || {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_origin_trace::path::key_to_path;
-use meridian_origin_trace::reader::{SkippedLines, Reader};
+use meridian_origin_trace::reader::{Reader, SkippedLines};
 use meridian_origin_trace::row::Row;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::SliceRandom;
@@ -17,7 +17,7 @@ use rand_distr::{Distribution, Zipf};
 
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::mix::{RequestChoice, MixSampler};
+use crate::mix::{MixSampler, RequestChoice};
 use crate::options::{ListedObject, Objects, Options, Pacing, Workload, ZIPF_REQUESTS};
 use crate::placement::Placement;
 use crate::schedule::Schedule;
@@ -63,7 +63,12 @@ pub(crate) struct JobSource {
 }
 
 enum Stream {
-    Generated { ranks: Zipf<f64>, objects: ObjectSet, sampler: MixSampler, sizes: Option<SizeDistribution> },
+    Generated {
+        ranks: Zipf<f64>,
+        objects: ObjectSet,
+        sampler: MixSampler,
+        sizes: Option<SizeDistribution>,
+    },
     Trace(Box<Reader>),
 }
 
@@ -116,8 +121,12 @@ impl JobSource {
         let (target, region, time) = match &mut self.stream {
             Stream::Generated { ranks, objects, sampler, sizes } => {
                 let target = match sampler.choose(&mut self.random) {
-                    RequestChoice::Private(number) => Target::special("private", number, ObjectKind::Private)?,
-                    RequestChoice::Missing(number) => Target::special("missing", number, ObjectKind::Missing)?,
+                    RequestChoice::Private(number) => {
+                        Target::special("private", number, ObjectKind::Private)?
+                    }
+                    RequestChoice::Missing(number) => {
+                        Target::special("missing", number, ObjectKind::Missing)?
+                    }
                     choice => {
                         let rank = match choice {
                             RequestChoice::FlashCrowd => objects.count(),
@@ -139,13 +148,16 @@ impl JobSource {
             Stream::Trace(reader) => {
                 let Some(row) = reader.next_row()? else { return Ok(None) };
                 let region = select_region(&row, &self.placement, &mut self.random);
-                let (path, size, time) = (row.path, row.size, row.time.ok());
+                let path = row.path;
+                let size = row.size;
+                let time = row.time.ok();
                 let region = region.map_err(|rule| reader.row_error(rule))?;
                 (Target { path, size, kind: ObjectKind::Cacheable }, region, time)
             }
         };
         let Target { path, size, kind } = target;
-        let (key, due) = (hash(path.as_str()), self.schedule.next_due(time));
+        let key = hash(path.as_str());
+        let due = self.schedule.next_due(time);
         let edge = self.placement.select_edge(region, key);
         Ok(Some(Job { region, edge, path, size, key, due, kind }))
     }
@@ -181,11 +193,19 @@ impl ObjectSet {
     }
 
     /// The object with this rank, counted from 1.
-    fn by_rank(&self, rank: u64, sizes: Option<&SizeDistribution>) -> Result<Option<Target>, LoadError> {
+    fn by_rank(
+        &self,
+        rank: u64,
+        sizes: Option<&SizeDistribution>,
+    ) -> Result<Option<Target>, LoadError> {
         Ok(match self {
             Self::Numbered(_) => {
                 let path = key_to_path(&rank.to_string()).map_err(LoadError::options)?;
-                Some(Target { path, size: sizes.map(|sizes| sizes.size_for(rank)), kind: ObjectKind::Cacheable })
+                Some(Target {
+                    path,
+                    size: sizes.map(|sizes| sizes.size_for(rank)),
+                    kind: ObjectKind::Cacheable,
+                })
             }
             Self::Listed(list) => {
                 let listed = usize::try_from(rank - 1).ok().and_then(|index| list.get(index));
@@ -199,7 +219,11 @@ impl ObjectSet {
     }
 }
 
-fn select_region(row: &Row, placement: &Placement, random: &mut ChaCha8Rng) -> Result<usize, String> {
+fn select_region(
+    row: &Row,
+    placement: &Placement,
+    random: &mut ChaCha8Rng,
+) -> Result<usize, String> {
     match (&row.region, &row.client) {
         (Some(name), _) => placement.find_region(name),
         (None, Some(client)) => Ok(placement.region_for_client(client)),
@@ -218,7 +242,9 @@ pub(crate) fn scan_trace(file: &Path, options: &Options) -> Result<(u64, Skipped
     while count < max {
         let Some(row) = reader.next_row()? else { break };
         if needs_times && let Err(cause) = row.time {
-            return Err(reader.row_error(format!("{cause}; the pace of the trace needs it")).into());
+            return Err(reader
+                .row_error(format!("{cause}; the pace of the trace needs it"))
+                .into());
         }
         let unknown = row.region.and_then(|name| placement.find_region(&name).err());
         if let Some(rule) = unknown {
@@ -257,7 +283,7 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::ChaCha8Rng;
 
-    use super::{Job, ObjectKind, JobSource, build_zipf, sample_rank, scan_trace, zipf_requests};
+    use super::{Job, JobSource, ObjectKind, build_zipf, sample_rank, scan_trace, zipf_requests};
     use crate::mix::RequestMix;
     use crate::options::{
         EdgeTarget, ListedObject, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
@@ -371,7 +397,8 @@ mod tests {
         assert!(distinct.len() == once && (150..250).contains(&once), "{once}");
         let sort = |sort| count(&|job| job.kind == sort);
         assert!(
-            (70..130).contains(&sort(ObjectKind::Private)) && (70..130).contains(&sort(ObjectKind::Missing))
+            (70..130).contains(&sort(ObjectKind::Private))
+                && (70..130).contains(&sort(ObjectKind::Missing))
         );
         let crowd =
             |from: usize| jobs[from..from + 200].iter().filter(|job| job.path == "/o/500").count();

@@ -8,12 +8,12 @@ use clap::{Args, Subcommand};
 use meridian_config::places::parse_region;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_load::endpoint::Endpoint;
-use meridian_load::ttls::TtlDistribution;
 use meridian_load::options::{Alpha, OriginStatsUrl};
-use meridian_load::plan::{MAX_REQUESTS, MemorySize, MemoryList};
+use meridian_load::plan::{MAX_REQUESTS, MemoryList, MemorySize};
 use meridian_load::policies::Policy;
-use meridian_load::sizes::SizeDistribution;
 use meridian_load::region_shares::RegionShares;
+use meridian_load::sizes::SizeDistribution;
+use meridian_load::ttls::TtlDistribution;
 
 use crate::cli::target::TargetArgs;
 

@@ -25,7 +25,8 @@ impl BaseAddress {
             return Err("must be http://host:port, without a user".to_owned());
         }
         let host = uri.host().unwrap_or_default();
-        let host_port = format!("{host}:{}", uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }));
+        let host_port =
+            format!("{host}:{}", uri.port_u16().unwrap_or(if is_https { 443 } else { 80 }));
         Ok(Self { authority, host_port, is_https })
     }
 

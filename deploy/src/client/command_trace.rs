@@ -8,17 +8,17 @@ use std::sync::OnceLock;
 
 use http::{HeaderMap, Method};
 use meridian_config::shared::traces::Traces;
-use meridian_control_node::trace_context::{TraceContext, write_headers};
 use meridian_control_client::traces;
 use meridian_control_client::traces::settings::ProcessInfo;
 use meridian_control_client::traces::span::Span;
+use meridian_control_node::trace_context::{TraceContext, write_headers};
 
 use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;
 use crate::cli::{Command, VERSION};
+use crate::commands::node::run::traces::FLUSH_TIMEOUT;
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::commands::node::run::traces::FLUSH_TIMEOUT;
 
 /// The span of this command, if it is recorded.
 static COMMAND_SPAN: OnceLock<TraceContext> = OnceLock::new();

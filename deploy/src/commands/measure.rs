@@ -1,6 +1,6 @@
 //! The group "Test and measure": `traffic` with `outage`, `load`, `net` and `demo`.
 
-pub(crate) mod traffic;
+pub(crate) mod demo;
 pub(crate) mod load;
 pub(crate) mod net;
-pub(crate) mod demo;
+pub(crate) mod traffic;

@@ -54,7 +54,8 @@ impl SingleEdge {
             (Some(edge), _) => Self::parse(edge).map(Some),
             (None, Some(url)) => {
                 let Ok(edge) = Self::at(url) else { return Ok(None) };
-                let is_edge = is_admin_listener(&edge.client.clone().with_timeout(DETECT_TIMEOUT)).await;
+                let is_edge =
+                    is_admin_listener(&edge.client.clone().with_timeout(DETECT_TIMEOUT)).await;
                 Ok(is_edge.unwrap_or(false).then_some(edge))
             }
             (None, None) => find_file(&args.dir).map(|file| Self::read(&file)).transpose(),

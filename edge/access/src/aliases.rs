@@ -18,7 +18,8 @@
 use std::iter;
 
 /// Extensions of scripts that take the rest of a path as their `PATH_INFO`.
-const SCRIPT_EXTENSIONS: [&[u8]; 8] = [b"php", b"cgi", b"pl", b"py", b"asp", b"aspx", b"jsp", b"cfm"];
+const SCRIPT_EXTENSIONS: [&[u8]; 8] =
+    [b"php", b"cgi", b"pl", b"py", b"asp", b"aspx", b"jsp", b"cfm"];
 /// Extensions that web servers add to a path.
 const IMPLIED_EXTENSIONS: [&str; 3] = [".html", ".htm", ".php"];
 const INDEX: &str = "index.";
@@ -55,7 +56,8 @@ pub fn routed_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub fn short_forms(pattern: &str) -> impl Iterator<Item = &str> {
     let without_slash = pattern.strip_suffix('/');
     let index = pattern.rsplit_once('/').filter(|(_, name)| name.starts_with(INDEX));
-    let implied = IMPLIED_EXTENSIONS.into_iter().filter_map(|extension| pattern.strip_suffix(extension));
+    let implied =
+        IMPLIED_EXTENSIONS.into_iter().filter_map(|extension| pattern.strip_suffix(extension));
     // Without its file name, `*.php` would match every path.
     let files = index.map(|(directory, _)| directory).into_iter().chain(implied);
     without_slash.into_iter().chain(files.filter(|form| !form.ends_with('*')))

@@ -9,8 +9,8 @@
 //! - No `Debug` output here contains a password or a hash.
 
 pub mod attempts;
-pub mod hash;
 pub mod credential_cache;
+pub mod hash;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -56,7 +56,8 @@ impl Credentials {
         let text = BASE64.decode(text.trim_ascii()).ok()?;
         let colon = text.iter().position(|byte| *byte == b':')?;
         let (user, password) = text.split_at_checked(colon)?;
-        let password = password.get(1..).filter(|password| password.len() <= MAX_PASSWORD_LEN)?.to_vec();
+        let password =
+            password.get(1..).filter(|password| password.len() <= MAX_PASSWORD_LEN)?.to_vec();
         Some(Self { user: String::from_utf8(user.to_vec()).ok()?, password })
     }
 }

@@ -87,7 +87,8 @@ impl Cors {
 
     /// Whether responses are the same for pages of all origins.
     fn allows_any_origin(&self) -> bool {
-        !self.credentials && self.origins.iter().any(|pattern| matches!(pattern, OriginPattern::All))
+        !self.credentials
+            && self.origins.iter().any(|pattern| matches!(pattern, OriginPattern::All))
     }
 
     fn allows(&self, origin: &HeaderValue) -> bool {
@@ -99,8 +100,11 @@ impl Cors {
     /// Downstream caches must vary by `Origin` unless all origins get the same headers.
     pub fn response_headers(&self, request: &HeaderMap) -> CorsHeaders {
         let origin = request.get(header::ORIGIN).filter(|origin| self.allows(origin));
-        let allowed =
-            if self.allows_any_origin() { Some(HeaderValue::from_static("*")) } else { origin.cloned() };
+        let allowed = if self.allows_any_origin() {
+            Some(HeaderValue::from_static("*"))
+        } else {
+            origin.cloned()
+        };
         let with_credentials = self.credentials && allowed.is_some();
         let expose = self.expose.clone().filter(|_| allowed.is_some());
         let expose = expose.map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, Some(names)));

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use meridian_config::countries::country_location;
 use meridian_config::network::Network;
-use meridian_config::rows::{Row, parse_rows, detect_separator};
+use meridian_config::rows::{Row, detect_separator, parse_rows};
 
 /// How many columns after the network are searched for misplaced countries.
 const MAX_COLUMNS: usize = 8;
@@ -65,8 +65,10 @@ impl GeoIpTable {
     /// Names the line that has no network or no country, or reports that the countries are in
     /// another column.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let first = text.lines().find(|line| parse_range(line.split([',', ';', '\t', '|'])).is_some());
-        let (mut ranges, mut per_column) = (Vec::new(), [0_usize; MAX_COLUMNS]);
+        let first =
+            text.lines().find(|line| parse_range(line.split([',', ';', '\t', '|'])).is_some());
+        let mut ranges = Vec::new();
+        let mut per_column = [0_usize; MAX_COLUMNS];
         for row in parse_rows(text, first.and_then(detect_separator)) {
             let (range, column) = match parse_row(&row) {
                 Ok(parsed) => parsed,
@@ -92,7 +94,8 @@ impl GeoIpTable {
 
     fn from_ranges(mut ranges: Vec<IpRange>) -> Self {
         ranges.sort_by_key(|(first, last, _)| (*first, u128::MAX - last));
-        let (mut boundaries, mut enclosing) = (Vec::<(u128, Option<Country>)>::new(), Vec::<IpRange>::new());
+        let mut boundaries = Vec::<(u128, Option<Country>)>::new();
+        let mut enclosing = Vec::<IpRange>::new();
         // After a network ends, the innermost network that is still open applies again.
         let close = |enclosing: &mut Vec<IpRange>, until: u128, boundaries: &mut Vec<_>| loop {
             let ended = enclosing.iter().enumerate().filter(|(_, (_, last, _))| *last < until);
@@ -138,7 +141,8 @@ fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u1
     if let Ok(start) = first.parse::<IpAddr>()
         && let Some(end) = cells.next().and_then(|cell| unquote(cell).parse::<IpAddr>().ok())
     {
-        return (start.is_ipv4() == end.is_ipv4()).then(|| (address_bits(start), address_bits(end), 2));
+        return (start.is_ipv4() == end.is_ipv4())
+            .then(|| (address_bits(start), address_bits(end), 2));
     }
     let network = first.parse::<Network>().ok()?;
     let (start, end) = network.bounds();

@@ -51,10 +51,12 @@ impl<'p> Interpretations<'p> {
         let is_plain = |pair: &[u8]| !matches!(pair, [b'/', b'/'] | [b'\\' | b';' | b'%', _]);
         let is_ambiguous = first.last().is_some_and(|last| matches!(last, b'\\' | b';'))
             || !first.windows(2).all(is_plain)
-            || path.contains('%') && first.iter().any(|byte| *byte < b' ' || TERMINATORS.contains(byte))
+            || path.contains('%')
+                && first.iter().any(|byte| *byte < b' ' || TERMINATORS.contains(byte))
             || path.contains("%2F");
         let is_too_long = is_ambiguous && path.len() > MAX_PATH_LEN;
-        let others = if is_ambiguous && !is_too_long { list_alternatives(&first) } else { Vec::new() };
+        let others =
+            if is_ambiguous && !is_too_long { list_alternatives(&first) } else { Vec::new() };
         Self { first, others, is_too_long }
     }
 
@@ -113,12 +115,18 @@ fn list_alternatives(first: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Resolves dot segments like an origin with these quirks.
-fn resolve_segments(path: &[u8], strips_params: bool, backslash_is_slash: bool, merges_slashes: bool) -> Vec<u8> {
+fn resolve_segments(
+    path: &[u8],
+    strips_params: bool,
+    backslash_is_slash: bool,
+    merges_slashes: bool,
+) -> Vec<u8> {
     let is_slash = |byte: &u8| *byte == b'/' || backslash_is_slash && *byte == b'\\';
     let mut segments: Vec<&[u8]> = Vec::new();
     let mut ends_in_slash = false;
     for segment in path.split(is_slash).skip(1) {
-        let name = segment.split(|byte| *byte == b';').next().filter(|_| strips_params).unwrap_or(segment);
+        let name =
+            segment.split(|byte| *byte == b';').next().filter(|_| strips_params).unwrap_or(segment);
         ends_in_slash = matches!(name, b"." | b"..") || merges_slashes && name.is_empty();
         match name {
             b".." => drop(segments.pop()),

@@ -6,10 +6,10 @@
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::forward_auth::AuthScope;
 
+use crate::basic_auth::BasicAuthUsers;
 use crate::cors::Cors;
 use crate::limit::decide::Limits;
 use crate::networks::Networks;
-use crate::basic_auth::BasicAuthUsers;
 use crate::redirect::Redirect;
 use crate::redirect_table::RedirectTable;
 use crate::respond::FixedResponse;

@@ -21,12 +21,12 @@
 pub mod layers;
 
 pub mod aliases;
+pub mod basic_auth;
 pub mod cors;
 pub mod countries;
+pub mod interpretations;
 pub mod limit;
 pub mod networks;
-pub mod basic_auth;
-pub mod interpretations;
 pub mod redirect;
 pub mod redirect_table;
 pub mod rehearsal;

@@ -80,7 +80,11 @@ impl Quota {
     fn remaining(&self, used: u64) -> Remaining {
         let requests = self.burst_nanos().saturating_sub(used) / self.interval;
         let next = (requests + 1).saturating_mul(self.interval);
-        let wait = if next > self.burst_nanos() { 0 } else { (used + next).saturating_sub(self.burst_nanos()) };
+        let wait = if next > self.burst_nanos() {
+            0
+        } else {
+            (used + next).saturating_sub(self.burst_nanos())
+        };
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         Remaining { requests, refill_in: Duration::from_nanos(wait) }
     }
@@ -104,7 +108,8 @@ impl Counter {
             if used > quota.burst_nanos() {
                 return Err(Duration::from_nanos(used - quota.burst_nanos()));
             }
-            match self.0.compare_exchange_weak(full_at, next, Ordering::Relaxed, Ordering::Relaxed) {
+            match self.0.compare_exchange_weak(full_at, next, Ordering::Relaxed, Ordering::Relaxed)
+            {
                 Ok(_) => return Ok(quota.remaining(used)),
                 Err(other) => full_at = other,
             }

@@ -37,7 +37,8 @@ pub(crate) fn is_same_url(location: &str, url: &RequestUrl<'_>) -> bool {
         Some((scheme, rest)) => {
             let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
             let port = if scheme == "https" { ":443" } else { ":80" };
-            let normalize = |host: &str| host.strip_suffix(port).unwrap_or(host).to_ascii_lowercase();
+            let normalize =
+                |host: &str| host.strip_suffix(port).unwrap_or(host).to_ascii_lowercase();
             if scheme != url.scheme || normalize(host) != normalize(url.host) {
                 return false;
             }
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn clients_that_are_there_stay() {
-        let asked = RequestUrl { scheme: "https", host: "Www.Example", path: "/a", query: Some("b") };
+        let asked =
+            RequestUrl { scheme: "https", host: "Www.Example", path: "/a", query: Some("b") };
         for (to, stays) in [
             ("https://www.example$path", true),
             ("https://www.example:443$path", true),

@@ -17,7 +17,8 @@ pub fn sign_token(key: &[u8], site: &str, expires: u64) -> String {
 /// The seconds for which `token` remains valid. `None`: it is forged, expired or for another site.
 pub fn verify_token(key: &[u8], site: &str, token: &[u8], now: u64) -> Option<u64> {
     let (expires, mac) = str::from_utf8(token).ok()?.split_once('.')?;
-    let (expires, mac) = (expires.parse().ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
+    let expires = expires.parse().ok()?;
+    let mac = URL_SAFE_NO_PAD.decode(mac).ok()?;
     let key = hmac::Key::new(HMAC_SHA256, key);
     hmac::verify(&key, format_claim(site, expires).as_bytes(), &mac).ok()?;
     expires.checked_sub(now).filter(|left| *left > 0)

@@ -24,7 +24,8 @@ impl Rewrite {
     /// first. Other rules may apply to them, so the caller has to check each.
     pub fn guess_sources(&self, url: &RequestUrl<'_>, target: &str) -> Vec<String> {
         let rewritten = self.target(url);
-        let ((new_path, _), (path, query)) = (split_query(&rewritten), split_query(target));
+        let (new_path, _) = split_query(&rewritten);
+        let (path, query) = split_query(target);
         // `/docs` and `/docs/*` are often two rules, and origins redirect from one to the other.
         let sibling = if path.strip_suffix('/') == Some(new_path) {
             Some(join_query(&format!("{}/", url.path), query))

@@ -109,7 +109,9 @@ impl SignaturePolicy {
     /// Builds it from a validated config. `None` cancels the settings of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let Config { keys, parameter, cookie, leeway, is_blank: _ } = config;
-        let (parameter, cookie, leeway) = (parameter.clone(), cookie.clone(), leeway.get());
+        let parameter = parameter.clone();
+        let cookie = cookie.clone();
+        let leeway = leeway.get();
         let keys = SigningKeys::new(keys.iter().map(String::as_str));
         (!config.is_open()).then_some(Self { keys, parameter, cookie, leeway })
     }
@@ -118,7 +120,11 @@ impl SignaturePolicy {
     ///
     /// # Errors
     /// Why it is rejected. With several signatures, the error of the first.
-    pub fn check(&self, signatures: &[String], request: &SignedRequest<'_>) -> Result<(), SignatureError> {
+    pub fn check(
+        &self,
+        signatures: &[String],
+        request: &SignedRequest<'_>,
+    ) -> Result<(), SignatureError> {
         let result = |text: &String| self.keys.check(text, request, self.leeway);
         let mut first_error = None;
         for result in signatures.iter().take(MAX_SIGNATURES).map(result) {
@@ -157,7 +163,12 @@ impl SigningKeys {
     ///
     /// # Errors
     /// Why it is rejected.
-    pub fn check(&self, text: &str, request: &SignedRequest<'_>, leeway: Duration) -> Result<usize, SignatureError> {
+    pub fn check(
+        &self,
+        text: &str,
+        request: &SignedRequest<'_>,
+        leeway: Duration,
+    ) -> Result<usize, SignatureError> {
         let text = decode_if_escaped(text);
         let signature = Signature::parse(&text).ok_or(SignatureError::Invalid)?;
         let key_number = self.find_signer(&signature, request).ok_or(SignatureError::Invalid)?;
@@ -183,7 +194,9 @@ impl SigningKeys {
             return find_key(signature.claims);
         }
         let find_for_path = |path: &str| find_key(&with_path(signature.claims, path));
-        find_for_path(request.path).or_else(|| (request.normalized != request.path).then(|| find_for_path(request.normalized))?)
+        find_for_path(request.path).or_else(|| {
+            (request.normalized != request.path).then(|| find_for_path(request.normalized))?
+        })
     }
 }
 

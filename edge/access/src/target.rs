@@ -100,7 +100,8 @@ impl Template {
     /// literal.
     pub fn expand_pattern(&self, path: &str) -> Vec<String> {
         let stars = self.find_captures(path).unwrap_or_default();
-        let (mut parts, mut part) = (Vec::new(), String::new());
+        let mut parts = Vec::new();
+        let mut part = String::new();
         for piece in &self.pieces {
             match piece {
                 TemplatePart::Text(text) => {
@@ -120,7 +121,8 @@ impl Template {
     /// A target that [`Self::expand`] may expand to `target`. Wildcards that the template omits are
     /// taken from `url`.
     pub(crate) fn invert(&self, url: &RequestUrl<'_>, target: &str) -> Option<String> {
-        let (mut shape, mut variables) = (String::new(), Vec::new());
+        let mut shape = String::new();
+        let mut variables = Vec::new();
         for piece in &self.pieces {
             match piece {
                 TemplatePart::Text(text) => shape.push_str(text),
@@ -134,8 +136,13 @@ impl Template {
         let shape: PathPattern = shape.parse().ok()?;
         let (path, query) = split_query(target);
         // An origin that knows its public URL already writes `/api/a` for `/api/*` -> `/$1`.
-        let prefix_len = |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
-        if self.paths.iter().any(|candidate| prefix_len(candidate) > prefix_len(&shape) && candidate.matches(path)) {
+        let prefix_len =
+            |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
+        if self
+            .paths
+            .iter()
+            .any(|candidate| prefix_len(candidate) > prefix_len(&shape) && candidate.matches(path))
+        {
             return None;
         }
         let full = format!("{path}?{}", query.unwrap_or_default());
@@ -152,8 +159,10 @@ impl Template {
         let source = match find(TemplatePart::Path) {
             Some(path) => path.to_owned(),
             None => {
-                let (pattern, stars) =
-                    self.paths.iter().find_map(|candidate| Some((candidate, candidate.captures(url.path)?)))?;
+                let (pattern, stars) = self
+                    .paths
+                    .iter()
+                    .find_map(|candidate| Some((candidate, candidate.captures(url.path)?)))?;
                 let mut parts = pattern.as_str().split('*');
                 let mut source = parts.next()?.to_owned();
                 for (index, (star, part)) in stars.into_iter().zip(parts).enumerate() {

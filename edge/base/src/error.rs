@@ -84,7 +84,9 @@ impl FetchError {
             Self::ConnectionTimeout { .. } => "connection_timeout",
             Self::ConnectionRefused { .. } => "connection_refused",
             Self::DnsError { .. } => "dns_error",
-            Self::TlsHandshake { source: HandshakeError::Certificate(_), .. } => "tls_certificate_error",
+            Self::TlsHandshake { source: HandshakeError::Certificate(_), .. } => {
+                "tls_certificate_error"
+            }
             Self::TlsHandshake { source: HandshakeError::Alert(_), .. } => "tls_alert_received",
             Self::TlsHandshake { source: HandshakeError::Protocol(_), .. } => "tls_protocol_error",
             Self::ConnectionTerminated { .. } => "connection_terminated",

@@ -4,6 +4,6 @@
 //! - [`sys`] clock, sockets, memory
 //! - [`error`] the error types
 
-pub mod sys;
 pub mod error;
 pub mod message;
+pub mod sys;

@@ -6,16 +6,16 @@
 //! - [`idle_sockets`] idle sockets without a task
 
 pub mod clock;
+#[cfg(not(feature = "simulation"))]
+pub mod idle_sockets;
+#[cfg(feature = "simulation")]
+pub mod idle_sockets_stub;
 pub mod latch;
 pub mod memory_file;
 pub mod meter;
 pub mod net;
-#[cfg(feature = "simulation")]
-pub mod idle_sockets_stub;
 pub mod open_files;
 pub mod process_metrics;
-#[cfg(not(feature = "simulation"))]
-pub mod idle_sockets;
 
 #[cfg(feature = "simulation")]
 pub use idle_sockets_stub as idle_sockets;

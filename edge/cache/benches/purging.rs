@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_edge_cache::purge::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState};
-use meridian_edge_cache::purge::selector::{Resource, Selector, PurgeStrength};
+use meridian_edge_cache::purge::epochs::{EpochLimits, Epochs, PurgeMark, PurgeState};
+use meridian_edge_cache::purge::selector::{PurgeStrength, Resource, Selector};
 
 const STORED: usize = 1_000_000;
 const LIMITS: EpochLimits = EpochLimits { selectors: 500_000, shards: 256 };
@@ -41,7 +41,10 @@ fn filled(epochs: &Arc<Epochs>) -> Store {
     let mut store = Store::with_capacity(STORED);
     for n in 0..STORED {
         let tags = ["everything".to_owned(), format!("group-{}", n % 1_000)];
-        let mark = PurgeMark::new(epochs.stamp().epoch(), epochs.hash_tags(tags.iter().map(String::as_str)));
+        let mark = PurgeMark::new(
+            epochs.stamp().epoch(),
+            epochs.hash_tags(tags.iter().map(String::as_str)),
+        );
         let response = Response { mark, _body: Bytes::from(vec![0; 64]) };
         store.insert(target(n), Arc::new(response));
     }
@@ -104,7 +107,8 @@ fn applying(epochs: &Epochs) {
         "prefix, a new one each time",
         timed(rounds, |n| {
             let path = format!("/img/{}/{n}/", n % 100);
-            epochs.apply([Selector::Prefix { site: Some("shop"), path: &path }], PurgeStrength::Hard);
+            epochs
+                .apply([Selector::Prefix { site: Some("shop"), path: &path }], PurgeStrength::Hard);
         }),
     );
     report(

@@ -15,15 +15,15 @@
 //!   it, and takes it over later.
 
 mod admission;
-mod write_queue;
+pub(crate) mod dir_manager;
 mod missed_keys;
 mod open_bodies;
-pub(crate) mod dir_manager;
 pub mod pending_reads;
 pub(crate) mod recent_keys;
 mod record;
 #[cfg(test)]
 mod tests;
+mod write_queue;
 mod writes;
 
 use std::collections::HashSet;
@@ -37,30 +37,30 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use meridian_config::edge::Edge as EdgeConfig;
+use meridian_edge_base::sys::clock::{SharedClock, since_boot};
+use meridian_edge_disk::{DiskStats, DiskStore, Record, RecordBody, StoredRecord};
+use meridian_edge_semantics::language::LanguagePolicy;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use meridian_config::edge::Edge as EdgeConfig;
-use meridian_edge_disk::{DiskStore, StoredRecord, RecordBody, Record, DiskStats};
-use meridian_edge_semantics::language::LanguagePolicy;
-use meridian_edge_base::sys::clock::{SharedClock, since_boot};
 
 use crate::disk::admission::DiskAdmission;
-use crate::disk::write_queue::{WriteQueue, PendingWrite, WriteOutcome, WriteFn};
+use crate::disk::dir_manager::{AcquiredDir, DirManager, UNUSABLE};
 use crate::disk::missed_keys::MissedKeys;
 use crate::disk::open_bodies::OpenBodies;
-use crate::disk::dir_manager::{DirManager, AcquiredDir, UNUSABLE};
 use crate::disk::pending_reads::{PendingRead, PendingReads};
 use crate::disk::recent_keys::RecentKeys;
 use crate::disk::record::Timestamp;
-use crate::purge::disk_validity::{DiskValidity, DiskUsability};
-use crate::purge::epochs::{Epochs, EpochLimits, PurgeState, Stamp};
+use crate::disk::write_queue::{PendingWrite, WriteFn, WriteOutcome, WriteQueue};
+use crate::purge::disk_validity::{DiskUsability, DiskValidity};
+use crate::purge::epochs::{EpochLimits, Epochs, PurgeState, Stamp};
 use crate::purge::journal::{self, PurgeJournal};
 use crate::store::CacheObject;
-use crate::store::lower_tier::LowerTier as _;
 use crate::store::key::CacheKey;
+use crate::store::lower_tier::LowerTier as _;
 
 /// Bytes of a large body that are verified before use. That covers most bodies completely.
 const MAX_PRECHECK: u64 = 8 << 20;
@@ -161,8 +161,10 @@ fn open_within(
     };
     // Unbuffered, so that a result that comes too late is returned to the thread.
     let (sender, receiver) = sync_channel(0);
-    let (alive, has_control) = (Arc::new(()), config.control.is_some());
-    let (opening, thread_clock) = (Arc::downgrade(&alive), Arc::clone(clock));
+    let alive = Arc::new(());
+    let has_control = config.control.is_some();
+    let opening = Arc::downgrade(&alive);
+    let thread_clock = Arc::clone(clock);
     let work = move || {
         let opened = open_blocking(dir, has_control, limits, &thread_clock);
         if let Err(SendError(late)) = sender.send(opened) {
@@ -186,7 +188,12 @@ fn open_within(
 }
 
 /// Blocks without a timeout.
-fn open_blocking(dir: DirManager, has_control: bool, limits: EpochLimits, clock: &SharedClock) -> OpenedDisk {
+fn open_blocking(
+    dir: DirManager,
+    has_control: bool,
+    limits: EpochLimits,
+    clock: &SharedClock,
+) -> OpenedDisk {
     let acquired = dir.try_acquire();
     let start = journal::Timestamp { now: clock.now(), since_boot: since_boot() };
     let sync_timeout = has_control.then(|| dir.config.effective_purge_sync_timeout().get());
@@ -200,7 +207,8 @@ fn open_blocking(dir: DirManager, has_control: bool, limits: EpochLimits, clock:
         }
         None => PurgeJournal::for_handover(dir.handover().as_deref(), limits, sync_timeout, &start),
     };
-    let (purges_known, epochs) = (journal.has_history(), &journal.epochs);
+    let purges_known = journal.has_history();
+    let epochs = &journal.epochs;
     let disk = Disk::new(dir, acquired.as_ref(), purges_known, clock, epochs, Weak::new());
     OpenedDisk { journal, disk }
 }
@@ -278,7 +286,8 @@ impl Disk {
             return warn!(%error, "{UNUSABLE}");
         }
         let wall = self.clock.now().wall;
-        let clock_went_back = !dir.is_same_boot() && acquired.modified_at.is_some_and(|last| wall < last);
+        let clock_went_back =
+            !dir.is_same_boot() && acquired.modified_at.is_some_and(|last| wall < last);
         if clock_went_back {
             warn!(
                 "the system clock went back while the machine was off: responses on disk are \
@@ -286,7 +295,8 @@ impl Disk {
             );
         }
         self.clock_went_back.store(clock_went_back, Ordering::Relaxed);
-        let (path, starts) = (self.dir.config.folder.display(), dir.starts());
+        let path = self.dir.config.folder.display();
+        let starts = dir.starts();
         info!(folder = %path, starts, kept = keep_content, "using the disk");
         let mut missed = self.missed();
         let is_complete = remove_missed(missed.take());
@@ -350,7 +360,8 @@ impl Disk {
         let content = self.content.load_full()?;
         let key = Bytes::copy_from_slice(key.as_bytes());
         let encoded = record::encode(&pending.variants, &self.timestamp());
-        let (stamp, keep_old) = (pending.stamp.epoch(), pending.keep_old);
+        let stamp = pending.stamp.epoch();
+        let keep_old = pending.keep_old;
         Some(Box::new(move || {
             let Some((meta, bodies)) = encoded else {
                 content.remove(&key); // the record on disk is older
@@ -359,7 +370,8 @@ impl Disk {
             let mut record = Record { key, stamp, meta, bodies };
             record.align();
             let fits = content.fits(&record);
-            let is_accepted = if keep_old { content.rewrite(record) } else { content.write(record) };
+            let is_accepted =
+                if keep_old { content.rewrite(record) } else { content.write(record) };
             match is_accepted {
                 true => WriteOutcome::Accepted,
                 false if fits => WriteOutcome::Rejected,
@@ -381,7 +393,8 @@ impl Disk {
 
     /// Completes a read and wakes all requests that wait for it. Call it once.
     pub fn finish_read(&self, key: &CacheKey, read: &PendingRead, found: Option<Vec<CacheObject>>) {
-        let count = if found.is_some() { &self.counters.reads } else { &self.counters.failed_reads };
+        let count =
+            if found.is_some() { &self.counters.reads } else { &self.counters.failed_reads };
         count.fetch_add(1, Ordering::Relaxed);
         self.pending_reads.finish(key, read, found);
     }
@@ -407,7 +420,9 @@ impl Disk {
             guard
         };
         let entry = receiver.await.ok().flatten()?;
-        if self.epochs.is_before_restart(entry.stamp) && !wait_until_usable(validity, self.clock.mono()).await {
+        if self.epochs.is_before_restart(entry.stamp)
+            && !wait_until_usable(validity, self.clock.mono()).await
+        {
             return None;
         }
         if !verify_bodies(&entry.bodies).await {
@@ -423,11 +438,13 @@ impl Disk {
         reading: LanguagePolicy,
         validity: &DiskValidity,
     ) -> Option<LoadedVariants> {
-        let (content, now) = (self.content.load(), self.clock.mono());
+        let content = self.content.load();
+        let now = self.clock.mono();
         let content = content.as_ref()?;
         let guard = self.hold_purges(content, key)?;
         let entry = content.try_read_cached(key.as_str().as_bytes())?;
-        let may_use = || matches!(validity.usability(now), DiskUsability::Usable | DiskUsability::Lagging);
+        let may_use =
+            || matches!(validity.usability(now), DiskUsability::Usable | DiskUsability::Lagging);
         if self.epochs.is_before_restart(entry.stamp) && !may_use() {
             return None;
         }
@@ -454,7 +471,8 @@ impl Disk {
         reading: LanguagePolicy,
     ) -> Option<LoadedVariants> {
         let StoredRecord { stamp, meta, bodies, segment, .. } = entry;
-        let (epochs, timestamp) = (&self.epochs, self.timestamp());
+        let epochs = &self.epochs;
+        let timestamp = self.timestamp();
         let stamp = epochs.map_disk_stamp(stamp);
         let decoder = record::RecordDecoder { key, epochs, stamp, reading, timestamp };
         let mut variants = record::decode(&meta, bodies, &decoder).await.unwrap_or_default();
@@ -507,7 +525,9 @@ impl Disk {
 async fn wait_until_usable(validity: &DiskValidity, now: Instant) -> bool {
     let usability = match validity.usability(now) {
         DiskUsability::WaitUntil(until) => validity.wait_for_sync(until).await,
-        usability @ (DiskUsability::Usable | DiskUsability::Lagging | DiskUsability::Unusable) => usability,
+        usability @ (DiskUsability::Usable | DiskUsability::Lagging | DiskUsability::Unusable) => {
+            usability
+        }
     };
     matches!(usability, DiskUsability::Usable | DiskUsability::Lagging)
 }

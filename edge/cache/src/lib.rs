@@ -5,6 +5,6 @@
 //! - [`store`] the memory cache: keys, eviction, encodings, the memory budget
 //! - [`purge`] which cached responses are invalid
 
-pub mod store;
-pub mod purge;
 pub mod disk;
+pub mod purge;
+pub mod store;

@@ -8,6 +8,7 @@
 //! - [`journal`] persists purges for the next start, as [`journal_records`]
 //! - [`disk_validity`] whether responses from before a restart may be used
 
+pub mod client_targets;
 pub mod control_lag;
 pub mod cursors;
 pub mod disk_validity;
@@ -17,7 +18,6 @@ mod epochs_laws;
 pub mod journal;
 mod journal_records;
 mod prefix_lengths;
-pub mod client_targets;
 pub mod selector;
 mod selector_hashes;
 pub mod selector_table;

@@ -13,9 +13,9 @@
 //! - A full store evicts or does not admit; it never fails a request. Pinned responses then move to
 //!   [`crate::store::pins`].
 
-pub(crate) mod lower_tier;
 pub mod body;
 pub mod body_copy;
+mod cache_object;
 pub mod commit;
 pub mod compressor;
 pub mod deltas;
@@ -24,18 +24,18 @@ pub mod encoder;
 pub mod encodings;
 mod eviction_queue;
 mod eviction_score;
-mod header_template;
 pub mod header_lines;
+mod header_template;
 pub mod hit_estimate;
 mod interner;
 pub mod key;
 pub mod key_history;
+pub(crate) mod lower_tier;
 pub mod memory;
 pub mod not_stored;
 mod pins;
 #[cfg(test)]
 mod seen_as_laws;
-mod cache_object;
 mod table;
 #[cfg(test)]
 mod table_traces;
@@ -57,15 +57,15 @@ use meridian_edge_semantics::reusable;
 use meridian_edge_semantics::time::Now;
 
 use crate::purge::epochs::{Epochs, PurgeState};
-use crate::store::lower_tier::{LowerTier, CopyState};
 use crate::store::body::StoredBody;
+pub use crate::store::cache_object::{CacheObject, MAX_LAST_RESORT_SIZE};
 use crate::store::encodings::EncodedBodies;
 use crate::store::eviction_queue::EvictionClass;
 use crate::store::key::CacheKey;
 use crate::store::key_history::KeyHistory;
+use crate::store::lower_tier::{CopyState, LowerTier};
 use crate::store::pins::Pins;
-pub use crate::store::cache_object::{MAX_LAST_RESORT_SIZE, CacheObject};
-use crate::store::table::{TableUpdate, TableEvent, Table, TableValue};
+use crate::store::table::{Table, TableEvent, TableUpdate, TableValue};
 use crate::store::ticket::Tickets;
 
 /// All variants of one URL. Cheap to clone.
@@ -155,8 +155,11 @@ impl Store {
     /// Pinned responses may take `pinned` bytes in addition.
     pub fn new(config: &CacheConfig, pinned: u64, epochs: Arc<Epochs>) -> Self {
         let slots = Table::new(config.capacity.get()).limit_last_resort(config.last_resort.get());
-        let (pins, max_variants) = (Pins::new(pinned), usize::from(config.max_variants.get()));
-        let (lower_tier, min_uses, replaced) = (None, u8::MAX, AtomicU64::new(0));
+        let pins = Pins::new(pinned);
+        let max_variants = usize::from(config.max_variants.get());
+        let lower_tier = None;
+        let min_uses = u8::MAX;
+        let replaced = AtomicU64::new(0);
         let history = KeyHistory::new(0);
         let tickets = Arc::default();
         Self { slots, pins, max_variants, epochs, tickets, lower_tier, min_uses, replaced, history }
@@ -168,7 +171,10 @@ impl Store {
     }
 
     /// Adds the lower tier, if there is one.
-    pub fn with_lower_tier<B: LowerTier<CacheObject> + 'static>(self, lower_tier: Option<&Arc<B>>) -> Self {
+    pub fn with_lower_tier<B: LowerTier<CacheObject> + 'static>(
+        self,
+        lower_tier: Option<&Arc<B>>,
+    ) -> Self {
         let Some(lower_tier) = lower_tier else { return self };
         let lower_tier: Arc<dyn LowerTier<CacheObject>> = Arc::<B>::clone(lower_tier);
         Self { min_uses: lower_tier.min_uses(), lower_tier: Some(lower_tier), ..self }
@@ -208,7 +214,8 @@ impl Store {
     }
 
     fn slot(&self, key: &str) -> Option<VariantSet> {
-        let on_popular = |slot: &VariantSet| self.notify_lower_tier(TableEvent::Popular, slot, self.min_uses);
+        let on_popular =
+            |slot: &VariantSet| self.notify_lower_tier(TableEvent::Popular, slot, self.min_uses);
         let existing = self.slots.get_and_notify(key, self.min_uses, on_popular);
         existing.or_else(|| self.pins.get(key))
     }
@@ -219,7 +226,11 @@ impl Store {
     }
 
     /// Changes the entry of `key` atomically, in the table or among the pins.
-    fn modify(&self, key: &str, change: impl FnOnce(Option<&VariantSet>) -> TableUpdate<VariantSet>) {
+    fn modify(
+        &self,
+        key: &str,
+        change: impl FnOnce(Option<&VariantSet>) -> TableUpdate<VariantSet>,
+    ) {
         let change = |existing: Option<&VariantSet>| {
             if existing.is_some() {
                 return change(existing);
@@ -247,7 +258,9 @@ impl Store {
             for stored in slot.variants() {
                 self.epochs.update_mark(stored.mark(), || key.resource());
             }
-            self.modify(key.as_str(), |existing| existing.map_or(TableUpdate::Put(slot), |_newer| TableUpdate::Keep));
+            self.modify(key.as_str(), |existing| {
+                existing.map_or(TableUpdate::Put(slot), |_newer| TableUpdate::Keep)
+            });
         }
     }
 
@@ -303,7 +316,11 @@ impl Store {
             let update_mark = |stored: &CacheObject| {
                 self.epochs.update_mark(stored.mark(), || key::resource(stored.key()))
             };
-            let purged = slot.variants().iter().map(update_mark).filter(|state| *state == PurgeState::Purged);
+            let purged = slot
+                .variants()
+                .iter()
+                .map(update_mark)
+                .filter(|state| *state == PurgeState::Purged);
             let purged = purged.count();
             if purged > 0 {
                 dropped += purged;
@@ -323,7 +340,8 @@ impl Store {
             match variants.len() {
                 0 => TableUpdate::Remove,
                 remaining if remaining == before => TableUpdate::Keep,
-                _ => VariantSet::from_variants(variants).map_or(TableUpdate::Remove, TableUpdate::Put),
+                _ => VariantSet::from_variants(variants)
+                    .map_or(TableUpdate::Remove, TableUpdate::Put),
             }
         });
     }
@@ -337,7 +355,9 @@ impl Store {
     /// Makes all responses older, for `meridian site test`.
     pub fn add_age(&self, age: Duration) {
         for stored in self.list() {
-            self.update(&CacheKey::from(stored.key()), |variant| VariantUpdate::Replace(variant.with_added_age(age)));
+            self.update(&CacheKey::from(stored.key()), |variant| {
+                VariantUpdate::Replace(variant.with_added_age(age))
+            });
         }
     }
 
@@ -393,7 +413,9 @@ impl Store {
     /// Updates the weight of the response with these bodies after an encoding was added.
     pub(crate) fn update_weight(&self, bodies: &Arc<EncodedBodies<StoredBody>>) {
         self.modify(bodies.key.as_str(), |existing| match existing {
-            Some(existing) if existing.variants().iter().any(|stored| stored.has_bodies(bodies)) => {
+            Some(existing)
+                if existing.variants().iter().any(|stored| stored.has_bodies(bodies)) =>
+            {
                 TableUpdate::Put(existing.clone())
             }
             Some(_) | None => TableUpdate::Keep,

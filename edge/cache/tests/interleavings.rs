@@ -63,8 +63,8 @@ use std::sync::Arc;
 use loom::sync::atomic::{AtomicBool, Ordering};
 use loom::thread;
 
-use crate::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState, Tags};
-use crate::selector::{Resource, Selector, PurgeStrength};
+use crate::epochs::{EpochLimits, Epochs, PurgeMark, PurgeState, Tags};
+use crate::selector::{PurgeStrength, Resource, Selector};
 
 const RESOURCE: Resource<'static> = Resource { site: "s", host: "", target: "/a" };
 const PREFIX: Selector<'static> = Selector::Prefix { site: Some("s"), path: "/" };

@@ -16,7 +16,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meridian_edge_disk::{DiskStore, CacheDir, Options, Record};
+use meridian_edge_disk::{CacheDir, DiskStore, Options, Record};
 use rustix::fs::{Advice, fadvise};
 use rustix::time::{ClockId, clock_gettime};
 

@@ -10,10 +10,10 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
 use crate::file_system::FileSystem;
-use crate::format::{HEADER_LEN, Checksums};
+use crate::format::{Checksums, HEADER_LEN};
 use crate::list::{self, Entry};
 use crate::queue::{RecordSource, WrittenRecord};
-use crate::record::{RecordHeader, PAGE, UNIT};
+use crate::record::{PAGE, RecordHeader, UNIT};
 use crate::segment::{Segment, segment_paths};
 use crate::segment_set::SegmentSet;
 
@@ -41,20 +41,24 @@ pub(crate) struct ActiveSegment {
 impl ActiveSegment {
     /// Creates a new segment.
     pub(crate) fn create(segments: &SegmentSet) -> io::Result<Self> {
-        let (dir, number) = (&segments.dir, segments.next_number());
+        let dir = &segments.dir;
+        let number = segments.next_number();
         let files = Arc::clone(dir.files());
         let create = || {
             let [segment, list] = segment_paths(dir, number).map(|path| files.create(&path));
-            let (segment, list) = (segment?, list?);
+            let segment = segment?;
+            let list = list?;
             let [first, second] = Segment::file_headers(dir, number);
             files.write_at(&segment, &first, 0)?;
             files.write_at(&list, &second, 0)?;
             files.sync_dir(dir.path())?;
             Ok((segment, list))
         };
-        let (segment, list) = create().inspect_err(|_: &io::Error| segments.mark_for_removal(number))?;
+        let (segment, list) =
+            create().inspect_err(|_: &io::Error| segments.mark_for_removal(number))?;
         let headers_len = 2 * HEADER_LEN as u64;
-        let segment = Segment::new(dir, number, segment, headers_len, Arc::clone(segments.total_bytes()));
+        let segment =
+            Segment::new(dir, number, segment, headers_len, Arc::clone(segments.total_bytes()));
         let segment = Arc::new(segment);
         segments.insert(Arc::clone(&segment), u64::MAX);
         Ok(Self {

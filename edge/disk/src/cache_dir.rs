@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::file_system::{FileSystem, OsFileSystem, create_dir, read_file, replace_file};
-use crate::format::{HEADER_LEN, FileHeader, FileKind, Checksums, HeaderError, take_array};
+use crate::format::{Checksums, FileHeader, FileKind, HEADER_LEN, HeaderError, take_array};
 
 const IDENTITY: &str = "identity";
 const KIND: FileKind = *b"iden";
@@ -147,7 +147,8 @@ impl CacheDir {
         identity.write(&*files, &path).map_err(io_error("write the identity of", &path))?;
         identity.closed_cleanly = closed_cleanly;
         let checksums = Checksums::new(identity.seed);
-        let lock_state = Mutex::new(LockState { lock: Some(lock), writers: 0, has_unsynced: false });
+        let lock_state =
+            Mutex::new(LockState { lock: Some(lock), writers: 0, has_unsynced: false });
         let inner = Inner { path, files, identity, checksums, is_same_boot, aside, lock_state };
         Ok(Self(Arc::new(inner)))
     }
@@ -165,9 +166,11 @@ impl CacheDir {
             IdentityLookup::Valid(identity) if identity.owner == owner => identity,
             _ => return Ok(None),
         };
-        let (checksums, is_same_boot) = (Checksums::new(identity.seed), identity.boot_id == boot_id);
+        let checksums = Checksums::new(identity.seed);
+        let is_same_boot = identity.boot_id == boot_id;
         let lock_state = Mutex::new(LockState { lock: None, writers: 0, has_unsynced: true });
-        let inner = Inner { path, files, identity, checksums, is_same_boot, aside: None, lock_state };
+        let inner =
+            Inner { path, files, identity, checksums, is_same_boot, aside: None, lock_state };
         Ok(Some(Self(Arc::new(inner))))
     }
 
@@ -221,7 +224,12 @@ impl CacheDir {
 
     /// Whether a file was created since the last reboot, so that none of its data is lost. `None`
     /// if its header does not match this directory, kind and number.
-    pub(crate) fn is_from_this_boot(&self, bytes: &[u8], kind: FileKind, number: u64) -> Option<bool> {
+    pub(crate) fn is_from_this_boot(
+        &self,
+        bytes: &[u8],
+        kind: FileKind,
+        number: u64,
+    ) -> Option<bool> {
         let header = FileHeader::decode(bytes).ok()?;
         let is_match = (header.kind, header.dir_id, header.number) == (kind, self.id(), number);
         is_match.then_some(header.boot_id == self.0.identity.boot_id)
@@ -324,7 +332,11 @@ impl DirIdentity {
         let Some(bytes) = bytes else {
             let is_empty = list_cache_files(dir)?.is_empty();
             let why = "its identity file is missing".to_owned();
-            return Ok(if is_empty { IdentityLookup::Empty } else { IdentityLookup::Unusable(why) });
+            return Ok(if is_empty {
+                IdentityLookup::Empty
+            } else {
+                IdentityLookup::Unusable(why)
+            });
         };
         Ok(match FileHeader::decode(&bytes) {
             Err(HeaderError::Newer(version)) => {
@@ -360,7 +372,8 @@ impl DirIdentity {
         let starts = u64::from_le_bytes(take_array(&mut fields)?);
         let [closed] = take_array(&mut fields)?;
         let owner = String::from_utf8(fields.to_vec()).ok()?;
-        let (id, boot_id) = (header.dir_id, header.boot_id);
+        let id = header.dir_id;
+        let boot_id = header.boot_id;
         Some(Self { id, seed, starts, boot_id, closed_cleanly: closed == 1, owner })
     }
 

@@ -107,7 +107,11 @@ pub(crate) fn read_full(
 }
 
 /// Reads a file; `None` if it does not exist. Fails if it is longer than `max_len`.
-pub(crate) fn read_file(files: &dyn FileSystem, path: &Path, max_len: u64) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_file(
+    files: &dyn FileSystem,
+    path: &Path,
+    max_len: u64,
+) -> io::Result<Option<Vec<u8>>> {
     let file = match files.open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,

@@ -72,7 +72,11 @@ impl Location {
     }
 
     const fn with_use(self) -> Self {
-        if self.0 & Self::USES_MASK == Self::USES_MASK { self } else { Self(self.0 + Self::ONE_USE) }
+        if self.0 & Self::USES_MASK == Self::USES_MASK {
+            self
+        } else {
+            Self(self.0 + Self::ONE_USE)
+        }
     }
 
     const fn is_same(self, other: Self) -> bool {
@@ -267,7 +271,8 @@ impl Shard {
     }
 
     fn retain(&mut self, keep: &mut impl FnMut(u64, Location) -> bool) {
-        let (mut next, mut count) = (0, 0);
+        let mut next = 0;
+        let mut count = 0;
         for at in 0..self.slots.len() {
             let slot = std::mem::replace(&mut self.slots[at], FREE);
             if slot[1] != 0 && keep(slot[0], Location(slot[1])) {

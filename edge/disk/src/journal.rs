@@ -31,9 +31,9 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{info, warn};
 
-use crate::file_system::{read_file, unlink};
 use crate::cache_dir::CacheDir;
-use crate::format::{HEADER_LEN, FileKind, Checksums, take_array};
+use crate::file_system::{read_file, unlink};
+use crate::format::{Checksums, FileKind, HEADER_LEN, take_array};
 
 const KIND: FileKind = *b"jour";
 /// Bytes in front of each record's payload.
@@ -148,7 +148,11 @@ impl fmt::Debug for Journal {
 }
 
 /// Decodes a journal file. The error is the offset of the corruption.
-fn decode_contents(bytes: &[u8], checksums: Checksums, is_same_boot: bool) -> Result<JournalContents, u64> {
+fn decode_contents(
+    bytes: &[u8],
+    checksums: Checksums,
+    is_same_boot: bool,
+) -> Result<JournalContents, u64> {
     let (records, end) = decode_frames(bytes, checksums);
     let mut records = records.into_iter();
     let count = records.next().and_then(|first| first.try_into().ok()).map(u32::from_le_bytes);
@@ -172,11 +176,12 @@ impl Journal {
     pub fn read(dir: &CacheDir) -> Result<JournalContents, JournalError> {
         let Some(number) = list_numbers(dir)?.pop() else { return Ok(JournalContents::default()) };
         let path = journal_path(dir, number);
-        let bytes =
-            read_file(&**dir.files(), &path, MAX_SIZE).map_err(io_error("read", &path))?;
+        let bytes = read_file(&**dir.files(), &path, MAX_SIZE).map_err(io_error("read", &path))?;
         let bytes = bytes.unwrap_or_default();
         let is_same_boot = dir.is_from_this_boot(&bytes, KIND, number);
-        let found = is_same_boot.ok_or(0).and_then(|recent| decode_contents(&bytes, dir.checksums(), recent));
+        let found = is_same_boot
+            .ok_or(0)
+            .and_then(|recent| decode_contents(&bytes, dir.checksums(), recent));
         found.map_err(|at| JournalError::Damaged { path, at })
     }
 
@@ -200,17 +205,18 @@ impl Journal {
     ///
     /// # Errors
     /// If the thread cannot be started. The old journal then remains.
-    pub fn start(dir: &CacheDir, last: u64, source: impl JournalSource) -> Result<Self, JournalError> {
-        let (path, number) = (dir.path(), last);
+    pub fn start(
+        dir: &CacheDir,
+        last: u64,
+        source: impl JournalSource,
+    ) -> Result<Self, JournalError> {
+        let path = dir.path();
+        let number = last;
         let shared = Arc::new(Shared::default());
-        let mut writer = Writer {
-            dir: dir.clone(),
-            shared: Arc::clone(&shared),
-            source,
-            number,
-            active: None,
-        };
-        let ((starting, started), (alive, ended)) = (channel(), channel());
+        let mut writer =
+            Writer { dir: dir.clone(), shared: Arc::clone(&shared), source, number, active: None };
+        let (starting, started) = channel();
+        let (alive, ended) = channel();
         let work = move || {
             writer.rotate_or_fail();
             drop(starting);
@@ -321,7 +327,9 @@ impl<S: JournalSource> Writer<S> {
                 Err(error) => self.fail(&error),
             }
             let is_writable = self.active.is_some();
-            callbacks.into_iter().for_each(|callback| callback(is_writable.then_some(()).ok_or(JournalError::Off)));
+            callbacks
+                .into_iter()
+                .for_each(|callback| callback(is_writable.then_some(()).ok_or(JournalError::Off)));
             if is_closing {
                 return self.dir.end_writing(is_writable);
             }
@@ -341,7 +349,8 @@ impl<S: JournalSource> Writer<S> {
         } else {
             changed.wait_while_for(&mut queue, |queue| !queue.is_urgent(), RETRY_INTERVAL);
         }
-        let (is_closing, is_off) = (queue.is_closing, queue.is_off);
+        let is_closing = queue.is_closing;
+        let is_off = queue.is_off;
         let rest = Queue { is_closing, is_off, ..Queue::default() };
         (std::mem::replace(&mut queue, rest), is_closing)
     }
@@ -439,8 +448,13 @@ fn list_numbers(dir: &CacheDir) -> Result<Vec<u64>, JournalError> {
 
 /// Writes the file `number` with a snapshot of `source`, under a temporary name until it is
 /// complete. `None` if the process is shutting down.
-fn create_file(dir: &CacheDir, number: u64, source: &impl JournalSource) -> io::Result<Option<ActiveFile>> {
-    let (files, path) = (dir.files(), journal_path(dir, number));
+fn create_file(
+    dir: &CacheDir,
+    number: u64,
+    source: &impl JournalSource,
+) -> io::Result<Option<ActiveFile>> {
+    let files = dir.files();
+    let path = journal_path(dir, number);
     let temp = path.with_extension("journal.new");
     unlink(&**files, &temp)?;
     let file = files.create(&temp)?;
@@ -491,8 +505,11 @@ fn encode_frame(record: &[u8], start: u64, out: &mut Vec<u8>, checksums: Checksu
 
 /// The records of a file up to the first corrupt one, and the offset at which they end.
 fn decode_frames(bytes: &[u8], checksums: Checksums) -> (Vec<Vec<u8>>, usize) {
-    let (mut records, mut at) = (Vec::new(), HEADER_LEN);
-    while let Some(record) = bytes.get(at..).and_then(|rest| decode_frame(rest, at as u64, checksums)) {
+    let mut records = Vec::new();
+    let mut at = HEADER_LEN;
+    while let Some(record) =
+        bytes.get(at..).and_then(|rest| decode_frame(rest, at as u64, checksums))
+    {
         records.push(record.to_vec());
         at += FRAME_HEADER_LEN + record.len();
     }
@@ -514,7 +531,8 @@ fn decode_frame(bytes: &[u8], at: u64, checksums: Checksums) -> Option<&[u8]> {
 fn is_torn_write(bytes: &[u8], at: usize) -> bool {
     let rest = bytes.get(at..).unwrap_or_default();
     let mut len = rest.get(FRAME_HEADER_LEN - 4..).unwrap_or_default();
-    take_array(&mut len).is_none_or(|len| u32::from_le_bytes(len) as usize > rest.len() - FRAME_HEADER_LEN)
+    take_array(&mut len)
+        .is_none_or(|len| u32::from_le_bytes(len) as usize > rest.len() - FRAME_HEADER_LEN)
 }
 
 #[cfg(test)]

@@ -19,32 +19,32 @@
 //!
 //! This crate has no clocks or async code, and does not decide which purges apply to a response.
 
-mod store;
-mod file_system;
+mod active_segment;
 mod cache_dir;
+mod file_system;
 mod format;
 mod index;
 mod journal;
-mod stored_record;
 mod list;
 mod loading;
-mod active_segment;
 mod platform;
 mod queue;
 mod readers;
 mod record;
 mod segment;
 mod segment_set;
+mod standby;
+mod store;
+mod stored_record;
 #[cfg(test)]
 mod tests;
-mod standby;
 mod writer;
 
-pub use crate::store::{DiskStore, DiskState, DiskStats};
-pub use crate::file_system::{FileSystem, OsFileSystem};
 pub use crate::cache_dir::{CacheDir, OpenError, Options};
-pub use crate::journal::{Journal, JournalError, JournalContents, JournalSource};
-pub use crate::stored_record::{FileRange, StoredRecord, RecordBody};
+pub use crate::file_system::{FileSystem, OsFileSystem};
+pub use crate::journal::{Journal, JournalContents, JournalError, JournalSource};
 pub use crate::record::Record;
 pub use crate::segment_set::RangeHolder;
 pub use crate::standby::StandbyDir;
+pub use crate::store::{DiskState, DiskStats, DiskStore};
+pub use crate::stored_record::{FileRange, RecordBody, StoredRecord};

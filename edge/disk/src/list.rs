@@ -13,7 +13,7 @@
 //! An entry with length 0 is a tombstone: it invalidates the key's earlier records, in this segment
 //! and in older ones.
 
-use crate::format::{HEADER_LEN, FileKind, Checksums, take_array};
+use crate::format::{Checksums, FileKind, HEADER_LEN, take_array};
 
 pub(crate) const KIND: FileKind = *b"list";
 /// Max size of a list file: far more than any segment needs.
@@ -148,12 +148,15 @@ mod tests {
         let entry = |n| Entry { hash: n, stamp: n, offset: 1, units: 1 };
         let mut bytes = vec![0; HEADER_LEN];
         for (n, is_synced) in [(1, false), (2, true), (3, false)] {
-            let batch = encode(&[entry(n), Entry::tombstone(n)], is_synced, bytes.len() as u64, sums);
+            let batch =
+                encode(&[entry(n), Entry::tombstone(n)], is_synced, bytes.len() as u64, sums);
             bytes.extend(batch);
         }
         let listed = decode(&bytes, sums);
         assert_eq!((listed.entries.len(), listed.synced, listed.valid_len), (6, 2, bytes.len()));
-        assert!(listed.entries[0] == entry(1) && listed.entries[5].is_tombstone() && !listed.has_gap);
+        assert!(
+            listed.entries[0] == entry(1) && listed.entries[5].is_tombstone() && !listed.has_gap
+        );
         let batch = BATCH_HEADER_LEN + 2 * ENTRY_LEN;
         for at in HEADER_LEN..bytes.len() {
             let (before, is_last) = ((at - HEADER_LEN) / batch, at >= HEADER_LEN + 2 * batch);

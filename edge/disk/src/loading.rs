@@ -40,7 +40,8 @@ pub(crate) fn load_index(segments: &SegmentSet, queue: &WriteQueue) {
 }
 
 fn load_segment(segments: &SegmentSet, segment: &Segment) -> io::Result<()> {
-    let (dir, number) = (&segments.dir, segment.number);
+    let dir = &segments.dir;
+    let number = segment.number;
     let files = dir.files();
     segment.check_header(dir)?;
     let [_, path] = segment_paths(dir, number);
@@ -69,7 +70,8 @@ fn load_segment(segments: &SegmentSet, segment: &Segment) -> io::Result<()> {
         }
     }
     let end = segment.file.metadata()?.len();
-    let (mut min_stamp, mut lost) = (u64::MAX, Vec::new());
+    let mut min_stamp = u64::MAX;
+    let mut lost = Vec::new();
     for (n, entry) in decoded.entries.iter().enumerate().rev() {
         let is_durable = is_same_boot || n < decoded.synced;
         if entry.is_tombstone() {

@@ -140,8 +140,7 @@ impl WriteQueue {
         let ticket = state.last_ticket;
         let replaces = state.forget_key(hash, index);
         state.pending.insert(hash, Pending { ticket, replaces });
-        state.min_stamp =
-            Some(state.min_stamp.map_or(record.stamp, |min| min.min(record.stamp)));
+        state.min_stamp = Some(state.min_stamp.map_or(record.stamp, |min| min.min(record.stamp)));
         state.records.push_back(QueuedRecord { hash, ticket, record, cost });
         drop(state);
         self.wake.notify_one();
@@ -206,7 +205,12 @@ impl WriteQueue {
     }
 
     /// Puts the records of a segment into the index, and returns those that belong in its list.
-    pub(crate) fn commit(&self, segment: u32, written: &[WrittenRecord], index: &Index) -> Vec<Entry> {
+    pub(crate) fn commit(
+        &self,
+        segment: u32,
+        written: &[WrittenRecord],
+        index: &Index,
+    ) -> Vec<Entry> {
         let mut state = self.lock();
         let mut entries = Vec::with_capacity(written.len());
         for &WrittenRecord { entry, source } in written {

@@ -60,7 +60,8 @@ impl Record {
         let bodies = self.bodies.iter().map(|body| len(body)).sum::<u64>();
         let chunks = bodies / CHUNK_SIZE as u64 + self.bodies.len() as u64;
         let checksums = 8 * (chunks + self.bodies.len() as u64);
-        let header = FIXED_HEADER_LEN as u64 + checksums + self.key.len() as u64 + self.meta.len() as u64;
+        let header =
+            FIXED_HEADER_LEN as u64 + checksums + self.key.len() as u64 + self.meta.len() as u64;
         (header <= MAX_HEADER_LEN).then_some(header + bodies + OVERHEAD)
     }
 }
@@ -106,7 +107,10 @@ impl RecordHeader {
 
     /// The encoded length of the header.
     pub(crate) fn len(&self) -> usize {
-        FIXED_HEADER_LEN + 8 * (self.lengths.len() + self.checksums.len()) + self.key.len() + self.meta.len()
+        FIXED_HEADER_LEN
+            + 8 * (self.lengths.len() + self.checksums.len())
+            + self.key.len()
+            + self.meta.len()
     }
 
     /// The offset at which the record starts if the segment is `after` bytes long.
@@ -132,7 +136,12 @@ impl RecordHeader {
     }
 
     /// Encodes the header for its location, or returns `None` if it is too long.
-    pub(crate) fn encode(&self, checksums: Checksums, segment: u32, offset: u32) -> Option<Vec<u8>> {
+    pub(crate) fn encode(
+        &self,
+        checksums: Checksums,
+        segment: u32,
+        offset: u32,
+    ) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(self.len());
         out.extend_from_slice(&[0; 8]);
         out.extend_from_slice(&segment.to_le_bytes());
@@ -154,11 +163,17 @@ impl RecordHeader {
     /// The length that an encoded header declares, before its checksum is verified.
     pub(crate) fn declared_len(bytes: &[u8]) -> Option<usize> {
         let len = u32::from_le_bytes(*bytes.get(36..)?.first_chunk()?);
-        (len as usize >= FIXED_HEADER_LEN && u64::from(len) <= MAX_HEADER_LEN).then_some(len as usize)
+        (len as usize >= FIXED_HEADER_LEN && u64::from(len) <= MAX_HEADER_LEN)
+            .then_some(len as usize)
     }
 
     /// Decodes a header. `None` if it is corrupt or was written for another location.
-    pub(crate) fn decode(bytes: &Bytes, checksums: Checksums, segment: u32, offset: u32) -> Option<Self> {
+    pub(crate) fn decode(
+        bytes: &Bytes,
+        checksums: Checksums,
+        segment: u32,
+        offset: u32,
+    ) -> Option<Self> {
         let header = bytes.get(..Self::declared_len(bytes)?)?;
         let mut fields = header;
         let sum = u64::from_le_bytes(take_array(&mut fields)?);
@@ -171,7 +186,10 @@ impl RecordHeader {
         }
         let stamp = u64::from_le_bytes(take_array(&mut fields)?);
         let mut count = || take_array(&mut fields).map(|bytes| u32::from_le_bytes(bytes) as usize);
-        let (key, meta, bodies, _) = (count()?, count()?, count()?, count()?);
+        let key = count()?;
+        let meta = count()?;
+        let bodies = count()?;
+        let _ = count()?;
         let mut numbers = |count: u64| -> Option<Vec<u64>> {
             (0..count).map(|_| take_array(&mut fields).map(u64::from_le_bytes)).collect()
         };
@@ -179,7 +197,8 @@ impl RecordHeader {
         let chunks = lengths.iter().map(|len| len.div_ceil(CHUNK_SIZE as u64));
         let checksums = numbers(chunks.fold(0, u64::saturating_add))?;
         let (key, meta) = fields.split_at_checked(key).filter(|(_, rest)| rest.len() == meta)?;
-        let (key, meta) = (bytes.slice_ref(key), bytes.slice_ref(meta));
+        let key = bytes.slice_ref(key);
+        let meta = bytes.slice_ref(meta);
         Some(Self { stamp, key, meta, lengths, checksums })
     }
 
@@ -207,7 +226,8 @@ fn checksum_chunks(body: &[Bytes], checksums: Checksums, out: &mut Vec<u64>) {
     if let [single] = body {
         return out.extend(single.chunks(CHUNK_SIZE).map(|chunk| checksums.compute(chunk)));
     }
-    let (mut hasher, mut filled) = (checksums.hasher(), 0);
+    let mut hasher = checksums.hasher();
+    let mut filled = 0;
     for part in body {
         let mut rest = &part[..];
         while !rest.is_empty() {

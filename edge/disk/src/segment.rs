@@ -18,12 +18,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use crate::file_system::{FileSystem, read_full};
 use crate::cache_dir::CacheDir;
-use crate::format::{HEADER_LEN, FileKind, Checksums};
+use crate::file_system::{FileSystem, read_full};
+use crate::format::{Checksums, FileKind, HEADER_LEN};
 use crate::list;
 use crate::platform::HAS_CACHED_READS;
-use crate::record::{FIXED_HEADER_LEN, RecordHeader, CHUNK_SIZE, Chunk, UNIT};
+use crate::record::{CHUNK_SIZE, Chunk, FIXED_HEADER_LEN, RecordHeader, UNIT};
 
 const KIND: FileKind = *b"segm";
 /// Records up to the first size are read with one call; of larger ones, the second size is read
@@ -98,7 +98,11 @@ impl Segment {
     pub(crate) fn check_header(&self, dir: &CacheDir) -> io::Result<()> {
         let header = self.read(0, HEADER_LEN)?;
         let found = dir.is_from_this_boot(&header, KIND, self.number.into());
-        if found.is_some() { Ok(()) } else { Err(corruption_error("the segment header is damaged")) }
+        if found.is_some() {
+            Ok(())
+        } else {
+            Err(corruption_error("the segment header is damaged"))
+        }
     }
 
     /// Accounts for bytes appended to its files.
@@ -178,7 +182,11 @@ impl Segment {
         }
         let at = u64::from(offset) * UNIT;
         let record_len = usize::try_from(units.saturating_mul(UNIT)).unwrap_or(usize::MAX);
-        let first = if record_len as u64 <= MAX_SINGLE_READ { record_len.max(FIXED_HEADER_LEN) } else { HEADER_READ_LEN };
+        let first = if record_len as u64 <= MAX_SINGLE_READ {
+            record_len.max(FIXED_HEADER_LEN)
+        } else {
+            HEADER_READ_LEN
+        };
         let mut bytes = self.read(at, first)?;
         let corrupt = || corruption_error("the record metadata is damaged");
         let len = RecordHeader::declared_len(&bytes).ok_or_else(corrupt)?;
@@ -191,7 +199,11 @@ impl Segment {
 
     /// Reads a small record with its bodies from the page cache, without waiting for the disk.
     /// `None` if it is not cached, or corrupt.
-    pub(crate) fn try_read_cached(&self, offset: u32, units: u64) -> Option<(RecordHeader, Vec<Bytes>)> {
+    pub(crate) fn try_read_cached(
+        &self,
+        offset: u32,
+        units: u64,
+    ) -> Option<(RecordHeader, Vec<Bytes>)> {
         let len = usize::try_from(units.saturating_mul(UNIT)).ok()?;
         if len > MAX_INLINE_READ || self.is_corrupt(offset) {
             return None;

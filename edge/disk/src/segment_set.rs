@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustix::io::Errno;
 use tracing::warn;
 
-use crate::file_system::{read_file, replace_file, unlink};
 use crate::cache_dir::{CLEARED, CacheDir};
+use crate::file_system::{read_file, replace_file, unlink};
 use crate::index::{Index, Location};
 use crate::list::{self, Entry};
 use crate::segment::{Segment, segment_paths};
@@ -247,7 +247,8 @@ impl SegmentSet {
         drop(by_number);
         let Some(older) = older else { return Ok(()) };
         let entries = self.read_list(number)?;
-        let tombstones: Vec<Entry> = entries.iter().map(|entry| Entry::tombstone(entry.hash)).collect();
+        let tombstones: Vec<Entry> =
+            entries.iter().map(|entry| Entry::tombstone(entry.hash)).collect();
         let [_, path] = segment_paths(&self.dir, older.number);
         let end = fs::metadata(&path)?.len();
         // Batches start at multiples of 8, even after a truncated one.
@@ -261,7 +262,8 @@ impl SegmentSet {
     /// Discards all segments. After an error some may reappear at the next start. Once the marker
     /// file is written, the next start removes any leftovers.
     pub(crate) fn discard_all(&self) -> io::Result<()> {
-        let (files, dir) = (self.dir.files(), self.dir.path());
+        let files = self.dir.files();
+        let dir = self.dir.path();
         let marked = replace_file(&**files, dir, CLEARED, &[]);
         let mut by_number = self.by_number.write();
         let discarded = std::mem::take(&mut *by_number);
@@ -283,7 +285,8 @@ impl SegmentSet {
         if discarded.is_empty() {
             return Ok(());
         }
-        let (files, dir) = (self.dir.files(), self.dir.path());
+        let files = self.dir.files();
+        let dir = self.dir.path();
         let removed = discarded.iter().try_for_each(|&number| {
             let [segment, list] = segment_paths(&self.dir, number);
             unlink(&**files, &list)?;

@@ -14,9 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use crate::file_system::{FileSystem, OsFileSystem, unlink};
 use crate::cache_dir::{CacheDir, OpenError, Options, io_error};
-use crate::journal::{Journal, JournalError, JournalContents};
+use crate::file_system::{FileSystem, OsFileSystem, unlink};
+use crate::journal::{Journal, JournalContents, JournalError};
 
 /// The prefix of the names of marker files.
 const MARKER_PREFIX: &str = "passed-over-";
@@ -51,7 +51,8 @@ impl StandbyDir {
     pub fn create_marker(&self) -> Result<(), OpenError> {
         if self.marker.get().is_none() {
             let path = self.dir.path();
-            let created = write_marker(&**self.dir.files(), path).map_err(io_error("mark", path))?;
+            let created =
+                write_marker(&**self.dir.files(), path).map_err(io_error("mark", path))?;
             drop(self.marker.set(created)); // a second marker is unlocked when its file is dropped
         }
         Ok(())
@@ -80,10 +81,12 @@ impl StandbyDir {
     /// previous holder shut down cleanly, and no other process has opened it since or has a marker
     /// in it.
     pub fn is_clean_handover(&self, dir: &CacheDir) -> bool {
-        let (before, now) = (&self.dir, dir);
+        let before = &self.dir;
+        let now = dir;
         (before.id(), before.seed(), before.starts() + 1) == (now.id(), now.seed(), now.starts())
             && now.closed_cleanly()
-            && list_markers(now.path()).is_ok_and(|markers| markers.iter().all(|marker| self.owns_marker(marker)))
+            && list_markers(now.path())
+                .is_ok_and(|markers| markers.iter().all(|marker| self.owns_marker(marker)))
     }
 
     fn owns_marker(&self, marker: &Path) -> bool {
@@ -134,7 +137,8 @@ impl CacheDir {
         };
         let abandoned: Vec<PathBuf> = markers.into_iter().filter(is_abandoned).collect();
         let files = self.files();
-        if !abandoned.is_empty() && abandoned.iter().all(|marker| unlink(&**files, marker).is_ok()) {
+        if !abandoned.is_empty() && abandoned.iter().all(|marker| unlink(&**files, marker).is_ok())
+        {
             files.sync_dir(self.path()).ok();
         }
     }

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use crate::cache_dir::{CacheDir, OpenError, Options, io_error};
-use crate::stored_record::{StoredRecord, RecordBody, build_record};
 use crate::loading::load_index;
 use crate::queue::WriteQueue;
 use crate::readers::ReaderPool;
-use crate::record::{RecordHeader, Record};
+use crate::record::{Record, RecordHeader};
 use crate::segment_set::{RangeHolder, SegmentSet, increment};
+use crate::stored_record::{RecordBody, StoredRecord, build_record};
 use crate::writer::{Writer, max_record_len};
 
 /// Max queued record reads. With a longer queue, fetching from the origin is faster.
@@ -90,7 +90,8 @@ impl DiskStore {
         if !dir.is_locked() {
             return Err(OpenError::InUse(dir.path().to_owned()));
         }
-        let segments = SegmentSet::open(dir, options.capacity).map_err(io_error("list", dir.path()))?;
+        let segments =
+            SegmentSet::open(dir, options.capacity).map_err(io_error("list", dir.path()))?;
         let (alive, threads) = channel();
         let store = Self {
             segments: Arc::new(segments),
@@ -121,7 +122,8 @@ impl DiskStore {
         };
         // Register the writer first: the last writer to finish unlocks the directory.
         let writer = Writer::new(Arc::clone(&self.segments), Arc::clone(&self.queue), options);
-        let (segments, queue) = (Arc::clone(&self.segments), Arc::clone(&self.queue));
+        let segments = Arc::clone(&self.segments);
+        let queue = Arc::clone(&self.queue);
         let seconds = Arc::clone(&self.readers.clock);
         segments.dir.begin_writing();
         let load_and_tick = move || {
@@ -192,7 +194,8 @@ impl DiskStore {
         if self.segments.index.get(hash).is_none() {
             return callback(None);
         }
-        let (segments, queue) = (Arc::clone(&self.segments), Arc::clone(&self.queue));
+        let segments = Arc::clone(&self.segments);
+        let queue = Arc::clone(&self.queue);
         let readers = Arc::clone(&self.readers);
         let key = key.to_vec();
         let job = move |may_read: bool| {
@@ -348,13 +351,19 @@ impl DiskStore {
 }
 
 /// Reads a record. Runs on a reader thread.
-fn read_record(segments: &SegmentSet, queue: &WriteQueue, readers: &Arc<ReaderPool>, hash: u64) -> Option<StoredRecord> {
+fn read_record(
+    segments: &SegmentSet,
+    queue: &WriteQueue,
+    readers: &Arc<ReaderPool>,
+    hash: u64,
+) -> Option<StoredRecord> {
     let location = segments.index.get_and_touch(hash)?;
     let segment = segments.segment(location)?;
-    let read = segment.read_header(location.offset(), location.units()).and_then(|(header, read)| {
-        increment(&segments.counters.read, read.len() as u64);
-        build_record(&segment, location.offset(), header, &read, readers)
-    });
+    let read =
+        segment.read_header(location.offset(), location.units()).and_then(|(header, read)| {
+            increment(&segments.counters.read, read.len() as u64);
+            build_record(&segment, location.offset(), header, &read, readers)
+        });
     match read {
         Ok(record) => Some(record),
         Err(error) => {

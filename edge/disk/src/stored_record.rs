@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::{Bytes, BytesMut};
 
 use crate::readers::ReaderPool;
-use crate::record::{RecordHeader, CHUNK_SIZE, Chunk, UNIT};
+use crate::record::{CHUNK_SIZE, Chunk, RecordHeader, UNIT};
 use crate::segment::Segment;
 
 /// Max queued body reads: about the number of clients being served.
@@ -60,7 +60,9 @@ pub(crate) fn build_record(
             let chunk = if count == 1 { chunks.next() } else { None };
             let bytes = chunk.map(|chunk| segment.read_chunk(offset, chunk, read)).transpose()?;
             // Copy, because a slice would keep the entire read buffer alive.
-            RecordBody::Memory(bytes.map_or_else(Bytes::new, |bytes| Bytes::copy_from_slice(&bytes)))
+            RecordBody::Memory(
+                bytes.map_or_else(Bytes::new, |bytes| Bytes::copy_from_slice(&bytes)),
+            )
         } else {
             let chunks = chunks.by_ref().take(count);
             let chunks: Vec<_> = chunks.map(|chunk| (chunk, AtomicU32::new(UNVERIFIED))).collect();
@@ -70,7 +72,9 @@ pub(crate) fn build_record(
         });
     }
     drop(chunks);
-    let (stamp, key, meta) = (header.stamp, header.key, header.meta);
+    let stamp = header.stamp;
+    let key = header.key;
+    let meta = header.meta;
     Ok(StoredRecord { key, stamp, meta, bodies, segment: segment.number })
 }
 
@@ -119,9 +123,14 @@ impl FileRange {
 
     /// Reads and verifies up to 4 MiB of the body on a reader thread. Ranges aligned to 64 KiB are
     /// cheapest.
-    pub fn read(&self, range: Range<u64>, callback: impl FnOnce(io::Result<Bytes>) + Send + 'static) {
+    pub fn read(
+        &self,
+        range: Range<u64>,
+        callback: impl FnOnce(io::Result<Bytes>) + Send + 'static,
+    ) {
         let body = Arc::clone(&self.body);
-        let job = move |may_read| callback(if may_read { body.read(range) } else { Err(busy_error()) });
+        let job =
+            move |may_read| callback(if may_read { body.read(range) } else { Err(busy_error()) });
         self.readers.submit(MAX_QUEUED_READS, Box::new(job));
     }
 
@@ -137,12 +146,18 @@ impl FileRange {
 
     /// Verifies a range of the body and loads it into the page cache, so that `sendfile` does not
     /// block. Calls back immediately, on this thread, if the range is already ready.
-    pub fn prefetch(&self, range: Range<u64>, callback: impl FnOnce(io::Result<()>) + Send + 'static) {
+    pub fn prefetch(
+        &self,
+        range: Range<u64>,
+        callback: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) {
         if self.body.is_ready(&range) {
             return callback(Ok(()));
         }
         let body = Arc::clone(&self.body);
-        let job = move |may_read| callback(if may_read { body.verify(&range) } else { Err(busy_error()) });
+        let job = move |may_read| {
+            callback(if may_read { body.verify(&range) } else { Err(busy_error()) })
+        };
         self.readers.submit(MAX_QUEUED_READS, Box::new(job));
     }
 }
@@ -157,7 +172,8 @@ impl Body {
         let is_within = range.start <= range.end && range.end <= self.len;
         let index = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         let first = index(range.start / CHUNK_SIZE as u64);
-        let chunks = self.chunks.get(first..index(range.end.div_ceil(CHUNK_SIZE as u64)).max(first));
+        let chunks =
+            self.chunks.get(first..index(range.end.div_ceil(CHUNK_SIZE as u64)).max(first));
         chunks.filter(|_| is_within).ok_or_else(|| {
             let message = format!("bytes {range:?} of a body with {} bytes", self.len);
             io::Error::new(ErrorKind::InvalidInput, message)
@@ -173,7 +189,8 @@ impl Body {
                 // If the OS cannot report it, assume that a chunk that was just read is in the page
                 // cache.
                 let is_recent = now > 0 && verified == now;
-                verified != UNVERIFIED && self.segment.is_in_page_cache(start + chunk.offset).unwrap_or(is_recent)
+                verified != UNVERIFIED
+                    && self.segment.is_in_page_cache(start + chunk.offset).unwrap_or(is_recent)
             };
             chunks.iter().all(is_ready)
         })

@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::store::DiskStore;
-use crate::file_system::FileSystem;
 use crate::cache_dir::{CacheDir, Options};
-use crate::stored_record::{StoredRecord, RecordBody};
+use crate::file_system::FileSystem;
 use crate::record::Record;
+use crate::store::DiskStore;
+use crate::stored_record::{RecordBody, StoredRecord};
 
 /// Far longer than anything here takes.
 const LONG: Duration = Duration::from_secs(30);

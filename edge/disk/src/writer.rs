@@ -15,10 +15,10 @@ use std::sync::atomic::Ordering;
 
 use tracing::{debug, info, warn};
 
+use crate::active_segment::ActiveSegment;
 use crate::cache_dir::Options;
 use crate::list::Entry;
-use crate::active_segment::ActiveSegment;
-use crate::queue::{RecordSource, WriteQueue, WriterCommand, QueuedRecord, WrittenRecord};
+use crate::queue::{QueuedRecord, RecordSource, WriteQueue, WriterCommand, WrittenRecord};
 use crate::record::{RecordHeader, UNIT};
 use crate::segment_set::{SegmentSet, increment};
 
@@ -73,7 +73,11 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(segments: Arc<SegmentSet>, queue: Arc<WriteQueue>, options: &Options) -> Self {
+    pub(crate) fn new(
+        segments: Arc<SegmentSet>,
+        queue: Arc<WriteQueue>,
+        options: &Options,
+    ) -> Self {
         segments.dir.begin_writing();
         Self {
             segments,
@@ -99,7 +103,9 @@ impl Writer {
         loop {
             match self.queue.next_command(self.is_committed()) {
                 WriterCommand::Write(waiting) => self.write(waiting),
-                WriterCommand::Tombstones(keys) => self.unlisted.extend(keys.into_iter().map(Entry::tombstone)),
+                WriterCommand::Tombstones(keys) => {
+                    self.unlisted.extend(keys.into_iter().map(Entry::tombstone))
+                }
                 WriterCommand::Commit => self.commit(),
                 WriterCommand::Clear(done) => {
                     let result = self.clear();
@@ -134,7 +140,8 @@ impl Writer {
     fn write(&mut self, QueuedRecord { hash, ticket, mut record, .. }: QueuedRecord) {
         let header = RecordHeader::from_record(&mut record, self.segments.dir.checksums());
         self.newest_stamp = header.stamp;
-        let has_space = !self.is_paused() && self.reserve_space(header.units().saturating_mul(UNIT));
+        let has_space =
+            !self.is_paused() && self.reserve_space(header.units().saturating_mul(UNIT));
         let bodies = |active: &mut ActiveSegment| {
             record.bodies.iter().flatten().try_for_each(|part| active.append(part)).map(|()| true)
         };

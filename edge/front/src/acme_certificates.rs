@@ -14,7 +14,7 @@ use meridian_config::control::Front;
 use meridian_control_node::response::{ApiResponse, from_bytes};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::EncryptionError;
-use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, TlsUpdate, SharedSecrets};
+use meridian_control_tls::shared_secrets::{CHALLENGE_PATH, SharedSecrets, TlsUpdate};
 use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -42,7 +42,8 @@ impl AcmeCertificates {
     pub(crate) fn load(config: &Front) -> Result<Option<Self>, EncryptionError> {
         let Some(encryption_key_file) = &config.encryption_key_file else { return Ok(None) };
         let secrets = SharedSecrets::open(Some(encryption_key_file), config.state.as_deref())?;
-        let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(MAX_WAITING));
+        let updated = watch::Sender::new(());
+        let waiting = Semaphore::new(MAX_WAITING);
         Ok(Some(Self { secrets, updated, waiting }))
     }
 
@@ -113,7 +114,11 @@ impl AcmeCertificates {
                 timeout(CHALLENGE_TIMEOUT, arrival).await.ok().flatten()?
             }
         };
-        Some(from_bytes(StatusCode::OK, HeaderValue::from_static("application/octet-stream"), proof))
+        Some(from_bytes(
+            StatusCode::OK,
+            HeaderValue::from_static("application/octet-stream"),
+            proof,
+        ))
     }
 }
 
@@ -137,8 +142,8 @@ mod tests {
         let (updated, waiting) = (watch::Sender::new(()), Semaphore::new(1));
         let ordered = AcmeCertificates { secrets, updated, waiting };
         let (key, site, answer) = ("tls/proof/abc", "shop".to_owned(), "abc.xyz".to_owned());
-        let proof =
-            serde_json::to_vec(&AcmeChallenge { site, answer, host: None, txt_name: None }).unwrap();
+        let proof = serde_json::to_vec(&AcmeChallenge { site, answer, host: None, txt_name: None })
+            .unwrap();
         let sealed = Keyring::read(&file).unwrap().encrypt(key, &proof).unwrap();
         let path = format!("{CHALLENGE_PATH}abc");
         let question = ordered.serve_challenge(&path);

@@ -8,19 +8,19 @@ use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::boxed::BoxFuture;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::identity::PLAINTEXT_TOKEN_ERROR;
-use meridian_edge_http::listener::api::ApiHandler;
-use meridian_edge_http::listener::connection::Connection;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
-use meridian_control_wire::problem::ErrorCode;
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::api::ApiHandler;
+use meridian_edge_http::listener::connection::Connection;
 
-use crate::state::FrontState;
 use crate::problems::build_status;
 use crate::proxy::Proxy;
+use crate::state::FrontState;
 
 /// Handles requests to the admin listener.
 #[derive(Debug)]
@@ -39,7 +39,8 @@ impl ApiHandler for AdminHandler {
     ) -> BoxFuture<'_, ApiResponse> {
         let request = request.map(drop);
         Box::pin(async move {
-            let (path, is_head) = (request.uri().path(), *request.method() == Method::HEAD);
+            let path = request.uri().path();
+            let is_head = *request.method() == Method::HEAD;
             let response = match path {
                 "/v1/reload" => self.reload(&request, &connection).await,
                 "/v1/upgrade" => self.upgrade(&request, &connection).await,
@@ -56,7 +57,11 @@ impl ApiHandler for AdminHandler {
 
 impl AdminHandler {
     /// Authorizes a POST, and returns the operator's name.
-    fn authorize_change(&self, request: &Request<()>, connection: &Connection) -> Result<String, ApiError> {
+    fn authorize_change(
+        &self,
+        request: &Request<()>,
+        connection: &Connection,
+    ) -> Result<String, ApiError> {
         if *request.method() != Method::POST {
             return Err(ApiError::method_not_allowed(request.method(), "POST"));
         }
@@ -69,8 +74,10 @@ impl AdminHandler {
         connection: &Connection,
         scope: Scope,
     ) -> Result<String, ApiError> {
-        let (front, headers) = (&self.front, request.headers());
-        let accepts_tokens = front.identity.accepts_tokens(connection.handshake(), connection.client_ip());
+        let front = &self.front;
+        let headers = request.headers();
+        let accepts_tokens =
+            front.identity.accepts_tokens(connection.handshake(), connection.client_ip());
         if !accepts_tokens && headers.contains_key(AUTHORIZATION) {
             return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
         }
@@ -104,7 +111,9 @@ impl AdminHandler {
 }
 
 fn handle_read<B>(admin: &AdminHandler, request: &Request<B>) -> Result<ApiResponse, ApiError> {
-    let (front, method, path) = (&admin.front, request.method(), request.uri().path());
+    let front = &admin.front;
+    let method = request.method();
+    let path = request.uri().path();
     if !matches!(path, "/metrics" | "/healthz" | "/readyz" | "/v1/status") {
         return Err(ApiError::new(ErrorCode::NotFound, format!("no endpoint at {path}")));
     }

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use meridian_config::control::steering::Dns;
+use meridian_control_node::error::NodeError;
+use meridian_control_node::sys::datagrams::DatagramSocket;
+use meridian_control_node::sys::{TcpListener, TcpStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use meridian_config::control::steering::Dns;
-use meridian_control_node::sys::datagrams::DatagramSocket;
-use meridian_control_node::sys::{TcpListener, TcpStream};
-use meridian_control_node::error::NodeError;
 
-use crate::state::FrontState;
 use crate::dns_zone::{AddressQuery, Transport, Zone};
 use crate::redirect::edge_addresses;
 use crate::sockets::Sockets;
+use crate::state::FrontState;
 
 /// Max size of a UDP query, as recommended by RFC 6891 §6.2.5.
 const MAX_UDP_QUERY: usize = 4_096;
@@ -74,10 +74,7 @@ impl Nameserver {
         tracing::info!(%address, "DNS server ready");
         let handler = Arc::new(DnsHandler { zone, front });
         let both = async {
-            tokio::join!(
-                handler.serve_udp(&udp),
-                Arc::clone(&handler).serve_tcp(&tcp)
-            );
+            tokio::join!(handler.serve_udp(&udp), Arc::clone(&handler).serve_tcp(&tcp));
         };
         stop.run_until_cancelled(both).await;
     }
@@ -100,11 +97,7 @@ impl DnsHandler {
             resolved
         };
         let find_txt = |name: &str| {
-            self.front
-                .acme
-                .as_ref()
-                .map(|acme| acme.list_txt_values(name))
-                .unwrap_or_default()
+            self.front.acme.as_ref().map(|acme| acme.list_txt_values(name)).unwrap_or_default()
         };
         self.front.metrics.dns_queries.inc();
         self.zone.respond(bytes, from.to_canonical(), transport, find_txt, resolve)
@@ -165,7 +158,9 @@ impl DnsHandler {
                 stream.read_exact(&mut bytes).await
             };
             timeout(io_timeout, reading).await??;
-            let Some(response) = self.handle_query(&bytes, from, Transport::Tcp) else { return Ok(()) };
+            let Some(response) = self.handle_query(&bytes, from, Transport::Tcp) else {
+                return Ok(());
+            };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
             let framed = [length.to_be_bytes().as_slice(), &response].concat();
             timeout(io_timeout, stream.write_all(&framed)).await??;

@@ -150,7 +150,8 @@ impl Header {
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader(bytes);
         let mut number = || reader.read_u16();
-        let (id, flags) = (number()?, number()?);
+        let id = number()?;
+        let flags = number()?;
         Some(Self { id, flags, counts: [number()?, number()?, number()?, number()?] })
     }
 
@@ -174,12 +175,16 @@ impl<'q> Query<'q> {
         reader.skip_name(false)?;
         let name = from.get(..from.len() - reader.0.len()).filter(|name| name.len() <= 255)?;
         let question = Question { name, kind: reader.read_u16()?, class: reader.read_u16()? };
-        let (before, mut edns) = (u32::from(answers) + u32::from(authorities), None);
+        let before = u32::from(answers) + u32::from(authorities);
+        let mut edns = None;
         for record in 0..before + u32::from(additional) {
             let is_root = reader.0.first() == Some(&0);
             reader.skip_name(true)?;
-            let (kind, class) = (reader.read_u16()?, reader.read_u16()?);
-            let (extended, flags, data) = (reader.read_u16()?, reader.read_u16()?, reader.read_data()?);
+            let kind = reader.read_u16()?;
+            let class = reader.read_u16()?;
+            let extended = reader.read_u16()?;
+            let flags = reader.read_u16()?;
+            let data = reader.read_data()?;
             if kind != kind::OPT || record < before {
                 continue;
             }
@@ -244,7 +249,12 @@ impl<'q> Edns<'q> {
 
 impl<'q> DnsResponse<'q> {
     /// A response without records.
-    pub(crate) fn new(header: Header, query: Option<Query<'q>>, code: ResponseCode, payload: u16) -> Self {
+    pub(crate) fn new(
+        header: Header,
+        query: Option<Query<'q>>,
+        code: ResponseCode,
+        payload: u16,
+    ) -> Self {
         Self {
             header,
             query,
@@ -265,7 +275,8 @@ impl<'q> DnsResponse<'q> {
     }
 
     fn encode_records(&self, flags: u16, answers: &[Record], authorities: &[Record]) -> Vec<u8> {
-        let (code, query) = (self.code as u16, self.query.as_ref());
+        let code = self.code as u16;
+        let query = self.query.as_ref();
         let edns = query.and_then(|query| query.edns);
         let authoritative = if self.is_authoritative { AUTHORITATIVE } else { 0 };
         let echoed = self.header.flags & (0x7800 | RECURSION_DESIRED); // 0x7800 is the opcode

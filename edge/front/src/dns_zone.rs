@@ -18,7 +18,8 @@ use std::net::IpAddr;
 use meridian_config::control::steering::Dns;
 
 use crate::dns_message::{
-    CLASS_ANY, DnsResponse, ResponseCode, Header, CLASS_IN, OPCODE_QUERY, Query, Question, Record, encode_name, kind,
+    CLASS_ANY, CLASS_IN, DnsResponse, Header, OPCODE_QUERY, Query, Question, Record, ResponseCode,
+    encode_name, kind,
 };
 
 /// The longest UDP packet that passes every network without fragmentation (DNS flag day 2020).
@@ -73,11 +74,16 @@ struct Subnet {
 impl Zone {
     /// The configured zone, or an error.
     pub(crate) fn from_config(dns: &Dns) -> Result<Self, String> {
-        let name = |text: &str| encode_name(text).ok_or_else(|| format!("{text} is not a domain name"));
-        let (zone, ns) = (name(&dns.zone)?, name(&dns.server)?);
+        let name =
+            |text: &str| encode_name(text).ok_or_else(|| format!("{text} is not a domain name"));
+        let zone = name(&dns.zone)?;
+        let ns = name(&dns.server)?;
         let ttl = u32::try_from(dns.ttl.get().as_secs()).unwrap_or(u32::MAX);
         // There are no secondary servers, so the serial and their timers do not matter.
-        let (serial, refresh, retry, expire) = (1, 3_600, 600, 86_400);
+        let serial = 1;
+        let refresh = 3_600;
+        let retry = 600;
+        let expire = 86_400;
         let numbers = [serial, refresh, retry, expire, ttl].map(u32::to_be_bytes);
         let mailbox = name(&format!("hostmaster.{}", dns.zone))?;
         Ok(Self {
@@ -118,7 +124,8 @@ impl Zone {
                 self.add_records(&query, client, &mut response, find_txt, resolve)
             }
         };
-        let max_payload = edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, MAX_PAYLOAD));
+        let max_payload =
+            edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, MAX_PAYLOAD));
         Some(response.encode(match transport {
             Transport::Udp => max_payload.into(), // the resolver repeats the query over TCP
             Transport::Tcp => usize::from(u16::MAX),
@@ -138,9 +145,9 @@ impl Zone {
         if ![CLASS_IN, CLASS_ANY].contains(&question.class) {
             return ResponseCode::Refused;
         }
-        let is_challenge = question
-            .list_labels()
-            .any(|label| CHALLENGE_LABELS.iter().any(|expected| label.eq_ignore_ascii_case(expected)));
+        let is_challenge = question.list_labels().any(|label| {
+            CHALLENGE_LABELS.iter().any(|expected| label.eq_ignore_ascii_case(expected))
+        });
         // A cached response, even an empty one, would hide the next challenge from the CA.
         let ttl = if is_challenge { 0 } else { self.ttl };
         let record = |offset, kind, data| Record { name_offset: offset, kind, ttl, data };

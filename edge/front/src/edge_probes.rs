@@ -13,9 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Uri};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
 use meridian_control_client::client::{ApiClient, CallError};
@@ -23,6 +20,9 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::{EdgeState, EdgeView};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::state::FrontState;
 
@@ -44,7 +44,9 @@ struct ProbeTarget {
 impl ProbeTarget {
     /// Uses the address that the proxy would send requests to.
     fn new(edge: &EdgeView, peers: &Peers) -> Self {
-        let (name, peer, url) = (edge.name.clone(), peers.get(&edge.name), &edge.url);
+        let name = edge.name.clone();
+        let peer = peers.get(&edge.name);
+        let url = &edge.url;
         let is_https = peer.is_none() && url.is_https();
         let address = match (peer, url.port()) {
             (Some(peer), _) => peer.to_string(),

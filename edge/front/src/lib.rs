@@ -25,27 +25,27 @@
 //!   machine.
 //! - A request never causes a call to the control plane.
 
+mod acme_certificates;
 mod admin;
 mod dns;
-mod state;
-mod poller;
-#[cfg(not(feature = "simulation"))]
-mod socket_holder;
-mod edge_probes;
 mod dns_message;
-mod metrics;
 mod dns_zone;
-mod acme_certificates;
+mod edge_monitor;
+mod edge_probes;
+mod metrics;
+mod poller;
 mod problems;
+mod proxy;
 mod redirect;
 pub mod reload;
 mod renewal;
 mod run;
-mod proxy;
+#[cfg(not(feature = "simulation"))]
+mod socket_holder;
 mod sockets;
-mod edge_monitor;
+mod state;
 mod tls;
 
+pub use crate::run::{BoundFront, bind, run};
 #[cfg(not(feature = "simulation"))]
 pub use crate::socket_holder::hold_sockets;
-pub use crate::run::{BoundFront, bind, run};

@@ -1,15 +1,15 @@
 //! The metrics of a front door. Labels never come from client requests.
 
 use http::HeaderMap;
+use meridian_control_client::traces;
+use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::response::ApiResponse;
+use meridian_control_wire::problem::ErrorCode;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use meridian_control_node::metrics::{CertificateGauge, render_metrics};
-use meridian_control_node::response::ApiResponse;
-use meridian_control_client::traces;
-use meridian_control_wire::problem::ErrorCode;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RegionLabel {

@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::pool::Pool;
 use meridian_control_client::client::request::CONSISTENCY;
 use meridian_control_client::client::{ApiClient, CallError};
+use meridian_control_node::error::NodeError;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{format_bearer, read_secret};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::observation::Observers;
-use meridian_control_node::error::NodeError;
+use tokio_util::sync::CancellationToken;
 
 use crate::state::FrontState;
 
@@ -111,7 +111,8 @@ impl Poller {
     /// Runs one round: polls each replica at most once, until one responds that is connected to
     /// enough others. If there is none, uses the response of an isolated replica.
     async fn poll(&mut self, front: &Arc<FrontState>, replicas: &[(NodeName, Address)]) {
-        let (mut last_error, mut isolated) = (None, None);
+        let mut last_error = None;
+        let mut isolated = None;
         for _ in replicas {
             let Some((name, address)) = replicas.get(self.index % replicas.len()) else {
                 break;
@@ -200,11 +201,12 @@ impl Poller {
             request.headers_mut().insert(IF_NONE_MATCH, value.clone());
         }
         let timeout = front.config.limits.call_timeout.get();
-        let response = match self.send_request(front, address, request, MAX_TLS_RESPONSE, timeout).await {
-            Ok(response) if response.status() == StatusCode::NOT_MODIFIED => return,
-            Ok(response) => response,
-            Err(error) => return tracing::debug!(%error, "cannot request certificates"),
-        };
+        let response =
+            match self.send_request(front, address, request, MAX_TLS_RESPONSE, timeout).await {
+                Ok(response) if response.status() == StatusCode::NOT_MODIFIED => return,
+                Ok(response) => response,
+                Err(error) => return tracing::debug!(%error, "cannot request certificates"),
+            };
         let FrontTls { position, sealed } = match serde_json::from_slice(response.body()) {
             Ok(value) if response.status() == StatusCode::OK => value,
             _ => {
@@ -243,14 +245,18 @@ impl Poller {
         let has_ca = config.is_some_and(|tls| tls.local_authority.is_some());
         let Some((tls, _)) = front.tls.as_ref().filter(|_| has_ca) else { return };
         let now = sys::now();
-        if self.hosts_polled_at.is_some_and(|last| now.saturating_duration_since(last) < HOSTS_INTERVAL) {
+        if self
+            .hosts_polled_at
+            .is_some_and(|last| now.saturating_duration_since(last) < HOSTS_INTERVAL)
+        {
             return;
         }
         self.hosts_polled_at = Some(now);
         let request = build_get(front, "/v1/tls/hosts");
         let limits = &front.config.limits;
         let max_size = limits.body_size.to_usize();
-        let response = self.send_request(front, address, request, max_size, limits.call_timeout.get()).await;
+        let response =
+            self.send_request(front, address, request, max_size, limits.call_timeout.get()).await;
         let response = response.ok().filter(|response| response.status() == StatusCode::OK);
         match response.map(|response| serde_json::from_slice::<LocalHosts>(response.body())) {
             Some(Ok(local)) => tls.certs.set_local_hosts(local.hosts.into_iter().collect()),

@@ -5,14 +5,15 @@ use std::time::Duration;
 use meridian_control_node::sys;
 use meridian_control_wire::node_problem::{FrontStatus, Problems};
 
-use crate::state::FrontState;
 use crate::proxy::Proxy;
+use crate::state::FrontState;
 
 /// Time allowed for switching to another replica, in addition to the poll interval.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
-    let (mut problems, view) = (Problems::default(), front.view.load());
+    let mut problems = Problems::default();
+    let view = front.view.load();
     let max_age = RECONNECT_TIME + front.config.poll.get() * 2;
     if view.updated_at.is_none_or(|time| sys::now().saturating_duration_since(time) > max_age) {
         let message = "no control replica answers: it uses the last known edges";

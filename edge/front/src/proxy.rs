@@ -20,8 +20,8 @@
 mod client;
 mod edge_body;
 mod edge_pool;
-mod headers;
 mod failover;
+mod headers;
 mod upload;
 
 use std::io;
@@ -36,38 +36,38 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::{Frame, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use meridian_config::control::Front;
+use meridian_config::network::ProxyProtocol;
+use meridian_config::units::NodeName;
+use meridian_control_client::liveness::resume::Remainder;
+use meridian_control_client::traces::span::Span;
+use meridian_control_client::traces::{mark_unsampled, tracer};
+use meridian_control_node::response::{self, without_body};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::batch::join_batch;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::connection_auth::is_single_client;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::start::listener_limits;
+use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use meridian_config::control::Front;
-use meridian_config::network::ProxyProtocol;
-use meridian_config::units::NodeName;
-use meridian_edge_http::batch::join_batch;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::connection_auth::is_single_client;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_control_client::liveness::resume::Remainder;
-use meridian_control_node::response::{self, without_body};
-use meridian_control_client::traces::span::Span;
-use meridian_control_client::traces::{mark_unsampled, tracer};
-use meridian_edge_http::trailers::{remove_announcement, unpack};
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::start::listener_limits;
 
-use crate::state::FrontState;
-use crate::metrics::ProxyOutcome;
 use crate::acme_certificates::AcmeCertificates;
-use crate::redirect::{SteeringInput, request_host};
+use crate::metrics::ProxyOutcome;
 use crate::proxy::client::{ClientInfo, wants_upgrade};
 use crate::proxy::edge_body::EdgeBody;
 use crate::proxy::edge_pool::EdgeConnection;
+use crate::proxy::failover::{Failover, ProxiedRequest};
 use crate::proxy::headers::Forwarder;
-use crate::proxy::failover::{ProxiedRequest, Failover};
 use crate::proxy::upload::Upload;
+use crate::redirect::{SteeringInput, request_host};
+use crate::state::FrontState;
 
 /// Idle timeout of client connections, the same as at an edge.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -114,7 +114,11 @@ impl Proxy {
 
     /// The connection limits of the proxy listener.
     pub(crate) fn limits(config: &Front) -> Limits {
-        Limits { idle_timeout: IDLE_TIMEOUT, send_timeout: SEND_TIMEOUT, ..listener_limits(&config.limits) }
+        Limits {
+            idle_timeout: IDLE_TIMEOUT,
+            send_timeout: SEND_TIMEOUT,
+            ..listener_limits(&config.limits)
+        }
     }
 }
 
@@ -191,7 +195,8 @@ impl ProxyInner {
                 "too many proxied requests: limits.max_connections is reached",
             )
         })?;
-        let (from, handshake) = (connection.client_ip(), connection.handshake());
+        let from = connection.client_ip();
+        let handshake = connection.handshake();
         let trusted = &self.front.config.trusted_proxies;
         let client = ClientInfo::from_request(&request, from, handshake.is_some(), trusted);
         if let (Some((tls, _)), Some(handshake)) = (&self.front.tls, handshake)
@@ -204,13 +209,19 @@ impl ProxyInner {
         let downstream = wants_upgrade(&request).then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
         let is_single = !client.is_trusted && is_single_client(head.version, &head.headers);
-        self.forwarder.prepare_request(&mut head, &client, connection.client_ip_header(), downstream.is_some());
+        self.forwarder.prepare_request(
+            &mut head,
+            &client,
+            connection.client_ip_header(),
+            downstream.is_some(),
+        );
         let upload = Upload::new(body);
         let single_client = is_single.then_some(connection);
         upload.set_framing_headers(&mut head.headers);
         let mut request =
             ProxiedRequest { input: &input, head: &mut head, upload: &upload, tried: Vec::new() };
-        let (mut response, lease) = self.failover.send_request(&mut request, single_client).await?.into_parts();
+        let (mut response, lease) =
+            self.failover.send_request(&mut request, single_client).await?.into_parts();
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             let downstream = downstream.ok_or_else(|| {
                 let detail = "the edge switched protocols without a request from the client";
@@ -241,7 +252,11 @@ impl ProxyInner {
 
 /// Copies bytes in both directions until the tunnel closes. The edge closes one that is idle for
 /// too long.
-async fn tunnel(downstream: OnUpgrade, mut upstream: EdgeConnection, _permit: OwnedSemaphorePermit) {
+async fn tunnel(
+    downstream: OnUpgrade,
+    mut upstream: EdgeConnection,
+    _permit: OwnedSemaphorePermit,
+) {
     let mut downstream = match downstream.await {
         Ok(downstream) => TokioIo::new(downstream),
         Err(error) => return tracing::debug!(%error, "tunnel setup failed"),

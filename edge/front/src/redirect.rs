@@ -26,21 +26,23 @@ use http::header::{
 };
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, Version};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use meridian_config::units::Region;
-use meridian_edge_http::ambiguous_request::Ambiguity;
 use meridian_control_node::query::{Param, Plus};
 use meridian_control_node::response::{ApiResponse, empty};
 use meridian_control_node::sys;
-use meridian_control_wire::base_url::BaseUrl;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_edge_http2::request::TooManyHeaders;
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_steering::client_location::{ClientLocation, ParsedLocation, PrefixMap, locate_label, parse_location};
+use meridian_control_steering::client_location::{
+    ClientLocation, ParsedLocation, PrefixMap, locate_label, parse_location,
+};
 use meridian_control_steering::nearest_edge::{Candidate, EdgeMap};
 use meridian_control_steering::settings::SteeringSettings;
+use meridian_control_wire::base_url::BaseUrl;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::ambiguous_request::Ambiguity;
+use meridian_edge_http2::request::TooManyHeaders;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use crate::state::{FrontState, ClusterView};
+use crate::state::{ClusterView, FrontState};
 
 /// Characters that a URI must not contain unescaped (RFC 3986 §2), and the backslash, which
 /// browsers treat as a slash. Existing escapes are kept.
@@ -77,7 +79,11 @@ pub(crate) struct SteeringInput {
 
 impl SteeringInput {
     /// Validates and parses the request of a client at `from`.
-    pub(crate) fn from_request<B>(front: &FrontState, request: &Request<B>, from: IpAddr) -> Result<Self, ApiError> {
+    pub(crate) fn from_request<B>(
+        front: &FrontState,
+        request: &Request<B>,
+        from: IpAddr,
+    ) -> Result<Self, ApiError> {
         let headers = request.headers();
         if let Some(Ambiguity { status, rule, .. }) = request.extensions().get() {
             let code = if status.is_client_error() {
@@ -96,8 +102,11 @@ impl SteeringInput {
         let view = front.view.load();
         let parameter = target.from.as_deref();
         let steering = front.steering.load();
-        let client = LocationSources::new(&steering, &view).locate_client(parameter, headers, from)?.ok_or_else(no_edge_error)?;
-        let has_explicit_location = parameter.is_some() || headers.keys().any(|name| *name == FROM_HEADER);
+        let client = LocationSources::new(&steering, &view)
+            .locate_client(parameter, headers, from)?
+            .ok_or_else(no_edge_error)?;
+        let has_explicit_location =
+            parameter.is_some() || headers.keys().any(|name| *name == FROM_HEADER);
         Ok(Self { path: target.path, client, has_explicit_location })
     }
 }
@@ -112,7 +121,8 @@ pub(crate) fn redirect<B>(
     let input = SteeringInput::from_request(front, request, from)?;
     let host = request_host(request);
     let host = host.as_deref();
-    let is_navigation = request.headers().get(SEC_FETCH_MODE).is_some_and(|mode| mode == "navigate");
+    let is_navigation =
+        request.headers().get(SEC_FETCH_MODE).is_some_and(|mode| mode == "navigate");
     if is_navigation
         && !input.has_explicit_location
         && let Some(site) = proxy_url_for(front, host, from, is_https)
@@ -123,8 +133,8 @@ pub(crate) fn redirect<B>(
     let filter = |edge: &Candidate| edge.url_for(is_https).is_some();
     let chosen = view.map.choose_edge(&input.client, &input.path, &mut front.lock_loads(), filter);
     let chosen = chosen.and_then(|(group, edge)| Some((group, edge.url_for(is_https)?)));
-    let (group, url) =
-        chosen.ok_or_else(|| if view.map.is_usable() { no_https_error() } else { no_edge_error() })?;
+    let (group, url) = chosen
+        .ok_or_else(|| if view.map.is_usable() { no_https_error() } else { no_edge_error() })?;
     front.metrics.count_redirect(group.region.as_str());
     let mut response = build_redirect(&with_client_host(url, host, is_https), &input.path)?;
     add_cors_headers(request.headers(), response.headers_mut());
@@ -145,7 +155,12 @@ fn is_localhost(name: &str) -> bool {
 }
 
 /// The URL of the proxy listener for a client at `from`.
-fn proxy_url_for(front: &FrontState, host: Option<&str>, from: IpAddr, is_https: bool) -> Option<String> {
+fn proxy_url_for(
+    front: &FrontState,
+    host: Option<&str>,
+    from: IpAddr,
+    is_https: bool,
+) -> Option<String> {
     let site = front.site?;
     match &front.tls {
         Some((_, address)) if is_https => {
@@ -166,7 +181,8 @@ fn build_proxy_url(
     host: Option<&str>,
     from: IpAddr,
 ) -> Option<String> {
-    let (ip, port) = (site.ip(), site.port());
+    let ip = site.ip();
+    let port = site.port();
     if ip.is_loopback() && !from.to_canonical().is_loopback() {
         return None;
     }
@@ -230,7 +246,8 @@ fn no_https_error() -> ApiError {
 /// RFC 9112 §3.2: an HTTP/1.1 request needs exactly one valid host.
 fn check_host_header(version: Version, headers: &HeaderMap) -> Result<(), ApiError> {
     let mut hosts = headers.get_all(HOST).iter();
-    let (first, second) = (hosts.next(), hosts.next());
+    let first = hosts.next();
+    let second = hosts.next();
     let is_valid = match (first, second) {
         (None, _) => version != Version::HTTP_11,
         (Some(host), None) => host.is_empty() || is_host(host),
@@ -259,9 +276,11 @@ impl Target {
             let detail = "the request target must have a path to be redirected to an edge";
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
-        let (mut path, mut from) = (uri.path().to_owned(), None);
+        let mut path = uri.path().to_owned();
+        let mut from = None;
         if let Some(query) = uri.query() {
-            let (mut rest, mut found) = (Vec::new(), false);
+            let mut rest = Vec::new();
+            let mut found = false;
             // Not `parse_params`: the edge must get the rest unchanged, even `&&`.
             for param in query.split('&').map(Param::parse) {
                 if param.name == FROM_PARAMETER {

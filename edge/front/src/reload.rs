@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::watch;
 use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::units::{Address, NodeName};
+use meridian_control_node::error::NodeError;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
-use meridian_control_tls::client_tls::ClientTls;
-use meridian_control_node::error::NodeError;
 use meridian_control_steering::settings::SteeringSettings;
+use meridian_control_tls::client_tls::ClientTls;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use crate::state::FrontState;
 use crate::poller::read_token;
 use crate::run::BoundFront;
+use crate::state::FrontState;
 
 impl BoundFront {
     /// The replicas that this node polls. A new list takes effect immediately.

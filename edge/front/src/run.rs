@@ -6,41 +6,41 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::Request;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::Front;
 use meridian_config::loopback::LoopbackGuard;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::http3::shared::Http3Shared;
+use meridian_control_node::error::{NodeError, NodeFuture};
 use meridian_control_node::identity::Identity;
-use meridian_edge_http::listener::{self, quic};
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::api::serve_api;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::loopback::Guarded;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
+use meridian_control_steering::nearest_edge::{EdgeLoads, LocalHealth};
+use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_node::error::{NodeError, NodeFuture};
-use meridian_edge_http::start::{require_token_or_loopback, join_tasks, listener_limits, listen};
-use meridian_control_steering::nearest_edge::{LocalHealth, EdgeLoads};
-use meridian_control_steering::settings::SteeringSettings;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::http3::shared::Http3Shared;
+use meridian_edge_http::listener::api::serve_api;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::listener::service::HttpService;
+use meridian_edge_http::listener::{self, quic};
+use meridian_edge_http::loopback::Guarded;
+use meridian_edge_http::start::{join_tasks, listen, listener_limits, require_token_or_loopback};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
+use crate::acme_certificates::AcmeCertificates;
 use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
-use crate::state::{FrontState, self};
 use crate::metrics::{FrontMetrics, RedirectOutcome};
-use crate::acme_certificates::AcmeCertificates;
-use crate::redirect::{request_host, redirect};
 use crate::proxy::Proxy;
+use crate::redirect::{redirect, request_host};
 use crate::sockets::Sockets;
+use crate::state::{self, FrontState};
 use crate::tls::FrontTlsState;
-use crate::{poller, edge_probes, renewal, edge_monitor};
+use crate::{edge_monitor, edge_probes, poller, renewal};
 
 /// Runs a front door until `stop`, then drains running requests and cuts those left after
 /// `limits.drain_timeout`.
@@ -89,7 +89,8 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         .collect::<Result<Vec<_>, _>>()?;
     let (config, identity, tls, acme, tokens, steering, secret) = sys::blocking(move || {
         let identity = Identity::read(config.identity.as_ref(), NodeRole::Front)?;
-        let (tls, acme) = (FrontTlsState::read(&config)?, AcmeCertificates::load(&config)?);
+        let tls = FrontTlsState::read(&config)?;
+        let acme = AcmeCertificates::load(&config)?;
         if let (Some(tls), Some(acme)) = (&tls, &acme) {
             acme.enable_tls_alpn(&tls.certs);
             acme.install(&tls.certs); // HTTPS starts without the control plane
@@ -110,10 +111,16 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         Some(site) => Some(sockets.listen("site", site).await?),
         None => None,
     };
-    let (mut https, mut http3, mut tls_state) = (None, None, None);
+    let mut https = None;
+    let mut http3 = None;
+    let mut tls_state = None;
     if let (Some(tls_config), Some(tls)) = (&config.tls, tls) {
         let (listener, address) = sockets.listen("tls.listen", tls_config.listen).await?;
-        http3 = Http3Shared::new(tls_config, &tls.certs, state::public_https_port(&config, Some(address)))?;
+        http3 = Http3Shared::new(
+            tls_config,
+            &tls.certs,
+            state::public_https_port(&config, Some(address)),
+        )?;
         let udp = if http3.is_some() { Some(sockets.bind_quic(address).await?) } else { None };
         https = Some(HttpsSockets { listener, udp });
         tls_state = Some((tls, address));
@@ -145,7 +152,17 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         ready: watch::Sender::new(false),
     });
     let site = site.map(|(listener, _)| (listener, Proxy::new(&front, secret.as_deref())));
-    Ok(BoundFront { front, listener, address, admin_listener, admin, site, https, nameserver, sockets })
+    Ok(BoundFront {
+        front,
+        listener,
+        address,
+        admin_listener,
+        admin,
+        site,
+        https,
+        nameserver,
+        sockets,
+    })
 }
 
 impl BoundFront {
@@ -196,24 +213,31 @@ impl BoundFront {
         } = self;
         tracing::info!(name = %front.config.name, %address, %admin, "front door ready");
         let mut tasks = Tasks::new();
-        let listeners = ClientListeners { front: Arc::clone(&front), ready_timeout: sockets.ready_timeout() };
-        let (ready_timeout, proxy) = (listeners.ready_timeout, site.as_ref().map(|(_, site)| site.clone()));
+        let listeners =
+            ClientListeners { front: Arc::clone(&front), ready_timeout: sockets.ready_timeout() };
+        let ready_timeout = listeners.ready_timeout;
+        let proxy = site.as_ref().map(|(_, site)| site.clone());
         listeners.serve_clients(listener, https, site, &stop, &mut tasks);
         tasks.spawn(renewal::run_renewal(Arc::clone(&front), stop.clone()));
-        let (limits, stopped) = (listener_limits(&front.config.limits), stop.clone());
+        let limits = listener_limits(&front.config.limits);
+        let stopped = stop.clone();
         let limits = Limits { tls: front.identity.tls(), ..limits };
-        let guard = LoopbackGuard::new(admin).with_hosts(&front.config.admin_hosts, [front.config.name.as_str()]);
+        let guard = LoopbackGuard::new(admin)
+            .with_hosts(&front.config.admin_hosts, [front.config.name.as_str()]);
         let is_loopback = guard.is_loopback();
-        let service = Guarded::new(guard, AdminHandler { front: Arc::clone(&front), proxy, is_loopback });
+        let service =
+            Guarded::new(guard, AdminHandler { front: Arc::clone(&front), proxy, is_loopback });
         tasks.spawn(serve_api(admin_listener, limits, Arc::new(service), stopped));
         if let Some(nameserver) = nameserver {
-            let (front, stopped) = (Arc::clone(&front), stop.clone());
+            let front = Arc::clone(&front);
+            let stopped = stop.clone();
             tasks.spawn(async move {
                 stopped.run_until_cancelled(front.wait_until_ready(ready_timeout)).await;
                 nameserver.serve(front, stopped).await;
             });
         }
-        let (state, stopped) = (Arc::clone(&front), stop.clone());
+        let state = Arc::clone(&front);
+        let stopped = stop.clone();
         tasks.spawn(async move {
             stopped.run_until_cancelled(state.wait_until_ready(ready_timeout)).await;
             handover::take_over(stopped).await;
@@ -222,7 +246,8 @@ impl BoundFront {
         tasks.spawn(edge_probes::run_probes(Arc::clone(&front), stop.clone()));
         tasks.spawn(poller::poll_control_plane(front, stop.clone()));
         let holder_exited = CancellationToken::new();
-        let (stopped, on_exit) = (stop.clone(), holder_exited.clone());
+        let stopped = stop.clone();
+        let on_exit = holder_exited.clone();
         tasks.spawn(async move {
             if stopped.run_until_cancelled(sockets.wait_for_holder_exit()).await.is_some() {
                 on_exit.cancel();
@@ -258,7 +283,9 @@ impl ClientListeners {
             (Some(https), Some((_, site))) => {
                 self.serve_https(https, site_limits.clone(), site, stop, tasks)
             }
-            (Some(https), None) => self.serve_https(https, limits.clone(), &redirector, stop, tasks),
+            (Some(https), None) => {
+                self.serve_https(https, limits.clone(), &redirector, stop, tasks)
+            }
             (None, _) => {}
         }
         tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
@@ -279,8 +306,11 @@ impl ClientListeners {
     ) {
         let front = &self.front;
         if let (Some(socket), Some(http3)) = (https.udp, &front.http3) {
-            let (limits, name) = (front.limits_with_tls(limits.clone()), front.config.name.to_string());
-            let (http3, service, stop) = (Arc::clone(http3), service.clone(), stop.clone());
+            let limits = front.limits_with_tls(limits.clone());
+            let name = front.config.name.to_string();
+            let http3 = Arc::clone(http3);
+            let service = service.clone();
+            let stop = stop.clone();
             tasks.spawn(async move {
                 if let Err(error) =
                     quic::serve(socket, http3, limits, service, name, stop.clone()).await
@@ -336,7 +366,8 @@ impl RedirectService {
         if self.0.site.is_none() {
             self.0.add_alt_svc(connection, &mut response);
         }
-        let challenge = self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
+        let challenge =
+            self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
         async move {
             match (&self.0.acme, challenge) {
                 (Some(acme), Some(path)) => acme.serve_challenge(&path).await.unwrap_or(response),
@@ -351,7 +382,8 @@ impl RedirectService {
             (Some((tls, _)), Some(handshake)) => tls.check_host(request_host(request), handshake),
             _ => Ok(()),
         };
-        let (from, is_https) = (connection.client_ip(), handshake.is_some());
+        let from = connection.client_ip();
+        let is_https = handshake.is_some();
         match admitted.and_then(|()| redirect(&self.0, request, from, is_https)) {
             Ok(response) => {
                 self.0.metrics.count_request(RedirectOutcome::Redirected);

@@ -22,14 +22,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control_node::error::NodeError;
+use meridian_control_node::sys;
+use meridian_control_node::sys::socket_passing::send_sockets;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use meridian_control_node::sys;
-use meridian_control_node::sys::socket_passing::send_sockets;
-use meridian_control_node::error::NodeError;
 
 /// Max sockets per holder. A front door needs at most five.
 const MAX_SOCKETS: usize = 16;

@@ -8,13 +8,13 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
-use tokio::net::UnixStream;
+use meridian_control_node::error::NodeError;
 use meridian_control_node::sys::datagrams::DatagramSocket;
 use meridian_control_node::sys::socket_passing::receive_sockets;
 use meridian_control_node::sys::{self, TcpListener, handover};
-use meridian_control_node::error::NodeError;
 use meridian_edge_http::start::listen;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
 
 /// Timeout for a response of the holder, which is normally immediate.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,9 @@ impl Sockets {
     pub(crate) async fn connect(holder: Option<&Path>) -> Result<Self, NodeError> {
         let Some(path) = holder else { return Ok(Self::Direct) };
         let stream = UnixStream::connect(path).await;
-        stream.map(Self::Holder).map_err(|source| NodeError::Holder { path: path.to_owned(), source })
+        stream
+            .map(Self::Holder)
+            .map_err(|source| NodeError::Holder { path: path.to_owned(), source })
     }
 
     /// A listener at `address`; `key` is its name in the configuration.
@@ -58,7 +60,9 @@ impl Sockets {
     pub(crate) async fn bind_udp(&mut self, address: SocketAddr) -> io::Result<DatagramSocket> {
         match self {
             Self::Direct => sys::bind_datagrams(address).await,
-            Self::Holder(holder) => sys::datagrams_from_fd(request_socket(holder, "udp", address).await?),
+            Self::Holder(holder) => {
+                sys::datagrams_from_fd(request_socket(holder, "udp", address).await?)
+            }
         }
     }
 
@@ -66,7 +70,9 @@ impl Sockets {
     pub(crate) async fn bind_quic(&mut self, address: SocketAddr) -> Result<UdpSocket, NodeError> {
         let socket = match self {
             Self::Direct => sys::shared_datagram_socket(address),
-            Self::Holder(holder) => request_socket(holder, "quic", address).await.map(UdpSocket::from),
+            Self::Holder(holder) => {
+                request_socket(holder, "quic", address).await.map(UdpSocket::from)
+            }
         };
         socket.map_err(|error| {
             let source = io::Error::new(error.kind(), format!("UDP, for HTTP/3: {error}"));
@@ -98,7 +104,11 @@ impl Sockets {
     }
 }
 
-async fn request_socket(holder: &mut UnixStream, kind: &str, address: SocketAddr) -> io::Result<OwnedFd> {
+async fn request_socket(
+    holder: &mut UnixStream,
+    kind: &str,
+    address: SocketAddr,
+) -> io::Result<OwnedFd> {
     holder.write_all(format!("{kind} {address}\n").as_bytes()).await?;
     let response = holder.async_io(Interest::READABLE, || receive_socket(holder));
     tokio::time::timeout(HOLDER_TIMEOUT, response).await?

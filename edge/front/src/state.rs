@@ -15,26 +15,26 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use http::{Response, header};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, watch};
 use meridian_config::control::Front;
 use meridian_config::units::{Address, NodeName};
-use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_control_node::identity::Identity;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::CurrentTokens;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::nearest_edge::{EdgeLoads, EdgeMap, LocalHealth};
+use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent};
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_steering::nearest_edge::{LocalHealth, EdgeLoads, EdgeMap};
-use meridian_control_steering::settings::SteeringSettings;
+use meridian_edge_http::http3::shared::Http3Shared;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
 
-use crate::metrics::FrontMetrics;
 use crate::acme_certificates::AcmeCertificates;
+use crate::metrics::FrontMetrics;
 use crate::tls::FrontTlsState;
 
 /// The shared state of the front door.
@@ -170,7 +170,12 @@ impl FrontState {
         view.edges.iter().map(|edge| (edge.name.clone(), edge.url.clone())).collect()
     }
 
-    fn publish_view(&self, edges: Vec<EdgeView>, health: &LocalHealth, updated_at: Option<Instant>) {
+    fn publish_view(
+        &self,
+        edges: Vec<EdgeView>,
+        health: &LocalHealth,
+        updated_at: Option<Instant>,
+    ) {
         let previous = self.view.load();
         let map = EdgeMap::new(&edges, health);
         if map != previous.map {
@@ -271,13 +276,15 @@ fn merge_edges(previous: &[EdgeView], reported: Edges) -> Vec<EdgeView> {
         if edge.heard_ms_ago.is_some() || edge.state == EdgeState::Healthy {
             continue;
         }
-        let before = previous.iter().find(|previous| previous.name == edge.name && previous.url == edge.url);
+        let before =
+            previous.iter().find(|previous| previous.name == edge.name && previous.url == edge.url);
         if let Some(before) = before {
             edge.state = before.state;
         }
     }
     if reported.recovering {
-        let missing = previous.iter().filter(|previous| edges.iter().all(|edge| edge.name != previous.name));
+        let missing =
+            previous.iter().filter(|previous| edges.iter().all(|edge| edge.name != previous.name));
         let missing: Vec<EdgeView> = missing.cloned().collect();
         edges.extend(missing);
         edges.sort_by(|one, other| one.name.cmp(&other.name));
@@ -296,7 +303,7 @@ pub(crate) mod tests {
     use meridian_control_wire::EdgeState::{Healthy, Unhealthy};
     use meridian_control_wire::{EdgeView, Edges, Intent};
 
-    use super::{FrontState, is_drained, find_reachable, merge_edges};
+    use super::{FrontState, find_reachable, is_drained, merge_edges};
 
     /// A healthy edge.
     pub(crate) fn edge(name: &str, region: &str) -> EdgeView {

@@ -8,10 +8,10 @@ use meridian_config::control::Front;
 use meridian_control_node::server_tls::Tls;
 use meridian_control_node::stream::Handshake;
 use meridian_control_node::sys;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::error::TlsError;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_steering::api_error::ApiError;
 
 /// The TLS state that all client listeners share.
 #[derive(Debug)]
@@ -25,7 +25,8 @@ impl FrontTlsState {
     /// Reads the certificates. `None`: there is no `[tls]`.
     pub(crate) fn read(config: &Front) -> Result<Option<Self>, TlsError> {
         let Some(tls) = &config.tls else { return Ok(None) };
-        let (files, state) = (&config.certificate, config.state.as_deref());
+        let files = &config.certificate;
+        let state = config.state.as_deref();
         let certs = ClientTls::read(tls, files, state, sys::wall(), sys::wall)?;
         let server = Arc::clone(&certs.config);
         let mut listener = Tls::new(move || Arc::clone(&server));

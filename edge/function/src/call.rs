@@ -165,9 +165,10 @@ impl fmt::Display for FunctionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Threw(why) => f.write_str(why),
-            Self::TimedOut(why) | Self::OutOfMemory(why) | Self::Shed(why) | Self::ProcessLost(why) => {
-                f.write_str(why)
-            }
+            Self::TimedOut(why)
+            | Self::OutOfMemory(why)
+            | Self::Shed(why)
+            | Self::ProcessLost(why) => f.write_str(why),
         }
     }
 }
@@ -241,7 +242,10 @@ pub trait Host: Send + Sync {
     fn fetch(&self, request: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>>;
 
     /// Carries out a call of the Cache API. An error is thrown in the function.
-    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>>;
+    fn use_cache(
+        &self,
+        call: CacheCall,
+    ) -> HostFuture<'_, Result<Option<FunctionResponse>, String>>;
 
     /// Opens a body that the host holds, with its content codings decoded.
     ///

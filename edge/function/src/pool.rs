@@ -8,11 +8,11 @@
 //! - A request runs at most once. One that no process has started may be moved to another.
 //! - No process is started before a function is used.
 
+mod command;
+mod cpu_budget;
 mod driver;
 mod options;
-mod command;
 mod process;
-mod cpu_budget;
 
 pub use crate::pool::options::{Options, Workers};
 
@@ -25,10 +25,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::call::{FunctionRequest, FunctionCode, CallCost, FunctionError, Host, CallOutcome, ScriptError};
-use crate::pool::driver::drive;
-use crate::pool::command::{CallResult, CheckResult, Job, DriverCommand, QUEUE_FULL};
+use crate::call::{
+    CallCost, CallOutcome, FunctionCode, FunctionError, FunctionRequest, Host, ScriptError,
+};
+use crate::pool::command::{CallResult, CheckResult, DriverCommand, Job, QUEUE_FULL};
 use crate::pool::cpu_budget::CpuBudget;
+use crate::pool::driver::drive;
 
 /// Max attempts to check code if its process does not start.
 const MAX_START_ATTEMPTS: usize = 10;
@@ -101,8 +103,15 @@ impl FunctionPool {
 
     /// Runs a function for a request. If this future is dropped, the function still runs to
     /// completion, within its limits.
-    pub async fn call(&self, code: &Arc<FunctionCode>, call: FunctionRequest, host: Arc<dyn Host>) -> CallOutcome {
-        let (mut call, mut host, queued_at) = (call, host, Instant::now());
+    pub async fn call(
+        &self,
+        code: &Arc<FunctionCode>,
+        call: FunctionRequest,
+        host: Arc<dyn Host>,
+    ) -> CallOutcome {
+        let mut call = call;
+        let mut host = host;
+        let queued_at = Instant::now();
         loop {
             let Some(running) = self.get_or_start(code, queued_at) else {
                 let why = "too many other functions are running (functions.max_running)";
@@ -114,7 +123,9 @@ impl FunctionPool {
                 Ok(()) => match result.await {
                     Ok(CallResult::Done(outcome)) => return outcome,
                     Ok(CallResult::Retry(job)) => Job { call, host, .. } = *job,
-                    Err(_gone) => return failed_outcome(FunctionError::ProcessLost("its process was killed")),
+                    Err(_gone) => {
+                        return failed_outcome(FunctionError::ProcessLost("its process was killed"));
+                    }
                 },
                 Err(TrySendError::Closed(DriverCommand::Call(job))) => {
                     self.remove(&running);
@@ -147,7 +158,8 @@ impl FunctionPool {
     /// functions.
     fn get_or_start(&self, code: &Arc<FunctionCode>, now: Instant) -> Option<FunctionHandle> {
         let mut state = self.state();
-        let is_same = |handle: &FunctionHandle| Arc::ptr_eq(&handle.code, code) || handle.code == *code;
+        let is_same =
+            |handle: &FunctionHandle| Arc::ptr_eq(&handle.code, code) || handle.code == *code;
         if let Some(running) = state.running.iter_mut().find(|handle| is_same(handle)) {
             running.used_at = now;
             running.code = Arc::clone(code); // comparing megabytes of source once is enough
@@ -155,18 +167,25 @@ impl FunctionPool {
         }
         if state.running.len() >= self.options.limits.max_running {
             // Only streams last longer than `time`, and they must not keep other sites out.
-            let is_unused =
-                |handle: &FunctionHandle| handle.is_idle() || handle.used_at + self.options.limits.timeout < now;
+            let is_unused = |handle: &FunctionHandle| {
+                handle.is_idle() || handle.used_at + self.options.limits.timeout < now
+            };
             let unused = state.running.iter().enumerate().filter(|(_, handle)| is_unused(handle));
-            let oldest =
-                unused.min_by_key(|(_, handle)| (!handle.is_idle(), handle.used_at)).map(|(at, _)| at)?;
+            let oldest = unused
+                .min_by_key(|(_, handle)| (!handle.is_idle(), handle.used_at))
+                .map(|(at, _)| at)?;
             state.running.swap_remove(oldest); // its driver ends with the last sender
         }
         while state.drivers.try_join_next().is_some() {}
         let share = self.find_share(&mut state, &code.site);
         let (commands, received) = mpsc::channel(self.options.limits.max_waiting.max(1));
         state.drivers.spawn(drive(Arc::clone(code), Arc::clone(&self.options), share, received));
-        let running = FunctionHandle { code: Arc::clone(code), commands, users: Arc::default(), used_at: now };
+        let running = FunctionHandle {
+            code: Arc::clone(code),
+            commands,
+            users: Arc::default(),
+            used_at: now,
+        };
         state.running.push(running.clone());
         Some(running)
     }

@@ -74,7 +74,8 @@ impl BodyStream {
 
 impl From<Bytes> for BodyStream {
     fn from(bytes: Bytes) -> Self {
-        let (length, mut chunk) = (bytes.len() as u64, Some(bytes));
+        let length = bytes.len() as u64;
+        let mut chunk = Some(bytes);
         Self::new(Some(length), move |_| Poll::Ready(Ok(chunk.take())))
     }
 }

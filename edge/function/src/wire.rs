@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::{DeserializeOwned, Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::call::{FunctionRequest, FunctionBody, FetchOptions, FunctionResponse};
+use crate::call::{FetchOptions, FunctionBody, FunctionRequest, FunctionResponse};
 
 /// Bytes of the length prefix of each message.
 pub(crate) const PREFIX_LEN: usize = 4;
@@ -276,7 +276,8 @@ impl WireRequest {
 
 impl WireResponse {
     pub(crate) fn from_response(reply: &FunctionResponse) -> Self {
-        let (headers, body) = (format_headers(&reply.headers), Payload::from_body(&reply.body));
+        let headers = format_headers(&reply.headers);
+        let body = Payload::from_body(&reply.body);
         Self { status: reply.status.as_u16(), headers, body }
     }
 
@@ -339,7 +340,10 @@ impl Event {
             Self::StartOp { operation: Operation::Write { data, .. }, .. } => data.0.len(),
             Self::StartOp { operation: Operation::Cache(operation), .. } => {
                 let texts = [&operation.url, &operation.headers].into_iter().chain(&operation.name);
-                texts.map(String::len).chain(operation.response.as_ref().map(WireResponse::size)).sum()
+                texts
+                    .map(String::len)
+                    .chain(operation.response.as_ref().map(WireResponse::size))
+                    .sum()
             }
             _ => 0,
         };
@@ -417,7 +421,8 @@ mod tests {
     #[test]
     fn messages_come_back() {
         let (headers, body) = ("\nx-a:é".to_owned(), Payload::Bytes(Blob("a".into())));
-        let answer = Event::Respond { ticket: 7, response: WireResponse { status: 200, headers, body } };
+        let answer =
+            Event::Respond { ticket: 7, response: WireResponse { status: 200, headers, body } };
         let turn = Turn { events: vec![answer], ..Turn::default() };
         let frame = encode_frame(&turn).unwrap();
         let (head, rest) = frame.split_first_chunk::<PREFIX_LEN>().unwrap();

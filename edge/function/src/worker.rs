@@ -10,12 +10,12 @@
 //! script waits for.
 
 mod bridge;
-pub(crate) mod sandbox;
+mod connection;
 mod crypto;
 mod html;
 mod isolate;
-mod connection;
 mod platform;
+pub(crate) mod sandbox;
 mod text;
 mod urls;
 
@@ -27,8 +27,8 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use crate::wire::{Event, ToWorker};
-use crate::worker::isolate::Isolate;
 use crate::worker::connection::EdgeConnection;
+use crate::worker::isolate::Isolate;
 
 /// Runs a function for the edge that has started this process, with a socket as its standard input.
 pub fn run() -> ExitCode {

@@ -28,7 +28,11 @@ pub fn find_ambiguity<B: Body>(request: &Request<B>, has_bare_lf: bool) -> Optio
     if has_bare_lf {
         return Some(malformed("each header line must end with CRLF"));
     }
-    let found = if request.body().is_end_stream() { None } else { check_transfer_coding(request.headers()) };
+    let found = if request.body().is_end_stream() {
+        None
+    } else {
+        check_transfer_coding(request.headers())
+    };
     found.or_else(|| check_host(request))
 }
 
@@ -110,7 +114,11 @@ mod tests {
             for line in lines {
                 headers.append(header::TRANSFER_ENCODING, HeaderValue::from_static(line));
             }
-            assert_eq!(check_transfer_coding(&headers).map(|found| found.status.as_u16()), want, "{lines:?}");
+            assert_eq!(
+                check_transfer_coding(&headers).map(|found| found.status.as_u16()),
+                want,
+                "{lines:?}"
+            );
         }
     }
 

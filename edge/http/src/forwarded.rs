@@ -8,7 +8,10 @@ use http::header::{HeaderMap, HeaderName};
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The last address that is not a trusted proxy: earlier ones are only what that client claims.
-pub fn find_client_address(headers: &HeaderMap, is_proxy: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+pub fn find_client_address(
+    headers: &HeaderMap,
+    is_proxy: impl Fn(IpAddr) -> bool,
+) -> Option<IpAddr> {
     let lines = headers.get_all(X_FORWARDED_FOR).iter().rev();
     let members = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(','));
     members.map_while(|member| parse_address(member.trim())).find(|address| !is_proxy(*address))

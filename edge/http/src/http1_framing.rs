@@ -102,7 +102,11 @@ impl Framing {
     ///
     /// # Errors
     /// If they are not valid chunks.
-    pub fn forward_buffered(&mut self, buffered: &mut Bytes, buf: &mut ReadBuf<'_>) -> io::Result<bool> {
+    pub fn forward_buffered(
+        &mut self,
+        buffered: &mut Bytes,
+        buf: &mut ReadBuf<'_>,
+    ) -> io::Result<bool> {
         let mut bare_lf = false;
         loop {
             let bytes = buffered.get(..buf.remaining()).unwrap_or(buffered);
@@ -249,7 +253,8 @@ impl HeadLines {
         {
             self.position = self.position.advance(*byte);
         }
-        let (mut start, mut bare) = (0, false);
+        let mut start = 0;
+        let mut bare = false;
         for at in memchr_iter(b'\n', bytes) {
             let after_cr = match at.checked_sub(1).filter(|before| *before >= start) {
                 Some(before) => bytes.get(before) == Some(&b'\r'),

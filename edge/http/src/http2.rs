@@ -28,18 +28,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use foldhash::fast::RandomState;
-use tokio::io::ReadBuf;
+use meridian_control_node::sys;
 use meridian_edge_http2::priority::Priority;
 use meridian_edge_http2::{Code, Event, Limits, Session};
-use meridian_control_node::sys;
+use tokio::io::ReadBuf;
 
 use crate::batch::{JoinBatch, join_batch};
 use crate::http1::writer::MAX_COPY;
 use crate::http2::queue::Queue;
 use crate::http2::service::{Service, Transport};
-use crate::http2::stream::{Shared, Stream, PollOutcome};
+use crate::http2::stream::{PollOutcome, Shared, Stream};
 use crate::http2::wakeups::Wakeups;
-use crate::http2_frames::{IoProgress, FrameMeter};
+use crate::http2_frames::{FrameMeter, IoProgress};
 use crate::linger::{Linger, LingerLimits};
 
 /// Size of a read.
@@ -237,7 +237,8 @@ impl<T: Transport, S: Service> Http2<T, S> {
             rest = &unread;
         }
         while self.backlog < MAX_BACKLOG
-            && let Some(event) = self.protocol.session.read_event(&mut rest).map_err(io::Error::other)?
+            && let Some(event) =
+                self.protocol.session.read_event(&mut rest).map_err(io::Error::other)?
         {
             self.handle_event(event);
         }
@@ -332,9 +333,11 @@ impl<T: Transport, S: Service> Http2<T, S> {
                 wakeups: Wakeups::new(context.waker()),
                 interims: Arc::default(),
             });
-            let (session, service) = (&mut self.protocol.session, &self.service);
+            let session = &mut self.protocol.session;
+            let service = &self.service;
             // Handlers run between the calls to the session, so a panic leaves that consistent.
-            match catch_unwind(AssertUnwindSafe(|| stream.poll_once(id, session, shared, service))) {
+            match catch_unwind(AssertUnwindSafe(|| stream.poll_once(id, session, shared, service)))
+            {
                 Ok(PollOutcome::Again) => stream.schedule(id, &mut self.queue),
                 Ok(PollOutcome::Blocked) => stream.await_window(id, &mut self.queue),
                 Ok(PollOutcome::Pending) => {}
@@ -355,15 +358,17 @@ impl<T: Transport, S: Service> Http2<T, S> {
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let output = self.protocol.session.output();
         while !output.is_empty() {
-            let Poll::Ready(written) = Pin::new(&mut self.socket).poll_write(context, output)? else {
+            let Poll::Ready(written) = Pin::new(&mut self.socket).poll_write(context, output)?
+            else {
                 self.service.on_write(Poll::Pending);
                 return Poll::Pending;
             };
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.service
-                .on_write(Poll::Ready(self.protocol.meter.record_write(&[IoSlice::new(output)], written)));
+            self.service.on_write(Poll::Ready(
+                self.protocol.meter.record_write(&[IoSlice::new(output)], written),
+            ));
             output.drain(..written);
             self.needs_flush = T::NEEDS_FLUSH;
         }

@@ -63,7 +63,8 @@ pub struct FrameMeter {
 
 impl Default for FrameMeter {
     fn default() -> Self {
-        let (inbound, outbound) = (FrameScanner::for_client(), FrameScanner::default());
+        let inbound = FrameScanner::for_client();
+        let outbound = FrameScanner::default();
         Self { inbound, outbound, budget: MAX_BUDGET, delay: Duration::ZERO, pause: None }
     }
 }
@@ -132,7 +133,10 @@ impl FrameScanner {
         for slice in slices {
             let chunk = slice.get(..bytes.min(slice.len())).unwrap_or_default();
             let IoProgress { has_message, body_bytes } = self.scan(chunk);
-            total = IoProgress { has_message: total.has_message | has_message, body_bytes: total.body_bytes + body_bytes };
+            total = IoProgress {
+                has_message: total.has_message | has_message,
+                body_bytes: total.body_bytes + body_bytes,
+            };
             bytes -= chunk.len();
         }
         total
@@ -255,7 +259,10 @@ mod tests {
         let (head, content) = (frame(DATA, 10), [0; 10]);
         let slices = [IoSlice::new(&head[..FRAME_HEADER_LEN]), IoSlice::new(&content)];
         let mut frames = FrameScanner::default();
-        assert_eq!(frames.scan_slices(&slices, FRAME_HEADER_LEN + 4), IoProgress { has_message: true, body_bytes: 4 });
+        assert_eq!(
+            frames.scan_slices(&slices, FRAME_HEADER_LEN + 4),
+            IoProgress { has_message: true, body_bytes: 4 }
+        );
         let rest = [IoSlice::new(&content[4..])];
         assert_eq!(frames.scan_slices(&rest, 6).body_bytes, 6);
         assert_eq!(frames.scan_slices(&[], 0), IoProgress::from_len(0));

@@ -17,15 +17,15 @@
 //! push.
 
 pub mod connection;
-mod request_body;
 mod driver;
 mod error;
 mod field_section;
 mod frames;
 mod keys;
-pub mod shared;
-pub mod service;
 pub mod misrouted;
+mod request_body;
+pub mod service;
+pub mod shared;
 mod streams;
 
 use std::io;
@@ -35,6 +35,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use h3::error::Code;
+use meridian_control_node::sys::handover::{self, SocketOffer, Step};
+use meridian_edge_http2::window::{CONNECTION_WINDOW, STREAM_WINDOW};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{
     ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, Runtime as _, ServerConfig,
@@ -45,15 +47,13 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
-use meridian_edge_http2::window::{CONNECTION_WINDOW, STREAM_WINDOW};
-use meridian_control_node::sys::handover::{self, SocketOffer, Step};
 
 use crate::http3::connection::Connection;
 use crate::http3::driver::ConnectionDriver;
 use crate::http3::keys::QuicKeys;
-use crate::http3::shared::{Http3Shared, HandshakeOutcome};
+use crate::http3::misrouted::{CoreIdGenerator, CoreSocket, MisroutedQueues};
 use crate::http3::service::{Accepted, Limits, Listener};
-use crate::http3::misrouted::{CoreSocket, CoreIdGenerator, MisroutedQueues};
+use crate::http3::shared::{HandshakeOutcome, Http3Shared};
 use crate::http3::streams::MIN_UNSENT;
 
 /// Max unidirectional streams of a client. It needs three, and some open more to check that unknown
@@ -153,7 +153,9 @@ impl<L: Listener> Server<L> {
 
     fn build_endpoint(&self, socket: UdpSocket) -> io::Result<Endpoint> {
         let socket = TokioRuntime.wrap_udp_socket(socket)?;
-        let (core, misrouted, http3) = (self.core, Arc::clone(&self.misrouted), Arc::clone(&self.http3));
+        let core = self.core;
+        let misrouted = Arc::clone(&self.misrouted);
+        let http3 = Arc::clone(&self.http3);
         let misrouted_first = AtomicBool::new(false);
         let socket = Arc::new(CoreSocket { socket, core, misrouted, http3, misrouted_first });
         let tickets = Arc::clone(&self.http3.tickets);
@@ -183,7 +185,8 @@ impl<L: Listener> Server<L> {
             let permit = Arc::clone(unvalidated).try_acquire_owned();
             Some(permit.map_err(|_none_left| HandshakeOutcome::Unvalidated)?)
         };
-        let accepted = self.listener.accept(peer_address(incoming)).ok_or(HandshakeOutcome::Refused)?;
+        let accepted =
+            self.listener.accept(peer_address(incoming)).ok_or(HandshakeOutcome::Refused)?;
         Ok((accepted, permit))
     }
 
@@ -205,7 +208,8 @@ impl<L: Listener> Server<L> {
         accepted: Accepted<L::Handler, L::Entry>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (http3, limits) = (Arc::clone(&self.http3), self.limits.clone());
+        let http3 = Arc::clone(&self.http3);
+        let limits = self.limits.clone();
         async move {
             let Accepted { connection, handler, entry } = accepted;
             let peer = peer_address(&incoming);
@@ -219,7 +223,8 @@ impl<L: Listener> Server<L> {
             if let Some((quic, name)) = handshake {
                 connection.on_handshake_done(name.as_deref());
                 http3.connections.fetch_add(1, Ordering::Relaxed);
-                let (state, bad_heads) = (Arc::clone(&connection), AtomicU32::new(0));
+                let state = Arc::clone(&connection);
+                let bad_heads = AtomicU32::new(0);
                 let driver = ConnectionDriver { handler, connection, peer, limits, bad_heads };
                 tokio::select! {
                     biased;
@@ -248,7 +253,10 @@ async fn wait_for_shutdown(connection: &impl Connection) {
 
 /// Completes the handshake, and returns the connection and its SNI name. `None`: the handshake
 /// failed.
-async fn complete_handshake(http3: &Http3Shared, incoming: Incoming) -> Option<(quinn::Connection, Option<String>)> {
+async fn complete_handshake(
+    http3: &Http3Shared,
+    incoming: Incoming,
+) -> Option<(quinn::Connection, Option<String>)> {
     let handshake = match incoming.accept() {
         Ok(connecting) => timeout(http3.handshake_timeout, connecting).await,
         Err(error) => Ok(Err(error)),
@@ -272,8 +280,12 @@ fn classify_failure(error: &ConnectionError) -> HandshakeOutcome {
         {
             HandshakeOutcome::NoCertificate
         }
-        ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => HandshakeOutcome::Failed,
-        ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) >= TLS_ALERT_BASE => {
+        ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => {
+            HandshakeOutcome::Failed
+        }
+        ConnectionError::ConnectionClosed(close)
+            if u64::from(close.error_code) >= TLS_ALERT_BASE =>
+        {
             HandshakeOutcome::Failed // the client rejected the certificate
         }
         _ => HandshakeOutcome::ClientClosed,

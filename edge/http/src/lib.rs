@@ -29,5 +29,5 @@ pub mod interim;
 pub mod linger;
 pub mod listener;
 pub mod loopback;
-pub mod trailers;
 pub mod start;
+pub mod trailers;

@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Sleep, sleep_until};
-use meridian_control_node::sys;
 
 /// How long a connection lingers.
 #[derive(Debug, Clone, Copy)]
@@ -23,8 +23,7 @@ impl LingerLimits {
     /// For API clients, and for clients that violated the protocol.
     pub const BRIEF: Self = Self { total: Duration::from_secs(1), idle: Duration::from_secs(1) };
     /// For an HTTP/1 client that may still be uploading. These are the limits of nginx.
-    pub const UPLOAD: Self =
-        Self { total: Duration::from_secs(30), idle: Duration::from_secs(5) };
+    pub const UPLOAD: Self = Self { total: Duration::from_secs(30), idle: Duration::from_secs(5) };
 
     /// For an HTTP/2 client, which sends window updates at any interval while it reads.
     pub const fn for_download(total: Duration) -> Self {
@@ -43,7 +42,8 @@ pub struct Linger {
 impl Linger {
     /// Boxed, so that open connections need no memory for it.
     pub fn start(limits: LingerLimits) -> Box<Self> {
-        let (now, LingerLimits { total, idle }) = (sys::now(), limits);
+        let now = sys::now();
+        let LingerLimits { total, idle } = limits;
         let timer = Box::pin(sleep_until((now + idle).into()));
         Box::new(Self { deadline: now + total, idle, timer })
     }

@@ -18,35 +18,35 @@
 //!   responds to new requests on them with `Connection: close`, so that clients connect elsewhere.
 //! - When [`serve`] returns, all its tasks have ended.
 
-pub mod service;
 pub mod api;
 pub mod connection;
 pub mod limits;
 pub mod proxy_header;
 pub mod quic;
+pub mod service;
 mod tls;
 
-mod serve_connection;
 mod detect;
 mod idle;
 mod in_flight;
+mod serve_connection;
 mod socket;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control_node::sys::TcpListener;
+use meridian_control_node::sys::handover::{self, Step};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use meridian_control_node::sys::TcpListener;
-use meridian_control_node::sys::handover::{self, Step};
 
-use crate::listener::service::HttpService;
 use crate::listener::connection::Connection;
-use crate::listener::serve_connection::{ConnectionServer, log_panic};
 use crate::listener::idle::IdleConnections;
 use crate::listener::limits::Limits;
+use crate::listener::serve_connection::{ConnectionServer, log_panic};
+use crate::listener::service::HttpService;
 use crate::listener::tls::HandshakeLimiter;
 
 /// Pause after a failed accept, usually for lack of file descriptors.
@@ -66,7 +66,8 @@ pub async fn serve(
 ) {
     let permits = Arc::new(Semaphore::new(limits.connections.min(Semaphore::MAX_PERMITS)));
     let idle = Arc::new(IdleConnections::default());
-    let (mut lame_duck, drain_timeout) = (limits.lame_duck, limits.drain_timeout);
+    let mut lame_duck = limits.lame_duck;
+    let drain_timeout = limits.drain_timeout;
     let close_idle = CancellationToken::new();
     let server = Arc::new(ConnectionServer {
         service,

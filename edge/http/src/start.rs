@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::control as config;
+use meridian_control_node::error::NodeError;
 use meridian_control_node::open_files;
 use meridian_control_node::sys::{self, TcpListener};
 use meridian_control_node::tasks::Tasks;
-use meridian_control_node::error::NodeError;
+use tokio_util::sync::CancellationToken;
 
 use crate::listener::limits::Limits;
 
@@ -68,7 +68,11 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
     let configured = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
     Limits {
         // A front door has several listeners, and a connection to an edge for each client.
-        connections: open_files::clamp_to_limit("limits.max_connections", configured, open_files::limit() / 5),
+        connections: open_files::clamp_to_limit(
+            "limits.max_connections",
+            configured,
+            open_files::limit() / 5,
+        ),
         head_size: config.max_header_size.to_usize(),
         max_headers: usize::from(config.max_headers.get()),
         streams: config.max_streams.get(),
@@ -82,7 +86,11 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
 }
 
 /// Rejects a non-loopback address if there are no tokens.
-pub fn require_token_or_loopback(key: &'static str, address: SocketAddr, tokenless: bool) -> Result<(), NodeError> {
+pub fn require_token_or_loopback(
+    key: &'static str,
+    address: SocketAddr,
+    tokenless: bool,
+) -> Result<(), NodeError> {
     if tokenless && !address.ip().to_canonical().is_loopback() {
         return Err(NodeError::Unauthenticated { key, address });
     }

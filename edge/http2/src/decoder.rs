@@ -4,7 +4,8 @@ use crate::frame::{Code, ProtocolError};
 use crate::huffman;
 use crate::table::{DEFAULT_SIZE, Table, entry_size};
 
-const DECODE_ERROR: ProtocolError = ProtocolError::new(Code::Compression, "a header block cannot be decoded");
+const DECODE_ERROR: ProtocolError =
+    ProtocolError::new(Code::Compression, "a header block cannot be decoded");
 /// A few bytes can refer to a large header again and again.
 pub(crate) const TOO_LARGE: ProtocolError =
     ProtocolError::new(Code::EnhanceYourCalm, "the headers are far above the size limit");
@@ -21,7 +22,9 @@ pub(crate) fn decode_block(
 ) -> Result<(), ProtocolError> {
     let block = &mut block;
     while let Some(0x20..0x40) = block.first() {
-        table.resize(decode_integer(block, 5).filter(|size| *size <= DEFAULT_SIZE).ok_or(DECODE_ERROR)?);
+        table.resize(
+            decode_integer(block, 5).filter(|size| *size <= DEFAULT_SIZE).ok_or(DECODE_ERROR)?,
+        );
     }
     let mut buffer = Vec::with_capacity(2 * block.len());
     while let Some(&first) = block.first() {
@@ -95,7 +98,9 @@ mod tests {
 
     fn lines(table: &mut Table, block: &[u8], most: usize) -> Result<String, ProtocolError> {
         let mut lines = Vec::new();
-        decode_block(table, block, most, |name, value| lines.extend([name, b"=", value, b" "].concat()))?;
+        decode_block(table, block, most, |name, value| {
+            lines.extend([name, b"=", value, b" "].concat())
+        })?;
         Ok(String::from_utf8(lines).unwrap())
     }
 

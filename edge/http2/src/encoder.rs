@@ -124,7 +124,9 @@ const fn static_index(name: &[u8]) -> usize {
 fn encode_integer(out: &mut Vec<u8>, flags: u8, bits: u32, number: usize) {
     let [low, ..] = number.to_le_bytes();
     let prefix_max = u8::MAX >> (8 - bits);
-    let Some(mut rest) = number.checked_sub(prefix_max.into()) else { return out.push(flags | low) };
+    let Some(mut rest) = number.checked_sub(prefix_max.into()) else {
+        return out.push(flags | low);
+    };
     out.push(flags | prefix_max);
     loop {
         let [low, ..] = rest.to_le_bytes();

@@ -42,7 +42,8 @@ const CODES: [(u32, &[u8]); 21] = [
 /// ones.
 pub fn decode(encoded: &[u8], out: &mut Vec<u8>) -> Option<()> {
     // The pending bits, left-aligned, and their count.
-    let (mut bits, mut bit_count) = (0_u64, 0);
+    let mut bits = 0_u64;
+    let mut bit_count = 0;
     let mut bytes = encoded.iter();
     loop {
         while bit_count <= 56

@@ -78,7 +78,8 @@ pub fn check_request(
     limits: HeaderLimits,
 ) -> Result<Option<u64>, RequestError> {
     let mut block = HeaderBlock::new(limits);
-    let (uri, method) = (request.uri(), request.method().as_str());
+    let uri = request.uri();
+    let method = request.method().as_str();
     let pseudo = [
         (":method", Some(method)),
         (":scheme", uri.scheme_str()),
@@ -153,7 +154,9 @@ impl HeaderBlock {
                 &mut self.target.authority,
                 Authority::from_maybe_shared(copy_value(value)).ok()?,
             ),
-            b":path" if is_path(value) => set_once(&mut self.target.path_and_query, parse_path(value)?),
+            b":path" if is_path(value) => {
+                set_once(&mut self.target.path_and_query, parse_path(value)?)
+            }
             _ => self.parse_regular(name, trim_spaces(value)),
         }
     }
@@ -194,7 +197,8 @@ impl HeaderBlock {
 
     /// The request, and its `Content-Length`, if any.
     pub(crate) fn into_request(mut self) -> Option<(Request<()>, Option<u64>)> {
-        let (method, mut target) = (self.method.take()?, take(&mut self.target));
+        let method = self.method.take()?;
+        let mut target = take(&mut self.target);
         let has_path = method != Method::CONNECT;
         if [target.scheme.is_some(), target.path_and_query.is_some()] != [has_path; 2] {
             return None;
@@ -226,7 +230,10 @@ impl HeaderBlock {
         swap(request.headers_mut(), &mut self.regular);
         let mut lengths = request.headers().get_all(CONTENT_LENGTH).iter().map(parse_decimal);
         let Some(first) = lengths.next() else { return Ok(None) };
-        first.filter(|_| lengths.all(|other| other == first)).map(Some).ok_or(RequestError::Malformed)
+        first
+            .filter(|_| lengths.all(|other| other == first))
+            .map(Some)
+            .ok_or(RequestError::Malformed)
     }
 
     /// Without cookies, which trailers must not have (RFC 9110 §6.5.1).

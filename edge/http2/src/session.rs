@@ -20,7 +20,7 @@ use crate::encoder::Encoder;
 use crate::frame::{self, Code, Frame};
 use crate::request::{HeaderLimits, is_connection_header};
 use crate::table::{HeaderPair, Table};
-use crate::window::{CONNECTION_WINDOW, STREAM_WINDOW, RecvWindow};
+use crate::window::{CONNECTION_WINDOW, RecvWindow, STREAM_WINDOW};
 
 /// The size of each window before the first SETTINGS.
 const DEFAULT_WINDOW: u32 = 65_535;
@@ -124,7 +124,8 @@ impl Session {
             (frame::NO_RFC7540_PRIORITIES, 1),
         ];
         let settings = settings.map(|(name, value)| {
-            let ([a, b], [w, x, y, z]) = (name.to_be_bytes(), value.to_be_bytes());
+            let [a, b] = name.to_be_bytes();
+            let [w, x, y, z] = value.to_be_bytes();
             [a, b, w, x, y, z]
         });
         session.write_frame(frame::SETTINGS, 0, 0, settings.as_flattened());
@@ -174,10 +175,12 @@ impl Session {
         for (name, value) in headers.filter(|(name, _)| !is_connection_header(name)) {
             self.encoder.encode_header(&mut self.output, name, value);
         }
-        let overflow =
-            self.output.split_off(self.output.len().min(start + frame::HEADER_LEN + frame::MAX_SENT));
+        let overflow = self
+            .output
+            .split_off(self.output.len().min(start + frame::HEADER_LEN + frame::MAX_SENT));
         let flag_if = |is_set, flag| if is_set { flag } else { 0 };
-        let flags = flag_if(is_last, frame::END_STREAM) | flag_if(overflow.is_empty(), frame::END_HEADERS);
+        let flags =
+            flag_if(is_last, frame::END_STREAM) | flag_if(overflow.is_empty(), frame::END_HEADERS);
         if let Some((head, payload)) =
             self.output.get_mut(start..).and_then(<[u8]>::split_first_chunk_mut)
         {
@@ -203,10 +206,12 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending) else {
             return 0;
         };
-        let send_window = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or_default();
+        let send_window =
+            usize::try_from(stream.send_window.min(self.send_window)).unwrap_or_default();
         let (chunk, rest) = bytes.split_at(bytes.len().min(send_window).min(frame::MAX_SENT));
         let length = chunk.len() as i64;
-        (stream.send_window, self.send_window) = (stream.send_window - length, self.send_window - length);
+        (stream.send_window, self.send_window) =
+            (stream.send_window - length, self.send_window - length);
         if is_last && rest.is_empty() {
             self.write_frame(frame::DATA, frame::END_STREAM, id, chunk);
             self.close_send(id);
@@ -292,13 +297,19 @@ impl Session {
 
     /// Sends the final GOAWAY: no further request is accepted.
     fn stop_accepting(&mut self, code: Code) {
-        let last_id = if let Shutdown::After(last_id) = self.shutdown { last_id } else { self.last_id };
+        let last_id =
+            if let Shutdown::After(last_id) = self.shutdown { last_id } else { self.last_id };
         self.send_goaway(last_id, code);
         self.shutdown = Shutdown::After(last_id);
     }
 
     fn send_goaway(&mut self, last_id: u32, code: Code) {
-        self.write_frame(frame::GOAWAY, 0, 0, [last_id, code as u32].map(u32::to_be_bytes).as_flattened());
+        self.write_frame(
+            frame::GOAWAY,
+            0,
+            0,
+            [last_id, code as u32].map(u32::to_be_bytes).as_flattened(),
+        );
     }
 
     /// Whether no stream is open, and none will be.

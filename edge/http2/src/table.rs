@@ -127,7 +127,8 @@ impl Table {
     /// The index of this header in the dynamic table.
     pub(crate) fn find(&self, name: &[u8], value: &[u8]) -> Option<usize> {
         let is_same = |entry: &Entry| {
-            usize::from(entry.value_len) == value.len() && self.header(*entry) == Some((name, value))
+            usize::from(entry.value_len) == value.len()
+                && self.header(*entry) == Some((name, value))
         };
         self.entries.iter().position(is_same).map(|at| at + STATIC.len() + 1)
     }

@@ -22,7 +22,8 @@ pub fn is_path(value: &[u8]) -> bool {
 
 /// `target` with those bytes escaped. `None`: it has none.
 pub fn escape_target(target: &[u8]) -> Option<Vec<u8>> {
-    let (mut escaped, mut is_in_query) = (Vec::with_capacity(target.len()), false);
+    let mut escaped = Vec::with_capacity(target.len());
+    let mut is_in_query = false;
     for byte in target {
         is_in_query |= *byte == b'?';
         let escape = escape_byte(*byte, is_in_query);

@@ -16,14 +16,14 @@
 
 mod cors;
 mod credentials;
+pub mod decision;
+pub mod describe;
 pub(crate) mod error_pages;
 pub(crate) mod forward_auth;
 pub mod function;
-pub mod describe;
 pub mod limits;
 pub(crate) mod link_map;
 mod networks;
-pub mod decision;
 pub(crate) mod passwords;
 pub(crate) mod progress;
 pub(crate) mod redirect;
@@ -35,12 +35,12 @@ pub(crate) mod signed_link;
 use std::sync::Arc;
 
 use http::{HeaderMap, Request, Response};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_access::layers::Layers;
 use meridian_edge_access::respond::FixedResponse;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_base::message::unkeyed_input::remove_url_overrides;
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::access_rules::progress::{AccessContext, AccessProgress, Stage};
@@ -187,8 +187,12 @@ fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &Re
         return;
     }
     // Signatures and auth services admit a client to one URL, whatever it has passed for another.
-    let added =
-        rules.networks.union(rules.basic_auth).without(*guards).union(rules.auth).union(rules.signed);
+    let added = rules
+        .networks
+        .union(rules.basic_auth)
+        .without(*guards)
+        .union(rules.auth)
+        .union(rules.signed);
     if let Some(sources) = state.cache_sources().filter(|_| !added.is_empty()) {
         sources.forbid_puts("the function has fetched a URL with further access rules");
     }
@@ -203,7 +207,8 @@ fn check_url(
     state: &RequestState<'_>,
     progress: &mut AccessProgress,
 ) -> Option<Halt> {
-    let (matched, stage) = (progress.matched, progress.stage);
+    let matched = progress.matched;
+    let stage = progress.stage;
     let AccessContext { passed, guards, .. } = &mut progress.access;
     let required = *progress.required.get_or_insert_with(|| {
         let all = AccessRules::select(
@@ -236,11 +241,15 @@ fn check_url(
                 networks::check_network(core, site, rule, request, state, credentials)
             }
             Step::Cors(rule) => cors::check_cors(core, site, rule, request),
-            Step::Limits => match limits::check_request(core, site, &required.limits, request, state) {
-                Ok(effects) => effects.map(AccessDecision::Allow),
-                Err(rejection) => Some(AccessDecision::Respond(*rejection)),
-            },
-            Step::Signed(_, rule) => signed::check_signature(core, site, rule, request, state, progress),
+            Step::Limits => {
+                match limits::check_request(core, site, &required.limits, request, state) {
+                    Ok(effects) => effects.map(AccessDecision::Allow),
+                    Err(rejection) => Some(AccessDecision::Respond(*rejection)),
+                }
+            }
+            Step::Signed(_, rule) => {
+                signed::check_signature(core, site, rule, request, state, progress)
+            }
             Step::PathSignature => {
                 signed::check_path_signature(core, site, request, state, credentials)
             }
@@ -251,9 +260,13 @@ fn check_url(
                 Some(forward_auth::check_request(core, site, rule, request, state, credentials))
             }
             Step::Redirect => redirect::check_redirect(core, site, matched, request, state),
-            Step::Respond(index, rule) => {
-                Some(respond::build_response(core, site, rule, matched.with(index), request.method()))
-            }
+            Step::Respond(index, rule) => Some(respond::build_response(
+                core,
+                site,
+                rule,
+                matched.with(index),
+                request.method(),
+            )),
         };
         match decision {
             None => progress.complete_step(AccessEffects::default()),

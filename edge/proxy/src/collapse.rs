@@ -11,11 +11,11 @@
 //! - A flight leaves the table only after its response is in the store, so the response is always
 //!   in one of the two. A new leader checks the store again.
 
-pub(crate) mod shared_body;
 pub(crate) mod flight;
 pub(crate) mod inline_fetch;
-pub(crate) mod slice_runs;
+pub(crate) mod shared_body;
 pub(crate) mod shared_fetch;
+pub(crate) mod slice_runs;
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
@@ -26,12 +26,14 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use http::HeaderMap;
+use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Tags};
+use meridian_edge_cache::store::key::CacheKey;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
-use meridian_edge_cache::purge::epochs::{RequiredEpoch, Epochs, Tags};
-use meridian_edge_cache::store::key::CacheKey;
 
-use crate::collapse::flight::{FetchResult, Flight, ArrivingResponse, WaiterGuard, cancelled_result};
+use crate::collapse::flight::{
+    ArrivingResponse, FetchResult, Flight, WaiterGuard, cancelled_result,
+};
 use crate::collapse::slice_runs::SliceRuns;
 
 /// Number of tables, each with its own lock.
@@ -171,7 +173,12 @@ impl Collapser {
         let is_joinable = |flight: &&Arc<Flight>| {
             (!is_uncacheable || flight.failure_expiry().is_some())
                 && !tried.contains(&flight.id())
-                && self.epochs.may_share(required, flight.stamp(), &key.resource(), &Tags::default())
+                && self.epochs.may_share(
+                    required,
+                    flight.stamp(),
+                    &key.resource(),
+                    &Tags::default(),
+                )
                 && flight.is_joinable(request, now)
         };
         if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(is_joinable)) {
@@ -198,7 +205,9 @@ impl Collapser {
 
     fn new_leader(self: &Arc<Self>, key: &CacheKey, flight: &Arc<Flight>) -> LeaderGuard {
         self.flight_count.fetch_add(1, Relaxed);
-        let (flight, key, collapse) = (Arc::clone(flight), key.clone(), Arc::clone(self));
+        let flight = Arc::clone(flight);
+        let key = key.clone();
+        let collapse = Arc::clone(self);
         LeaderGuard { flight, purpose: FetchPurpose::Clients, key, collapse }
     }
 
@@ -221,7 +230,11 @@ impl Collapser {
     }
 
     /// A response for `key` that is still arriving and that `request` may read.
-    pub(crate) fn find_arriving(&self, key: &CacheKey, request: &HeaderMap) -> Option<Arc<ArrivingResponse>> {
+    pub(crate) fn find_arriving(
+        &self,
+        key: &CacheKey,
+        request: &HeaderMap,
+    ) -> Option<Arc<ArrivingResponse>> {
         let shard = self.shard(key);
         shard.flights.get(key)?.iter().find_map(|flight| match &*flight.result() {
             Some(FetchResult::Shared(partial)) => {
@@ -302,7 +315,7 @@ fn remember_key(keys: &mut KeyExpiries, key: &CacheKey, now: Instant, ttl: Durat
 mod tests {
     use http::StatusCode;
     use meridian_edge_cache::purge::epochs::EpochLimits;
-    use meridian_edge_cache::purge::selector::{Selector, PurgeStrength};
+    use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
 
     use super::*;
 
@@ -318,7 +331,10 @@ mod tests {
     }
 
     fn collapse() -> Arc<Collapser> {
-        Collapser::new(Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 0), Duration::from_secs(30))
+        Collapser::new(
+            Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 0),
+            Duration::from_secs(30),
+        )
     }
 
     fn lead(role: CollapseRole) -> LeaderGuard {
@@ -405,9 +421,13 @@ mod tests {
         let collapse = collapse();
         let before = lead(join(&collapse, &[]));
         expect_follower(join(&collapse, &[]));
-        collapse.epochs.apply([Selector::Prefix { site: None, path: "/other" }], PurgeStrength::Hard);
+        collapse
+            .epochs
+            .apply([Selector::Prefix { site: None, path: "/other" }], PurgeStrength::Hard);
         expect_follower(join(&collapse, &[])); // the purge does not matter here
-        collapse.epochs.apply([Selector::Prefix { site: Some("s"), path: "/k" }], PurgeStrength::Soft);
+        collapse
+            .epochs
+            .apply([Selector::Prefix { site: Some("s"), path: "/k" }], PurgeStrength::Soft);
         let after = lead(join(&collapse, &[]));
         assert_eq!((before.flight.stamp(), after.flight.stamp()), (0, 2));
         assert_eq!(expect_follower(join(&collapse, &[])).id(), after.flight.id());

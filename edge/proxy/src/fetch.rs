@@ -13,13 +13,13 @@ pub(crate) mod apply;
 pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
+pub(crate) mod disk_read;
 pub(crate) mod fallback;
 mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
 pub(crate) mod priority;
-pub(crate) mod disk_read;
 mod recheck;
 pub(crate) mod request_head;
 pub(crate) mod resume;
@@ -36,17 +36,17 @@ use std::sync::Arc;
 use http::response::Parts;
 use http::{Response, StatusCode};
 use http_body::Body as _;
-use meridian_edge_http::batch::join_batch;
-use meridian_edge_semantics::age::age_value;
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::verdict::{Draft, Source, Storable, Verdict};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
-use meridian_edge_upstream::server::Upstream;
+use meridian_edge_http::batch::join_batch;
+use meridian_edge_semantics::age::age_value;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::verdict::{Draft, Source, Storable, Verdict};
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
@@ -90,10 +90,17 @@ pub(crate) async fn run(task: Fetch) {
 
 /// Judges, applies and delivers a response that is not partial.
 pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
-    let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } = received;
+    let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } =
+        received;
     let fill = ShieldFill::from_response(&response);
     if fill.is_some_and(|fill| fill.is_last_resort) {
-        return not_storable::deliver_to_leader(task, &upstream, response, NotStoredReason::LAST_RESORT, times.received);
+        return not_storable::deliver_to_leader(
+            task,
+            &upstream,
+            response,
+            NotStoredReason::LAST_RESORT,
+            times.received,
+        );
     }
     if response.status() == StatusCode::NOT_MODIFIED {
         let Some(stored) = validated else { return fail_unexpected_304(task, &upstream) };
@@ -190,7 +197,8 @@ fn response_view<B>(response: &Response<B>) -> ResponseView<'_> {
 /// Whether caching an error could hide a good response, also one that a slow or starting disk has not delivered.
 fn has_older_response(task: &Fetch) -> bool {
     let RequestContext { core, site, .. } = &task.context;
-    let (store, key) = (&core.edge.store, task.key.as_str());
+    let store = &core.edge.store;
+    let key = task.key.as_str();
     let is_good = |old: &CacheObject| {
         !old.head().status.is_server_error() && store.purge_state(key, old) != PurgeState::Purged
     };
@@ -210,7 +218,11 @@ pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStor
     if length > limits.max_body.get().min(limits.in_flight.get()) {
         return Err(NotStoredReason::MAX_BODY);
     }
-    if length > 0 && !core.edge.memory.can_reserve(length) { Err(NotStoredReason::NO_MEMORY) } else { Ok(()) }
+    if length > 0 && !core.edge.memory.can_reserve(length) {
+        Err(NotStoredReason::NO_MEMORY)
+    } else {
+        Ok(())
+    }
 }
 
 /// Prepares a response for the only client that gets it.

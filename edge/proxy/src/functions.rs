@@ -12,17 +12,17 @@
 //! Absent on purpose: which requests a function gets ([`crate::site::function`]), and what it may
 //! do to them (`access_rules/function.rs`).
 
+pub mod activity;
 pub(crate) mod cache_entry;
 pub(crate) mod cache_options;
 pub(crate) mod cache_sources;
 pub mod code_parts;
-pub(crate) mod external;
-pub mod last_fetches;
+pub mod code_store;
 pub mod edge_functions;
-pub mod activity;
+pub(crate) mod external;
+pub mod file_watcher;
+pub mod last_fetches;
 pub(crate) mod request_cf;
 pub(crate) mod runtime;
-pub mod code_store;
 pub mod standalone;
 pub mod version;
-pub mod file_watcher;

@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use http::{Request, Response};
-use tokio::sync::OwnedSemaphorePermit;
 use meridian_config::network::ProxyProtocol;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::http3::Server;
 use meridian_edge_http::http3::connection::Connection as QuicConnection;
-use meridian_edge_http::http3::shared::Http3Shared;
-use meridian_edge_http::http3::service::{self, Accepted, Limits};
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
+use meridian_edge_http::http3::service::{self, Accepted, Limits};
+use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::listener::limits::TimeoutKind as Late;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::downstream::accept::{ConnectionEntry, Listener, OpenConnections, shutdown_all};
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, TimeoutKind};
-use crate::downstream::serve::Handler;
 use crate::downstream::http2::header_limits;
+use crate::downstream::serve::Handler;
 
 /// The HTTP/3 connections of one core.
 pub struct QuicListener<H> {
@@ -49,7 +49,8 @@ pub fn build_server<H: Handler>(
         streams: accept.max_streams.get(),
         drain_timeout: accept.drain_timeout.get(),
     };
-    let listener = QuicListener { listener, open: OpenConnections::default(), next_id: AtomicU64::new(0) };
+    let listener =
+        QuicListener { listener, open: OpenConnections::default(), next_id: AtomicU64::new(0) };
     Server { listener, limits, http3: Arc::clone(http3), core, misrouted, node }
 }
 
@@ -59,7 +60,9 @@ impl<H: Handler> service::Listener for QuicListener<H> {
 
     fn accept(&self, peer: SocketAddr) -> Option<Accepted<QuicHandler<H>, Self::Entry>> {
         let settings = self.listener.settings.load();
-        if settings.accept.proxy_protocol == ProxyProtocol::Required && settings.is_trusted_proxy(peer.ip()) {
+        if settings.accept.proxy_protocol == ProxyProtocol::Required
+            && settings.is_trusted_proxy(peer.ip())
+        {
             return None; // QUIC has no PROXY header
         }
         let permit = Arc::clone(&self.listener.slots.permits).try_acquire_owned().ok()?;

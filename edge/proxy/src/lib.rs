@@ -18,16 +18,16 @@
 //! - [`collapse`] one fetch for many clients
 //! - [`tls`] certificates and session tickets of HTTPS
 
-pub mod request;
 pub mod access_rules;
-pub mod seeding;
-pub mod range;
-pub mod fetch;
-pub mod respond;
-pub mod state;
-pub mod http3;
-pub mod downstream;
-pub mod site;
-pub mod functions;
 pub mod collapse;
+pub mod downstream;
+pub mod fetch;
+pub mod functions;
+pub mod http3;
+pub mod range;
+pub mod request;
+pub mod respond;
+pub mod seeding;
+pub mod site;
+pub mod state;
 pub mod tls;

@@ -9,11 +9,11 @@ pub mod slices;
 
 use http::header;
 use meridian_config::edge::RangeFill;
-use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges as asked_for};
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges as asked_for};
 
 use crate::range::slices::{find_head, is_cached};
 use crate::respond::MAX_RANGES;
@@ -37,7 +37,8 @@ pub(crate) async fn try_serve(
     {
         return RangeOutcome::FetchFull;
     }
-    let (specs, now) = (asked_for(&client.headers, MAX_RANGES), core.mono());
+    let specs = asked_for(&client.headers, MAX_RANGES);
+    let now = core.mono();
     if must_revalidate(site, client.matched, now) {
         // Only a complete response can be validated; parts are fetched without the store.
         let is_complete = match &forward.validate {

@@ -18,7 +18,6 @@
 //! - [`side_effects`]: how uncached responses change the cache
 //! - [`span`]: tracing
 
-pub mod response_future;
 mod check_access;
 mod check_miss;
 mod delta;
@@ -34,6 +33,7 @@ mod prepare;
 mod purge_method;
 mod reject;
 mod response_edits;
+pub mod response_future;
 mod revalidate;
 mod route;
 mod run_function;

@@ -18,23 +18,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{self, Entry, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use meridian_edge_http::http1::writer::MAX_COPY;
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::partial::ContentRange;
-use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
-use meridian_edge_semantics::ranges::{ByteRange, Multipart, BodySegment, RangeSelection, select_ranges, unsatisfied_range};
-use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::validate::{Precondition, fails_range_condition, has_range_condition, not_modified_headers};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_value_cache;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines};
+use meridian_edge_http::http1::writer::MAX_COPY;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::partial::ContentRange;
+use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
+use meridian_edge_semantics::ranges::{
+    BodySegment, ByteRange, Multipart, RangeSelection, select_ranges, unsatisfied_range,
+};
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::validate::{
+    Precondition, fails_range_condition, has_range_condition, not_modified_headers,
+};
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::flight::ArrivingResponse;
+use crate::collapse::shared_body::SharedBodyReader;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::disk_body::{self, disk_ranges_body};
@@ -84,7 +88,9 @@ impl BodySource<'_> {
 
     fn into_range(self, range: ByteRange) -> Body {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => disk_ranges_body(body, [BodySegment::Body(range)]),
+            Self::Stored(StoredBody::Disk(body)) => {
+                disk_ranges_body(body, [BodySegment::Body(range)])
+            }
             Self::Stored(body) => Body::from_chunks(body.slice(range)),
             Self::Arriving(reader, length, _) => Body::arriving(reader, length, Some(range)),
             Self::Sliced(_, assemble) => assemble(vec![BodySegment::Body(range)]),
@@ -94,7 +100,9 @@ impl BodySource<'_> {
     /// The body with several ranges; `None` if it cannot seek back.
     fn to_multipart(&self, multipart: &Multipart) -> Option<Body> {
         match self {
-            Self::Stored(StoredBody::Disk(body)) => Some(disk_ranges_body(body, multipart.segments())),
+            Self::Stored(StoredBody::Disk(body)) => {
+                Some(disk_ranges_body(body, multipart.segments()))
+            }
             Self::Stored(body) => {
                 let mut pieces = VecDeque::new();
                 for piece in multipart.segments() {
@@ -114,7 +122,11 @@ impl BodySource<'_> {
 }
 
 /// The ranges to send, if no precondition prevents it.
-pub(crate) fn requested_ranges<F>(request: &RequestView<'_>, head: &StoredHead<F>, length: u64) -> RangeSelection {
+pub(crate) fn requested_ranges<F>(
+    request: &RequestView<'_>,
+    head: &StoredHead<F>,
+    length: u64,
+) -> RangeSelection {
     select_ranges(request.method, request.headers, &head.validators, length, MAX_RANGES)
 }
 
@@ -137,7 +149,8 @@ pub(crate) fn is_range_error(status: StatusCode) -> bool {
 
 /// Whether the cached part of a response is enough to serve a request.
 pub fn can_satisfy(request: &RequestView<'_>, stored: &CacheObject) -> bool {
-    let (head, body) = (stored.head(), stored.body());
+    let head = stored.head();
+    let body = stored.body();
     if body.is_complete() || evaluate_conditions(request, head) != Precondition::Proceed {
         return true;
     }
@@ -206,7 +219,16 @@ pub(crate) fn from_complete(
         return Response::new(body.with_head(lines));
     }
     let body = BodySource::Stored(stored.body());
-    serve_representation(&request, selected.map(|Representation { head, allows_ranges, .. }| Representation { head, body, allows_ranges }), age, status)
+    serve_representation(
+        &request,
+        selected.map(|Representation { head, allows_ranges, .. }| Representation {
+            head,
+            body,
+            allows_ranges,
+        }),
+        age,
+        status,
+    )
 }
 
 /// Serializes the head for a plain request, without the final CRLF, and with capacity for `spare`
@@ -278,7 +300,13 @@ fn apply_conditions(
         Precondition::Proceed => {}
         Precondition::NotModified => {
             let headers = not_modified_headers(&head.headers.to_map());
-            return build_cached_response(StatusCode::NOT_MODIFIED, headers, Body::empty(), age, status);
+            return build_cached_response(
+                StatusCode::NOT_MODIFIED,
+                headers,
+                Body::empty(),
+                age,
+                status,
+            );
         }
         Precondition::Failed => {
             let (rejection, body) = precondition_failed(method).into_parts();
@@ -295,7 +323,9 @@ fn apply_conditions(
     {
         match requested_ranges(request, head, length) {
             RangeSelection::Full => {}
-            RangeSelection::Single(range) => return range_response(head, source, range, length, age, status),
+            RangeSelection::Single(range) => {
+                return range_response(head, source, range, length, age, status);
+            }
             RangeSelection::Multiple(ranges) => {
                 let multipart = plan_multipart(head, ranges, length);
                 if let Some(body) = source.to_multipart(&multipart) {
@@ -381,7 +411,13 @@ fn range_response(
     let mut headers = head.headers.to_map();
     headers.insert(header::CONTENT_RANGE, range.content_range(length));
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(range.length()));
-    build_cached_response(StatusCode::PARTIAL_CONTENT, headers, source.into_range(range), age, status)
+    build_cached_response(
+        StatusCode::PARTIAL_CONTENT,
+        headers,
+        source.into_range(range),
+        age,
+        status,
+    )
 }
 
 /// Upstream sends exactly the requested range.
@@ -404,7 +440,11 @@ fn arriving_range_response(
 }
 
 /// A response with several ranges (RFC 9110 §14.6).
-fn plan_multipart(head: &StoredHead<impl HeaderFormat>, ranges: Vec<ByteRange>, length: u64) -> Multipart {
+fn plan_multipart(
+    head: &StoredHead<impl HeaderFormat>,
+    ranges: Vec<ByteRange>,
+    length: u64,
+) -> Multipart {
     let boundary = format!("meridian{:016x}", rand::random::<u64>());
     Multipart::new(&boundary, head.headers.to_map().get(header::CONTENT_TYPE), ranges, length)
 }
@@ -423,8 +463,8 @@ fn multipart_response(
 }
 
 fn range_not_satisfiable(length: u64, age: Duration, status: &CacheStatus<'_>) -> Response<Body> {
-    let (code, detail) =
-        (StatusCode::RANGE_NOT_SATISFIABLE, format!("the body has {length} bytes"));
+    let code = StatusCode::RANGE_NOT_SATISFIABLE;
+    let detail = format!("the body has {length} bytes");
     // Only GET requests have ranges.
     let (head, body) = problem(&Method::GET, code, "range_not_satisfiable", &detail).into_parts();
     let mut headers = head.headers;
@@ -534,12 +574,7 @@ pub(crate) fn proxy_error(
 }
 
 /// An error of the edge itself: `application/problem+json` (RFC 9457).
-pub fn problem(
-    method: &Method,
-    status: StatusCode,
-    code: &str,
-    detail: &str,
-) -> Response<Body> {
+pub fn problem(method: &Method, status: StatusCode, code: &str, detail: &str) -> Response<Body> {
     let (text, length) = format_problem(status, code, detail);
     let body = if *method == Method::HEAD { Body::empty() } else { Body::full(text) };
     let mut response = Response::new(body);

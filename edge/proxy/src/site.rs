@@ -43,13 +43,13 @@ use meridian_edge_access::layers::Layers;
 use meridian_edge_access::limit::decide::{self, Limits};
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::RequestUrl;
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::policy::{NegativeTtls, Policy};
 use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_base::message::header_edits::{HeaderAction, HeaderEdit};
 use meridian_edge_cache::purge::control_lag::{ControlLag, LagLimit, LagPolicy};
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::store::encoder::CompressionSettings as Coding;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::policy::{NegativeTtls, Policy};
 use meridian_edge_upstream::server::Upstream;
 
 use crate::site::counters::SiteCounters;
@@ -137,13 +137,21 @@ pub struct SiteLagPolicy {
 impl SiteLagPolicy {
     pub fn new(site: &SiteConfig, lag: &Arc<ControlLag>, force_fail_closed: bool) -> Self {
         let limit = LagLimit::new(site.max_control_lag.get());
-        Self { lag: Arc::clone(lag), policy: LagPolicy { loss: site.control_loss, limit }, force_fail_closed }
+        Self {
+            lag: Arc::clone(lag),
+            policy: LagPolicy { loss: site.control_loss, limit },
+            force_fail_closed,
+        }
     }
 
     /// The behaviour for requests that match these rules.
     pub fn policy_for(&self, rules: &SiteRules, matched: RuleSet) -> LagPolicy {
         let policy = rules.lag_policy(matched, self.policy);
-        if self.force_fail_closed { LagPolicy { loss: ControlLoss::FailClosed, ..policy } } else { policy }
+        if self.force_fail_closed {
+            LagPolicy { loss: ControlLoss::FailClosed, ..policy }
+        } else {
+            policy
+        }
     }
 }
 
@@ -166,8 +174,8 @@ impl RangeRules {
     /// From the configuration of a site. Bodies larger than `max_body` are not stored.
     pub fn from_config(site: &SiteConfig, max_body: u64) -> Self {
         let is_rfc = site.profile == Profile::Rfc;
-        let (fill, slice_size) =
-            (site.effective_range_fill(), site.slice_size.get().min(max_body).max(1));
+        let fill = site.effective_range_fill();
+        let slice_size = site.slice_size.get().min(max_body).max(1);
         Self {
             fill,
             slice_size,
@@ -298,7 +306,9 @@ impl Site {
     /// The oldest purge state that these requests accept.
     pub(crate) fn max_control_lag(&self, matched: RuleSet) -> Duration {
         let control = self.control.as_ref();
-        control.map_or(Duration::MAX, |control| control.policy_for(&self.rules, matched).limit.measured())
+        control.map_or(Duration::MAX, |control| {
+            control.policy_for(&self.rules, matched).limit.measured()
+        })
     }
 
     /// The age of the purge state, as text for `Cache-Status`.
@@ -327,10 +337,9 @@ pub fn build_hsts(site: &SiteConfig) -> Option<HeaderEdit> {
 /// Compiles the access control settings of each rule. Rate limits keep their counters from
 /// `previous`.
 pub fn build_access_rules(site: &SiteConfig, previous: Option<&Site>) -> Box<[Layers]> {
-    let layers = site
-        .rule
-        .iter()
-        .map(|rule| Layers::from_rule(&normalize_paths(rule), |path| normalize_path(path).into_owned()));
+    let layers = site.rule.iter().map(|rule| {
+        Layers::from_rule(&normalize_paths(rule), |path| normalize_path(path).into_owned())
+    });
     let mut layers: Vec<Layers> = layers.collect();
     for (rule, layers) in site.rule.iter().zip(&mut layers) {
         let old_layers = previous.and_then(|previous| {
@@ -339,7 +348,8 @@ pub fn build_access_rules(site: &SiteConfig, previous: Option<&Site>) -> Box<[La
         });
         old_layers.into_iter().for_each(|old_layers| layers.inherit_counters(old_layers));
     }
-    let is_unrestricted = layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
+    let is_unrestricted =
+        layers.iter().all(Layers::is_empty) && !site.rule.iter().any(changes_responses);
     if is_unrestricted { Box::default() } else { layers.into() }
 }
 
@@ -353,8 +363,8 @@ fn changes_responses(rule: &SiteRule) -> bool {
 /// See [`Site::access_control_rules`].
 pub fn list_access_control_rules(site: &SiteConfig, access_rules: &[Layers]) -> RuleSet {
     let rules = site.rule.iter().zip(access_rules).enumerate();
-    let selected =
-        rules.filter(|(_, (rule, layers))| !layers.has_only_redirect_table() || changes_responses(rule));
+    let selected = rules
+        .filter(|(_, (rule, layers))| !layers.has_only_redirect_table() || changes_responses(rule));
     selected.map(|(index, _)| index).collect()
 }
 
@@ -403,7 +413,9 @@ pub fn build_policy(site: &SiteConfig) -> Policy {
         policy.stale_if_disconnected = stale.get();
     }
     if let Some(negative) = &site.negative {
-        let ranges = negative.iter().map(|(statuses, lifetime)| (statuses.first(), statuses.last(), lifetime.get()));
+        let ranges = negative
+            .iter()
+            .map(|(statuses, lifetime)| (statuses.first(), statuses.last(), lifetime.get()));
         policy.negative = NegativeTtls::new(ranges);
     }
     let set = |switch: &mut bool, configured: Option<bool>| *switch = configured.unwrap_or(*switch);
@@ -435,7 +447,8 @@ pub struct Sites {
 
 impl Sites {
     pub fn new(configured: Vec<Arc<Site>>) -> Self {
-        let (by_host, by_name) = (HashMap::default(), HashMap::default());
+        let by_host = HashMap::default();
+        let by_name = HashMap::default();
         let mut sites = Self {
             by_host,
             by_name,
@@ -454,8 +467,9 @@ impl Sites {
                 .site_upstreams
                 .extend(site.origins.iter().filter(|origin| origin.is_site_defined()).cloned());
             let external = site.external.iter().flat_map(|external| &external.origins);
-            let is_new =
-                |upstream: &&Arc<Upstream>| !site.origins.iter().any(|existing| Arc::ptr_eq(existing, upstream));
+            let is_new = |upstream: &&Arc<Upstream>| {
+                !site.origins.iter().any(|existing| Arc::ptr_eq(existing, upstream))
+            };
             sites.site_upstreams.extend(external.filter(is_new).cloned());
             if config.default {
                 sites.default = Some(Arc::clone(&site));
@@ -592,8 +606,16 @@ mod tests {
             let plain: SiteConfig = serde_json::from_value(plain).unwrap();
             let full: SiteConfig = serde_json::from_value(full).unwrap();
             assert_ne!(full, plain);
-            assert_eq!(comparable(build_policy(&full)), comparable(build_policy(&plain)), "{profile}");
-            assert_eq!(SiteResilience::from_config(&full), SiteResilience::from_config(&plain), "{profile}");
+            assert_eq!(
+                comparable(build_policy(&full)),
+                comparable(build_policy(&plain)),
+                "{profile}"
+            );
+            assert_eq!(
+                SiteResilience::from_config(&full),
+                SiteResilience::from_config(&plain),
+                "{profile}"
+            );
         }
     }
 

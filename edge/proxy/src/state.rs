@@ -16,27 +16,26 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
 use http::{Response, StatusCode, Uri};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
-use meridian_control_tls::shared_secrets::{TlsUpdate, SharedSecrets};
+use meridian_control_tls::shared_secrets::{SharedSecrets, TlsUpdate};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
 use meridian_control_wire::purge::PurgeSpec;
-use meridian_edge_semantics::time::Now;
-use meridian_edge_cache::disk::Disk;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::host::{normalize_authority, without_port};
 use meridian_edge_base::message::request_body_memory::BodyMemory;
 use meridian_edge_base::message::via::{CdnLoop, Via};
+use meridian_edge_base::sys::clock::{self, SharedClock};
+use meridian_edge_base::sys::memory_file::MemoryFiles;
+use meridian_edge_base::sys::meter::Meter;
+use meridian_edge_base::sys::process_metrics::Runtimes;
+use meridian_edge_cache::disk::Disk;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::disk_validity::DiskValidity;
 use meridian_edge_cache::purge::epochs::Epochs;
-use meridian_edge_cache::purge::journal::{Timestamp, PurgeJournal};
+use meridian_edge_cache::purge::journal::{PurgeJournal, Timestamp};
 use meridian_edge_cache::purge::staleness::Staleness;
 use meridian_edge_cache::store::Store;
 use meridian_edge_cache::store::compressor::Compressor;
@@ -45,12 +44,13 @@ use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
 use meridian_edge_cache::store::ticket::Ticket;
-use meridian_edge_base::sys::clock::{self, SharedClock};
-use meridian_edge_base::sys::memory_file::MemoryFiles;
-use meridian_edge_base::sys::meter::Meter;
-use meridian_edge_base::sys::process_metrics::Runtimes;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::collapse::Collapser;
 use crate::downstream::access_log::AccessLog;
@@ -201,7 +201,8 @@ impl Edge {
                 site.is_some_and(|site| site.config.certificate == CertificateSource::Acme)
             };
             let wanted = certificates.into_iter().filter(|(site, _)| is_wanted(site));
-            tls.client_tls.install_shared(wanted.map(|(_, certificate)| certificate).collect(), tickets);
+            tls.client_tls
+                .install_shared(wanted.map(|(_, certificate)| certificate).collect(), tickets);
         });
     }
 
@@ -210,7 +211,8 @@ impl Edge {
         self.secrets.mark_changed();
         let Some(tls) = &self.tls else { return };
         tls.names.set_challenges(self.secrets.challenges());
-        let (sites, mut hosts) = (self.sites.load(), BTreeSet::new());
+        let sites = self.sites.load();
+        let mut hosts = BTreeSet::new();
         for site in sites.all() {
             if site.config.certificate == CertificateSource::Local {
                 hosts.extend(site.config.hosts.iter().map(ToString::to_string));
@@ -222,7 +224,9 @@ impl Edge {
     /// The key of rehearsal marks: the same for all edges with one secret, or else that of this process.
     pub fn rehearsal_key(&self) -> &[u8] {
         static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
-        self.shield_protocol.as_ref().map_or_else(|| &*PROCESS_KEY, |shield_protocol| &shield_protocol.digest)
+        self.shield_protocol
+            .as_ref()
+            .map_or_else(|| &*PROCESS_KEY, |shield_protocol| &shield_protocol.digest)
     }
 
     /// Applies a purge that only this edge receives.
@@ -242,10 +246,7 @@ impl Edge {
     ///
     /// # Errors
     /// If the sweep panics.
-    pub async fn sweep(
-        self: &Arc<Self>,
-        stop: CancellationToken,
-    ) -> Result<usize, RunError> {
+    pub async fn sweep(self: &Arc<Self>, stop: CancellationToken) -> Result<usize, RunError> {
         let lock = Arc::clone(&self.purger.sweeping).lock_owned().await;
         let edge = Arc::clone(self);
         let run_sweep = move || {
@@ -271,7 +272,11 @@ impl Edge {
     /// demands HTTPS use nothing else.
     pub fn client_scheme(&self, site: &Site, url: &Uri) -> &'static str {
         let is_explicit = self.tls.is_some() && url.scheme_str() == Some("https");
-        if is_explicit || self.is_https || site.https != ClearText::Allow { "https" } else { "http" }
+        if is_explicit || self.is_https || site.https != ClearText::Allow {
+            "https"
+        } else {
+            "http"
+        }
     }
 
     pub fn replace_sites(&self, sites: Sites) {
@@ -359,14 +364,22 @@ pub struct Core {
 impl Core {
     /// For requests of clients.
     pub fn new(edge: &Arc<Edge>, index: usize) -> Self {
-        let (source, tasks) = (RequestSource::Client, TaskTracker::new());
+        let source = RequestSource::Client;
+        let tasks = TaskTracker::new();
         Self { edge: Arc::clone(edge), index, source, meters: Meters::for_source(source), tasks }
     }
 
     /// The same core for the requests of `source`.
     pub fn with_source(&self, source: RequestSource) -> Arc<Self> {
-        let (edge, tasks) = (Arc::clone(&self.edge), self.tasks.clone());
-        Arc::new(Self { edge, index: self.index, source, meters: Meters::for_source(source), tasks })
+        let edge = Arc::clone(&self.edge);
+        let tasks = self.tasks.clone();
+        Arc::new(Self {
+            edge,
+            index: self.index,
+            source,
+            meters: Meters::for_source(source),
+            tasks,
+        })
     }
 
     pub(crate) fn is_rehearsal(&self) -> bool {

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use rustls::ServerConfig;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::Tls as TlsConfig;
-use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_control_node::sys;
+use meridian_control_tls::cert_resolver::CertResolver;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::client_tls::ClientTls;
-use meridian_control_tls::cert_resolver::CertResolver;
 use meridian_edge_base::error::RunError;
+use meridian_edge_http::http3::shared::Http3Shared;
+use rustls::ServerConfig;
 
 /// What all cores need for HTTPS.
 pub struct Tls {
@@ -59,7 +59,10 @@ impl Tls {
     }
 
     pub(crate) fn count_handshake(&self, outcome: TlsHandshakeOutcome) {
-        let counter = TlsHandshakeOutcome::ALL.iter().zip(&self.handshakes).find(|(other, _)| **other == outcome);
+        let counter = TlsHandshakeOutcome::ALL
+            .iter()
+            .zip(&self.handshakes)
+            .find(|(other, _)| **other == outcome);
         if let Some((_, count)) = counter {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -148,12 +151,12 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::path::Path;
 
-    use rustls::pki_types::ServerName;
-    use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConnection};
     use meridian_control_tls::authority::{Authority, Scope};
     use meridian_control_tls::config::for_origins;
     use meridian_control_tls::roots;
     use meridian_edge_base::sys::clock::{Clock, SystemClock};
+    use rustls::pki_types::ServerName;
+    use rustls::{ClientConfig, ClientConnection, HandshakeKind, ServerConnection};
 
     use super::*;
 

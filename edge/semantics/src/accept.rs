@@ -41,8 +41,10 @@ impl ImageTypes {
         if self.names.is_empty() {
             return None;
         }
-        let (mut named, mut rejected) = (0_usize, 0_usize);
-        for member in request.get_all(ACCEPT).iter().flat_map(|line| list::split_members(line.as_bytes()))
+        let mut named = 0_usize;
+        let mut rejected = 0_usize;
+        for member in
+            request.get_all(ACCEPT).iter().flat_map(|line| list::split_members(line.as_bytes()))
         {
             let mut parts = member.text.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
             let essence = parts.next().unwrap_or_default();

@@ -14,8 +14,9 @@ use crate::time::MAX_DELTA;
 
 /// `age_value`: the first member of the first `Age`, zero if that cannot be read (§5.1).
 pub fn age_value(response: &HeaderMap) -> Duration {
-    let first =
-        list_lines(response, &AGE).next().and_then(|line| list::split_members(line.as_bytes()).next());
+    let first = list_lines(response, &AGE)
+        .next()
+        .and_then(|line| list::split_members(line.as_bytes()).next());
     first.and_then(|member| parse_delta_seconds(member.text)).unwrap_or(Duration::ZERO)
 }
 

@@ -174,7 +174,9 @@ fn reported() -> impl Strategy<Value = String> {
 /// Whether the whole text is an item with parameters.
 fn is_item(text: &str) -> bool {
     let mut parser = Parser { rest: text.as_bytes() };
-    parser.parse_bare_item().is_some() && parser.parse_parameters().is_some() && parser.rest.is_empty()
+    parser.parse_bare_item().is_some()
+        && parser.parse_parameters().is_some()
+        && parser.rest.is_empty()
 }
 
 proptest! {

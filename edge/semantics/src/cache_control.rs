@@ -127,7 +127,8 @@ impl CacheControl {
     /// Parses any header with the syntax of `Cache-Control`.
     pub(crate) fn parse_header(response: &HeaderMap, name: &HeaderName) -> Self {
         let mut parsed = Self::default();
-        parse_directives(response.get_all(name).iter()).for_each(|directive| parsed.apply(&directive));
+        parse_directives(response.get_all(name).iter())
+            .for_each(|directive| parsed.apply(&directive));
         parsed
     }
 
@@ -153,8 +154,12 @@ impl CacheControl {
             Some(DirectiveName::StaleWhileRevalidate) => shorten(&mut self.stale_while_revalidate),
             Some(DirectiveName::StaleIfError) => shorten(&mut self.stale_if_error),
             Some(DirectiveName::NoStore) => self.no_store = true,
-            Some(DirectiveName::NoCache) => self.no_cache.widen(DirectiveScope::from_argument(&directive.argument)),
-            Some(DirectiveName::Private) => self.private.widen(DirectiveScope::from_argument(&directive.argument)),
+            Some(DirectiveName::NoCache) => {
+                self.no_cache.widen(DirectiveScope::from_argument(&directive.argument))
+            }
+            Some(DirectiveName::Private) => {
+                self.private.widen(DirectiveScope::from_argument(&directive.argument))
+            }
             Some(DirectiveName::MustRevalidate) => {
                 self.must_revalidate = true;
                 self.shareable |= is_bare;
@@ -167,7 +172,10 @@ impl CacheControl {
             }
             Some(DirectiveName::MustUnderstand) => self.must_understand |= is_bare,
             Some(DirectiveName::Immutable) => self.immutable |= is_bare,
-            Some(DirectiveName::MinFresh | DirectiveName::MaxStale | DirectiveName::OnlyIfCached) | None => {}
+            Some(
+                DirectiveName::MinFresh | DirectiveName::MaxStale | DirectiveName::OnlyIfCached,
+            )
+            | None => {}
         }
     }
 }
@@ -274,7 +282,10 @@ mod tests {
     fn lines_of_one_length_keep_their_own_directives() {
         for line in ["private", "public,", "private", "", "no-store", "no-cache"] {
             let response = headers(&format!("Cache-Control: {line}\n"));
-            assert_eq!(CacheControl::from_headers(&response), CacheControl::parse_header(&response, &CACHE_CONTROL));
+            assert_eq!(
+                CacheControl::from_headers(&response),
+                CacheControl::parse_header(&response, &CACHE_CONTROL)
+            );
         }
     }
 

@@ -5,8 +5,8 @@ use std::hash::{Hash, Hasher};
 
 use http::StatusCode;
 
-use crate::header_edits::AppliedEdits;
 use crate::freshness::LifetimeSource;
+use crate::header_edits::AppliedEdits;
 use crate::time::CompactDuration;
 use crate::vary::Vary;
 

@@ -45,7 +45,8 @@ fn is_this_node(member: &[u8], name: &str, id: &str) -> bool {
 
 /// Splits at semicolons outside quoted strings.
 fn split_parameters(member: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let parts = member.split(move |byte| {
         match byte {
             _ if escaped => escaped = false,

@@ -73,7 +73,8 @@ pub fn has_only_known_codings(request: &HeaderMap) -> bool {
         let is_known = name.is_empty()
             || Coding::from_name(name).is_some()
             || WELL_KNOWN.iter().any(|other| name.eq_ignore_ascii_case(other));
-        let is_weight = |text: &[u8]| text.len() <= b"q=0.123".len() && parse_weight(text).is_some();
+        let is_weight =
+            |text: &[u8]| text.len() <= b"q=0.123".len() && parse_weight(text).is_some();
         is_known && parts.next().is_none_or(is_weight) && parts.next().is_none()
     })
 }
@@ -141,7 +142,8 @@ impl AcceptEncoding {
 /// `identity`.
 pub(crate) fn content_codings(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = list_lines(response, &CONTENT_ENCODING);
-    let members = lines.flat_map(|line| list::split_members(line.as_bytes())).map(|member| member.text);
+    let members =
+        lines.flat_map(|line| list::split_members(line.as_bytes())).map(|member| member.text);
     members.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(b"identity"))
 }
 
@@ -151,7 +153,8 @@ pub(crate) fn accepts(request: &HeaderMap, coding: &[u8]) -> bool {
         Some(known) => Coding::from_name(name) == Some(known),
         None => name.eq_ignore_ascii_case(coding),
     };
-    let (mut named, mut any) = (None, None);
+    let mut named = None;
+    let mut any = None;
     let lines = request.get_all(ACCEPT_ENCODING).iter();
     for member in lines.flat_map(|line| list::split_members(line.as_bytes())) {
         let (name, weight) = parse_preference(member.text);
@@ -215,7 +218,10 @@ pub enum EncodingChoice {
 /// Chooses between identity and the codings in `offer`, which is in the site's order of preference.
 /// The request's greatest weight wins, then the site's order. Identity comes last, unless the
 /// request gives it a greater weight.
-pub fn choose_encoding(accepted: AcceptEncoding, offer: impl IntoIterator<Item = Coding>) -> EncodingChoice {
+pub fn choose_encoding(
+    accepted: AcceptEncoding,
+    offer: impl IntoIterator<Item = Coding>,
+) -> EncodingChoice {
     let mut best: Option<(Coding, Weight)> = None;
     for coding in offer {
         let weight = accepted.weight(coding);
@@ -225,7 +231,9 @@ pub fn choose_encoding(accepted: AcceptEncoding, offer: impl IntoIterator<Item =
     }
     let identity = accepted.identity.or(accepted.any);
     match best {
-        Some((_, weight)) if identity.is_some_and(|identity| identity > weight) => EncodingChoice::Identity,
+        Some((_, weight)) if identity.is_some_and(|identity| identity > weight) => {
+            EncodingChoice::Identity
+        }
         Some((coding, _)) => EncodingChoice::Coded(coding),
         None if accepted.accepts_identity() => EncodingChoice::Identity,
         None => EncodingChoice::NotAcceptable,
@@ -236,8 +244,8 @@ pub fn choose_encoding(accepted: AcceptEncoding, offer: impl IntoIterator<Item =
 mod tests {
     use proptest::prelude::*;
 
-    use super::EncodingChoice::{Coded, Identity, NotAcceptable};
     use super::Coding::{Br, Gzip, Zstd};
+    use super::EncodingChoice::{Coded, Identity, NotAcceptable};
     use super::*;
     use crate::fixtures::headers;
 

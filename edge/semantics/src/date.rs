@@ -51,7 +51,8 @@ pub fn parse_at(value: &[u8], now: SystemTime) -> Option<SystemTime> {
 fn parse_after_comma(mut rest: &[u8], now: SystemTime) -> Option<SystemTime> {
     let rest = &mut rest;
     let [b' ', tens, ones, separator] = take_array(rest)? else { return None };
-    let (day, month) = (parse_digits([tens, ones])?, parse_month(take_array(rest)?)?);
+    let day = parse_digits([tens, ones])?;
+    let month = parse_month(take_array(rest)?)?;
     (take_array(rest)? == [separator]).then_some(())?;
     let leading = parse_digits(take_array(rest)?)?;
     let year = match separator {
@@ -117,7 +118,9 @@ fn parse_month(text: [u8; 3]) -> Option<u64> {
 
 /// `08:49:37`.
 fn parse_time([h, hour, b1, m, minute, b2, s, second]: [u8; 8]) -> Option<u64> {
-    let (hour, minute, second) = (parse_digits([h, hour])?, parse_digits([m, minute])?, parse_digits([s, second])?);
+    let hour = parse_digits([h, hour])?;
+    let minute = parse_digits([m, minute])?;
+    let second = parse_digits([s, second])?;
     let is_time = [b1, b2] == *b"::" && hour < 24 && minute < 60 && second < 60;
     is_time.then_some((hour * 60 + minute) * 60 + second)
 }

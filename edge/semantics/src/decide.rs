@@ -354,7 +354,8 @@ mod tests {
         for (request, response, second, want) in rows {
             let fields = headers(request);
             let view = RequestView { method: &Method::GET, headers: &fields };
-            let decision = decide_with_validation(&view, found(response, &policy), &policy, at(second));
+            let decision =
+                decide_with_validation(&view, found(response, &policy), &policy, at(second));
             assert_eq!(words(&decision), want, "{request:?} {response:?} at {second}");
         }
         let fields = HeaderMap::new();

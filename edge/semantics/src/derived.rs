@@ -85,7 +85,8 @@ pub fn vary_by_dictionary(headers: &mut HeaderMap) {
 
 fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
     let mut names: Vec<u8> = Vec::new();
-    for member in headers.get_all(VARY).iter().flat_map(|line| list::split_members(line.as_bytes())) {
+    for member in headers.get_all(VARY).iter().flat_map(|line| list::split_members(line.as_bytes()))
+    {
         if member.text == b"*" || member.text.eq_ignore_ascii_case(name) {
             return;
         }
@@ -170,7 +171,8 @@ fn original_tag(opaque: &[u8]) -> Option<&[u8]> {
     let (prefix, suffix) = opaque.split_at_checked(opaque.len().checked_sub(CHECKSUM_LEN)?)?;
     let (named, digest) = prefix.split_at_checked(prefix.len().checked_sub(DIGEST_LEN)?)?;
     let named = named.strip_suffix(b"-")?;
-    let strip_coding = |coding: Coding| named.strip_suffix(coding.token().as_bytes())?.strip_suffix(b"-");
+    let strip_coding =
+        |coding: Coding| named.strip_suffix(coding.token().as_bytes())?.strip_suffix(b"-");
     let base = Coding::ALL.into_iter().find_map(strip_coding)?;
     (is_hex(digest) && suffix == checksum(prefix).as_bytes()).then_some(base)
 }
@@ -184,9 +186,11 @@ fn is_hex(text: &[u8]) -> bool {
 fn derived_coding(base: &EntityTag, opaque: &[u8]) -> Option<Coding> {
     let rest = opaque.strip_prefix(&*base.opaque)?.strip_prefix(b"-")?;
     let at = rest.iter().position(|byte| *byte == b'-')?;
-    let (name, digest) = (rest.get(..at)?, rest.get(at + 1..)?);
+    let name = rest.get(..at)?;
+    let digest = rest.get(at + 1..)?;
     let coding = Coding::from_name(name).filter(|coding| coding.token().as_bytes() == name)?;
-    ([DIGEST_LEN, DIGEST_LEN + CHECKSUM_LEN].contains(&digest.len()) && is_hex(digest)).then_some(coding)
+    ([DIGEST_LEN, DIGEST_LEN + CHECKSUM_LEN].contains(&digest.len()) && is_hex(digest))
+        .then_some(coding)
 }
 
 /// Whether a request header contains a derived tag.
@@ -431,7 +435,8 @@ mod tests {
     #[test]
     fn a_304_names_the_clients_own_tag() {
         let own = tag("\"a\"");
-        let [gzip, br] = [Coding::Gzip, Coding::Br].map(|coding| derive_encoded_tag(&own, coding, 1));
+        let [gzip, br] =
+            [Coding::Gzip, Coding::Br].map(|coding| derive_encoded_tag(&own, coding, 1));
         let [gzip_, br_] = [&gzip, &br].map(|tag| tag.to_value().to_str().unwrap().to_owned());
         let rows = [
             (gzip_.clone(), Some(&gzip)),
@@ -478,7 +483,10 @@ mod tests {
         }
         let fields = headers(&format!("If-None-Match: {gzip}\nAccept-Encoding: gzip"));
         let view = RequestView { method: &Method::GET, headers: &fields };
-        assert_eq!(find_client_copy(&view, &stored(""), AcceptEncoding::from_headers(&fields)), None);
+        assert_eq!(
+            find_client_copy(&view, &stored(""), AcceptEncoding::from_headers(&fields)),
+            None
+        );
         let put = RequestView { method: &Method::PUT, headers: &fields };
         assert_eq!(find_client_copy(&put, &base, AcceptEncoding::from_headers(&fields)), None);
     }

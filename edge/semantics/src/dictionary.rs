@@ -3,7 +3,7 @@
 
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, HeaderMap, HeaderName, HeaderValue, ORIGIN};
 
-use crate::coding::{content_codings, accepts_by_name};
+use crate::coding::{accepts_by_name, content_codings};
 use crate::list;
 use crate::structured::{self, BareItem, Member};
 
@@ -55,7 +55,8 @@ pub fn read_pattern(response: &HeaderMap) -> Option<String> {
 }
 
 fn read_member(response: &HeaderMap, key: &str) -> Option<String> {
-    let members = structured::parse_dictionary(response.get_all(USE_AS_DICTIONARY).iter(), |_, _| {})?;
+    let members =
+        structured::parse_dictionary(response.get_all(USE_AS_DICTIONARY).iter(), |_, _| {})?;
     let (_, member) = members.into_iter().find(|(name, _)| name == key)?;
     if let Member::Item(BareItem::String(text)) = member { Some(text) } else { None }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 
-use crate::list::{self, Member, parse_delta_seconds, is_tchar};
+use crate::list::{self, Member, is_tchar, parse_delta_seconds};
 
 /// The directives that this crate recognises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,8 @@ pub(crate) fn parse_directives<'a>(
 
 /// The directive of a member, or each word of a malformed one.
 pub(crate) fn parse_member(member: Member<'_>) -> impl Iterator<Item = Directive<'_>> {
-    let parsed = Some(Directive::parse(member.text)).filter(|parsed| member.closed && parsed.is_valid());
+    let parsed =
+        Some(Directive::parse(member.text)).filter(|parsed| member.closed && parsed.is_valid());
     let words = Words { rest: if parsed.is_some() { b"" } else { member.text } };
     parsed.into_iter().chain(words)
 }
@@ -122,7 +123,9 @@ impl<'a> Directive<'a> {
                 | DirectiveName::MinFresh,
             ) => self.argument.seconds().is_some(),
             Some(DirectiveName::MaxStale) => is_bare || self.argument.seconds().is_some(),
-            Some(DirectiveName::NoCache | DirectiveName::Private) => is_bare || self.argument.is_list_of_names(),
+            Some(DirectiveName::NoCache | DirectiveName::Private) => {
+                is_bare || self.argument.is_list_of_names()
+            }
             Some(
                 DirectiveName::NoStore
                 | DirectiveName::Public

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
 use crate::stored::StoredHead;
-use crate::time::{Now, CompactDuration};
+use crate::time::{CompactDuration, Now};
 
 /// Why a client gets no response from upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,9 @@ pub fn permit_fallback<F>(
     };
     let is_allowed = match cause {
         FallbackCause::Slow | FallbackCause::ServerError => may_be_stale(head.stale_if_error),
-        FallbackCause::Disconnected => may_be_stale(head.stale_if_error.max(head.stale_if_disconnected)),
+        FallbackCause::Disconnected => {
+            may_be_stale(head.stale_if_error.max(head.stale_if_disconnected))
+        }
         FallbackCause::OtherVariant => false,
         FallbackCause::NeedsErrorPage => true,
     };
@@ -104,7 +106,8 @@ mod tests {
             let response = format!("Cache-Control: {directives}\nETag: \"a\"");
             let mut head = store(&response, &policy).unwrap();
             head.last_resort = secs(1).into();
-            let conditions = FallbackConditions { may_miss_purges, last_resort: &|| secs(last_resort) };
+            let conditions =
+                FallbackConditions { may_miss_purges, last_resort: &|| secs(last_resort) };
             let permit = permit_fallback(&head, failure, conditions, &policy, at(second));
             assert_eq!(permit, want, "{row:?}");
         }

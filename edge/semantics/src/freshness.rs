@@ -16,7 +16,7 @@ use crate::date;
 use crate::exchange::ResponseView;
 use crate::list;
 use crate::policy::Policy;
-use crate::targeted::{EffectiveDirectives, DirectiveSource};
+use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::time::MAX_DELTA;
 
 /// A freshness lifetime and its source.
@@ -184,7 +184,8 @@ mod tests {
         let response =
             ResponseView { status: StatusCode::from_u16(status).unwrap(), headers: &headers };
         let governing = EffectiveDirectives::from_headers(&headers, policy);
-        let Lifetime { length, source } = compute_lifetime(&response, &governing, policy, wall(0), wall(0));
+        let Lifetime { length, source } =
+            compute_lifetime(&response, &governing, policy, wall(0), wall(0));
         (length.as_secs(), source)
     }
 

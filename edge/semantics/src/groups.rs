@@ -29,7 +29,9 @@ pub fn parse_groups(response: &HeaderMap, name: &HeaderName) -> Vec<String> {
     }
     let text = |member| match member {
         Member::Item(BareItem::String(group)) => Some(group),
-        Member::Item(BareItem::Integer(_) | BareItem::Boolean(_) | BareItem::Token(_) | BareItem::Other)
+        Member::Item(
+            BareItem::Integer(_) | BareItem::Boolean(_) | BareItem::Token(_) | BareItem::Other,
+        )
         | Member::InnerList => None,
     };
     let members = structured::parse_list(response.get_all(name).iter()).unwrap_or_default();

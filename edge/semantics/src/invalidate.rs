@@ -43,7 +43,8 @@ pub fn invalidated_uris(target: &Uri, response: &HeaderMap) -> Vec<Uri> {
 /// Only for status 200, as other statuses describe the POST itself, and only in codings that `Vary`
 /// distinguishes.
 pub fn is_cacheable_as_get(target: &Uri, response: &ResponseView<'_>) -> bool {
-    let location = list::single_value(response.headers, &CONTENT_LOCATION).and_then(|line| line.to_str().ok());
+    let location =
+        list::single_value(response.headers, &CONTENT_LOCATION).and_then(|line| line.to_str().ok());
     let location = location.and_then(|reference| resolve(target, reference));
     let is_target = location.is_some_and(|uri| {
         is_same_origin(&uri, target) && uri.path() == target.path() && uri.query() == target.query()
@@ -77,7 +78,8 @@ fn port(uri: &Uri) -> Option<u16> {
 /// Resolves a reference against `base` (RFC 3986 §5.2). `None` if the result is not a valid URI.
 fn resolve(base: &Uri, reference: &str) -> Option<Uri> {
     let reference = reference.split('#').next().unwrap_or_default().trim();
-    let (scheme, authority) = (base.scheme_str()?, base.authority()?);
+    let scheme = base.scheme_str()?;
+    let authority = base.authority()?;
     let absolute = if has_scheme(reference) {
         reference.to_owned()
     } else if reference.starts_with("//") {

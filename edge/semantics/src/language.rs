@@ -44,7 +44,9 @@ impl<'a> Ranges<'a> {
     fn parse(request: &'a HeaderMap, policy: LanguagePolicy) -> Option<Self> {
         let mut ranges = Self { all: [Range { text: b"", weight: 0 }; MAX_RANGES], count: 0 };
         for line in request.get_all(ACCEPT_LANGUAGE) {
-            for member in list::split_members(line.as_bytes()).filter(|member| !member.text.is_empty()) {
+            for member in
+                list::split_members(line.as_bytes()).filter(|member| !member.text.is_empty())
+            {
                 *ranges.all.get_mut(ranges.count)? = parse_range(member.text)?;
                 ranges.count += 1;
             }
@@ -81,7 +83,9 @@ impl<'a> Ranges<'a> {
 impl LanguagePolicy {
     fn comes_first(self, one: &Range<'_>, other: &Range<'_>) -> bool {
         one.weight > other.weight
-            || (one.weight == other.weight && !self.order_matters && lower(one.text).lt(lower(other.text)))
+            || (one.weight == other.weight
+                && !self.order_matters
+                && lower(one.text).lt(lower(other.text)))
     }
 }
 
@@ -173,7 +177,8 @@ impl Languages {
             }
             None => RequestValue::Text(canonical_text(request).collect()),
         };
-        let content = list::single_value(response, &CONTENT_LANGUAGE).filter(|_| policy.match_content);
+        let content =
+            list::single_value(response, &CONTENT_LANGUAGE).filter(|_| policy.match_content);
         let content = content.map(|line| line.as_bytes().trim_ascii()).filter(|tag| is_tag(tag));
         Self { policy, value, content: content.map(Into::into) }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 
 use crate::stored::StoredHead;
-use crate::time::{Now, CompactDuration};
+use crate::time::{CompactDuration, Now};
 
 impl<F> StoredHead<F> {
     /// Whether it was accepted as a last-resort copy.

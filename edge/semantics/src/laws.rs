@@ -21,7 +21,7 @@ use crate::storable::NotStorable;
 use crate::stored::StoredHead;
 use crate::structured::{BareItem, Parser};
 use crate::time::Now;
-use crate::validate::{EntityTag, Validators, precondition_at_origin, precondition_at_cache};
+use crate::validate::{EntityTag, Validators, precondition_at_cache, precondition_at_origin};
 use crate::vary::Vary;
 use crate::verdict::Source;
 use crate::{date, groups, hop_by_hop, invalidate};
@@ -539,7 +539,8 @@ const FLAGS: [&str; 7] = [
 ];
 
 fn reach() -> impl Strategy<Value = DirectiveScope> {
-    let fields = subsequence(vec!["set-cookie", "x-a", "b"], 1..=3)
-        .prop_map(|names| DirectiveScope::Headers(names.into_iter().map(HeaderName::from_static).collect()));
+    let fields = subsequence(vec!["set-cookie", "x-a", "b"], 1..=3).prop_map(|names| {
+        DirectiveScope::Headers(names.into_iter().map(HeaderName::from_static).collect())
+    });
     prop_oneof![Just(DirectiveScope::Absent), Just(DirectiveScope::Response), fields]
 }

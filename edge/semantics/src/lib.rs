@@ -45,8 +45,8 @@ pub mod update;
 
 pub mod persisted;
 
-pub mod stored;
 pub mod cache_meta;
+pub mod stored;
 
 pub mod reusable;
 pub mod storable;

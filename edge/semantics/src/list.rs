@@ -27,7 +27,8 @@ impl<'a> Iterator for Members<'a> {
 
     fn next(&mut self) -> Option<Member<'a>> {
         let line = self.rest.take()?;
-        let (mut quoted, mut escaped) = (false, false);
+        let mut quoted = false;
+        let mut escaped = false;
         for (at, byte) in line.iter().enumerate() {
             match byte {
                 _ if escaped => escaped = false,
@@ -46,7 +47,10 @@ impl<'a> Iterator for Members<'a> {
 }
 
 /// The only line of a header; `None` if it is absent or repeated.
-pub(crate) fn single_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+pub(crate) fn single_value<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Option<&'a HeaderValue> {
     let mut lines = headers.get_all(name).iter();
     let first = lines.next()?;
     lines.next().is_none().then_some(first)

@@ -41,13 +41,15 @@ impl ContentRange {
         if multipart {
             return None;
         }
-        let (unit, rest) = list::single_value(response, &CONTENT_RANGE)?.as_bytes().split_at_checked(6)?;
+        let (unit, rest) =
+            list::single_value(response, &CONTENT_RANGE)?.as_bytes().split_at_checked(6)?;
         unit.eq_ignore_ascii_case(b"bytes ").then_some(())?;
         let slash = rest.iter().position(|byte| *byte == b'/')?;
         let (range, complete) = rest.split_at_checked(slash)?;
         let dash = range.iter().position(|byte| *byte == b'-')?;
         let (first, last) = range.split_at_checked(dash)?;
-        let (first, last) = (parse_decimal(first)?, parse_decimal(last.get(1..)?)?);
+        let first = parse_decimal(first)?;
+        let last = parse_decimal(last.get(1..)?)?;
         let complete_length = parse_decimal(complete.get(1..)?)?;
         let is_valid = first <= last && last < complete_length && complete_length <= MAX_LENGTH;
         is_valid.then_some(Self { range: ByteRange { first, last }, complete_length })
@@ -215,7 +217,8 @@ impl<B: PartContent> Part<B> {
             stored.content.slice_range(ByteRange { first: first - from, last: last - from })
         };
         if stored.range.first < self.range.first {
-            self.content = within(stored.range.first, self.range.first - 1).followed_by(self.content);
+            self.content =
+                within(stored.range.first, self.range.first - 1).followed_by(self.content);
             self.range.first = stored.range.first;
         }
         if stored.range.last > self.range.last {
@@ -278,14 +281,18 @@ mod tests {
             ("ETag: W/\"a\"\nLast-Modified: @-9\nDate: @0", "Last-Modified: @-9\nDate: @0", false),
         ];
         for (one, other, want) in rows {
-            let [one, other] = [one, other].map(|fields| Validators::from_headers(&headers(fields)));
+            let [one, other] =
+                [one, other].map(|fields| Validators::from_headers(&headers(fields)));
             assert_eq!(may_combine(&one, &other), want, "{one:?} {other:?}");
             assert_eq!(may_combine(&other, &one), want, "{one:?} {other:?}");
             if want {
                 assert!(if_range(&one).is_some() && if_range(&other).is_some());
             }
         }
-        assert_eq!(if_range(&Validators::from_headers(&headers("ETag: W/\"a\"\nLast-Modified: @-9"))), None);
+        assert_eq!(
+            if_range(&Validators::from_headers(&headers("ETag: W/\"a\"\nLast-Modified: @-9"))),
+            None
+        );
     }
 
     impl PartContent for String {
@@ -332,7 +339,12 @@ mod tests {
         }
         assert!(parts.complete_content().is_none());
         let (of, content) = part(60, 99);
-        assert!(parts.with_part(of, content, PartLimits { parts: 1, bytes: 100 }).complete_content().is_some());
+        assert!(
+            parts
+                .with_part(of, content, PartLimits { parts: 1, bytes: 100 })
+                .complete_content()
+                .is_some()
+        );
     }
 
     #[test]

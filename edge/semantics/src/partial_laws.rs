@@ -5,7 +5,7 @@ use http::HeaderMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::partial::{PartContent, ContentRange, PartLimits, Parts, may_combine};
+use crate::partial::{ContentRange, PartContent, PartLimits, Parts, may_combine};
 use crate::ranges::{ByteRange, RangeSpec, requested_ranges};
 use crate::validate::{EntityTag, Validators};
 
@@ -99,17 +99,19 @@ fn stored_one_by_one(
         let versions: Vec<Vec<u8>> = (0..4).map(|n| Version(n).bytes()).collect();
         for held in parts.ranges() {
             for range in [held, ByteRange { first: held.first, last: held.first }] {
-                let (content, within) = parts.find_covering(range).ok_or("what is held is not found")?;
+                let (content, within) =
+                    parts.find_covering(range).ok_or("what is held is not found")?;
                 let got = content.slice_range(within);
-                let of_one = versions
-                    .iter()
-                    .any(|version| range.last < version.len() as u64 && version.slice_range(range) == got);
+                let of_one = versions.iter().any(|version| {
+                    range.last < version.len() as u64 && version.slice_range(range) == got
+                });
                 if !of_one {
                     return Err(format!("{range:?} is of no one version: {got:?}"));
                 }
             }
         }
-        let new = parts.find_covering(of.range).map(|(content, within)| content.slice_range(within));
+        let new =
+            parts.find_covering(of.range).map(|(content, within)| content.slice_range(within));
         if new != Some(bytes.slice_range(of.range)) {
             return Err("the newest answer is not what is served".to_owned());
         }

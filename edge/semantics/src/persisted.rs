@@ -15,12 +15,12 @@ use http::StatusCode;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 
-use crate::header_edits::{AppliedEdits, BrowserLifetime};
+use crate::cache_meta::CacheMeta;
 use crate::freshness::LifetimeSource;
+use crate::header_edits::{AppliedEdits, BrowserLifetime};
 use crate::language::LanguagePolicy;
 use crate::stored::StoredHead;
-use crate::cache_meta::CacheMeta;
-use crate::time::{HttpDate, Now, CompactDuration};
+use crate::time::{CompactDuration, HttpDate, Now};
 use crate::validate::{EntityTag, Validators};
 use crate::vary::Vary;
 
@@ -120,7 +120,8 @@ impl PersistedHead {
         let etag = self.etag.as_ref();
         let meta = CacheMeta {
             status: StatusCode::from_u16(self.status).ok()?,
-            vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language).ok()?,
+            vary: Vary::from_headers(&parse_lines(request)?, &parse_lines(response)?, language)
+                .ok()?,
             lifetime_source: *SOURCES.get(usize::from(self.lifetime_from))?,
             authorized: false,
             must_revalidate: self.must_revalidate,
@@ -223,8 +224,8 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::header_edits::RuleEdits;
     use crate::fixtures::{at, headers, secs, store, store_for};
+    use crate::header_edits::RuleEdits;
     use crate::policy::{Policy, RuleOverrides};
 
     /// The same head after `seconds` on the disk.

@@ -112,7 +112,7 @@ impl Policy {
             store_with_identity: true,
             store_request_errors: false, // one client's bad request must not replace a page for all
             honour_client_directives: false, // a reload should not load the origin
-            stale_if_error: DAY,          // covers an outage of one night
+            stale_if_error: DAY,         // covers an outage of one night
             stale_if_disconnected: DAY,
             stale_max: 7 * DAY, // after a week users no longer expect the old page
             stale_despite_s_maxage: true, // an origin that sends both means both
@@ -138,7 +138,7 @@ impl Policy {
             store_request_errors: true,
             stale_if_error: Duration::ZERO, // a 5xx is passed on unless the response says otherwise
             stale_if_disconnected: 7 * DAY, // §4.2.4 allows it without a limit
-            stale_despite_s_maxage: false,   // §4.2.4: s-maxage prohibits it
+            stale_despite_s_maxage: false,  // §4.2.4: s-maxage prohibits it
             surrogate_control: false,       // not a standard
             store_post: true,
             // RFC 9110 §12.5.4: the order is unreliable, weights are not.

@@ -74,16 +74,21 @@ pub fn select_ranges(
     complete_length: u64,
     max_ranges: usize,
 ) -> RangeSelection {
-    if *method != Method::GET || !request.contains_key(RANGE) || !matches_if_range(request, validators) {
+    if *method != Method::GET
+        || !request.contains_key(RANGE)
+        || !matches_if_range(request, validators)
+    {
         return RangeSelection::Full;
     }
-    let specs = list::single_value(request, &RANGE).and_then(|line| parse_specs(line.as_bytes(), max_ranges));
+    let specs = list::single_value(request, &RANGE)
+        .and_then(|line| parse_specs(line.as_bytes(), max_ranges));
     let Some(specs) = specs else { return RangeSelection::Full };
     let is_suffix = |spec: &RangeSpec| matches!(spec, RangeSpec::Suffix(1..));
     if complete_length == 0 && specs.iter().any(is_suffix) {
         return RangeSelection::Full; // satisfiable but empty: Content-Range cannot express that
     }
-    let satisfied = specs.iter().filter_map(|spec| spec.resolve(complete_length)).collect::<Vec<_>>();
+    let satisfied =
+        specs.iter().filter_map(|spec| spec.resolve(complete_length)).collect::<Vec<_>>();
     match satisfied[..] {
         [] => RangeSelection::Unsatisfiable,
         [one] => RangeSelection::Single(one),
@@ -156,7 +161,8 @@ fn parse_spec(text: &[u8]) -> Option<RangeSpec> {
         (b"", last) => parse_decimal(last).map(RangeSpec::Suffix),
         (first, b"") => parse_decimal(first).map(RangeSpec::From),
         (first, last) => {
-            let (first, last) = (parse_decimal(first)?, parse_decimal(last)?);
+            let first = parse_decimal(first)?;
+            let last = parse_decimal(last)?;
             (first <= last).then_some(RangeSpec::Between(first, last))
         }
     }
@@ -246,7 +252,9 @@ impl Multipart {
     /// `Content-Length` of the response.
     pub fn content_length(&self) -> u64 {
         let lengths = self.segments().map(|segment| match segment {
-            BodySegment::Head(text) | BodySegment::Tail(text) => u64::try_from(text.len()).unwrap_or(u64::MAX),
+            BodySegment::Head(text) | BodySegment::Tail(text) => {
+                u64::try_from(text.len()).unwrap_or(u64::MAX)
+            }
             BodySegment::Body(range) => range.length(),
         });
         lengths.fold(0, u64::saturating_add)
@@ -254,17 +262,18 @@ impl Multipart {
 
     /// The segments of the body, in order.
     pub fn segments(&self) -> impl Iterator<Item = BodySegment> {
-        let parts =
-            self.ranges.iter().enumerate().flat_map(|(at, range)| {
-                [BodySegment::Head(self.format_part_head(at == 0, *range)), BodySegment::Body(*range)]
-            });
+        let parts = self.ranges.iter().enumerate().flat_map(|(at, range)| {
+            [BodySegment::Head(self.format_part_head(at == 0, *range)), BodySegment::Body(*range)]
+        });
         parts.chain([BodySegment::Tail(format!("\r\n--{}--\r\n", self.boundary))])
     }
 
     fn format_part_head(&self, is_first: bool, range: ByteRange) -> String {
-        let (start, boundary) = (if is_first { "" } else { "\r\n" }, &self.boundary);
+        let start = if is_first { "" } else { "\r\n" };
+        let boundary = &self.boundary;
         let content_type = self.content_type.as_deref().map(|t| format!("Content-Type: {t}\r\n"));
-        let (content_type, ByteRange { first, last }) = (content_type.unwrap_or_default(), range);
+        let content_type = content_type.unwrap_or_default();
+        let ByteRange { first, last } = range;
         let complete = self.complete_length;
         format!(
             "{start}--{boundary}\r\n{content_type}\
@@ -283,7 +292,9 @@ mod tests {
     }
 
     fn some(ranges: &[(u64, u64)]) -> RangeSelection {
-        RangeSelection::Multiple(ranges.iter().map(|&(first, last)| ByteRange { first, last }).collect())
+        RangeSelection::Multiple(
+            ranges.iter().map(|&(first, last)| ByteRange { first, last }).collect(),
+        )
     }
 
     fn answered(request: &str, length: u64) -> RangeSelection {
@@ -338,7 +349,11 @@ mod tests {
             "",
             "bytes=1-2\nRange: bytes=3-4",
         ] {
-            assert_eq!(answered(&format!("Range: {range}"), 1000), RangeSelection::Full, "{range:?}");
+            assert_eq!(
+                answered(&format!("Range: {range}"), 1000),
+                RangeSelection::Full,
+                "{range:?}"
+            );
         }
         let range = headers("Range: bytes=1-2");
         for method in [Method::HEAD, Method::POST] {
@@ -413,7 +428,9 @@ mod tests {
         let content = b"0123456789";
         let body = multipart.segments().fold(Vec::new(), |mut body, piece| {
             match piece {
-                BodySegment::Head(text) | BodySegment::Tail(text) => body.extend_from_slice(text.as_bytes()),
+                BodySegment::Head(text) | BodySegment::Tail(text) => {
+                    body.extend_from_slice(text.as_bytes())
+                }
                 BodySegment::Body(ByteRange { first, last }) => {
                     let [first, last] = [first, last].map(|at| usize::try_from(at).unwrap());
                     body.extend_from_slice(&content[first..=last]);

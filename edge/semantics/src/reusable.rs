@@ -17,7 +17,10 @@ use crate::time::{HttpDate, Now};
 
 /// Selects among the stored responses of one key (§4.1): of those that match, one with `Vary`
 /// before one without, then the latest by `Date`, then by arrival.
-pub fn select_variant<F, S: AsRef<StoredHead<F>>>(variants: &[S], request: &HeaderMap) -> Option<usize> {
+pub fn select_variant<F, S: AsRef<StoredHead<F>>>(
+    variants: &[S],
+    request: &HeaderMap,
+) -> Option<usize> {
     let matching =
         variants.iter().enumerate().filter(|(_, stored)| stored.as_ref().vary.matches(request));
     matching.max_by_key(|(_, stored)| rank(stored.as_ref())).map(|(at, _)| at)
@@ -63,18 +66,20 @@ pub fn may_serve_max_stale<F>(
 }
 
 fn is_stale_within<F>(stored: &StoredHead<F>, limit: Duration, now: Now) -> bool {
-    let (age, lifetime) = (stored.current_age(now), stored.lifetime.get());
+    let age = stored.current_age(now);
+    let lifetime = stored.lifetime.get();
     !stored.no_cache && age >= lifetime && age < lifetime.saturating_add(limit)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fallback::{FallbackConditions, FallbackCause, permit_fallback};
+    use crate::fallback::{FallbackCause, FallbackConditions, permit_fallback};
     use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
 
     fn covers(failure: FallbackCause, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
-        let conditions = FallbackConditions { may_miss_purges: false, last_resort: &Duration::default };
+        let conditions =
+            FallbackConditions { may_miss_purges: false, last_resort: &Duration::default };
         permit_fallback(stored, failure, conditions, policy, now).is_some()
     }
 
@@ -111,8 +116,16 @@ mod tests {
         for (second, revalidating, on_error) in rows {
             let now = at(second);
             assert_eq!(may_serve_while_revalidate(&stored, &policy, now), revalidating, "{second}");
-            assert_eq!(covers(FallbackCause::ServerError, &stored, &policy, now), on_error, "{second}");
-            assert_eq!(covers(FallbackCause::Disconnected, &stored, &policy, now), on_error, "{second}");
+            assert_eq!(
+                covers(FallbackCause::ServerError, &stored, &policy, now),
+                on_error,
+                "{second}"
+            );
+            assert_eq!(
+                covers(FallbackCause::Disconnected, &stored, &policy, now),
+                on_error,
+                "{second}"
+            );
         }
     }
 
@@ -129,7 +142,8 @@ mod tests {
         ];
         for (policy, response, on_error, disconnected) in rows {
             let stored = store(response, &policy).unwrap();
-            let doubted = FallbackConditions { may_miss_purges: true, last_resort: &Duration::default };
+            let doubted =
+                FallbackConditions { may_miss_purges: true, last_resort: &Duration::default };
             let covers =
                 |failure| permit_fallback(&stored, failure, doubted, &policy, at(0)).is_some();
             assert_eq!(covers(FallbackCause::ServerError), on_error, "{response}");

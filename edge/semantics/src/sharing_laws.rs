@@ -97,8 +97,9 @@ fn leaks(
         let response = ResponseView { status: step.status, headers: &response };
         let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         if let Ok(head) = build_head(&request, Source::Get, &response, policy, &times) {
-            stored
-                .retain(|(old, _)| old.vary != head.vary && !reusable::shadows(old, &head, &request));
+            stored.retain(|(old, _)| {
+                old.vary != head.vary && !reusable::shadows(old, &head, &request)
+            });
             stored.push((head, number));
         }
     }

@@ -15,8 +15,9 @@ pub(crate) struct StaleLimits {
 impl StaleLimits {
     pub(crate) fn new(is_failure: bool, directives: &CacheControl, policy: &Policy) -> Self {
         let default = |limit| if is_failure { Duration::ZERO } else { limit };
-        let forbidden =
-            directives.no_cache.is_unqualified() || directives.must_revalidate || directives.proxy_revalidate;
+        let forbidden = directives.no_cache.is_unqualified()
+            || directives.must_revalidate
+            || directives.proxy_revalidate;
         let has_s_maxage = directives.s_maxage.is_some();
         let overrides = &policy.overrides;
         let limit = |overrides: Option<Duration>, explicit: Option<Duration>, default: Duration| {

@@ -118,7 +118,8 @@ pub(crate) fn check_storable(
         _ => {}
     }
     check_directives(directives, response.status, authorized)?;
-    let sets_cookie = has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, directives);
+    let sets_cookie =
+        has_header(response.headers, &SET_COOKIE) && !is_withheld(&SET_COOKIE, directives);
     if sets_cookie && !policy.store_set_cookie {
         return Err(NotStorable::SetCookie);
     }

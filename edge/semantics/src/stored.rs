@@ -13,11 +13,12 @@ use std::time::{Duration, Instant, SystemTime};
 use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
 
 use crate::age;
-use crate::header_edits::RuleEdits;
 use crate::cache_control::CacheControl;
+use crate::cache_meta::CacheMeta;
 use crate::date;
 use crate::exchange::{ExchangeTimes, RequestView, ResponseView};
 use crate::freshness::{self, LifetimeSource};
+use crate::header_edits::RuleEdits;
 use crate::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use crate::list;
 use crate::lookup::has_header;
@@ -25,8 +26,7 @@ use crate::policy::Policy;
 use crate::stale_limits::StaleLimits;
 use crate::storable::NotStorable;
 use crate::targeted::EffectiveDirectives;
-use crate::cache_meta::CacheMeta;
-use crate::time::{Now, CompactDuration};
+use crate::time::{CompactDuration, Now};
 use crate::validate::{self, Precondition, Validators};
 use crate::vary::Vary;
 
@@ -211,7 +211,8 @@ impl DraftHead {
         }
         let longest_stale =
             self.stale_while_revalidate.max(self.stale_if_error).max(self.stale_if_disconnected);
-        let usable = !self.no_cache && self.lifetime.max(longest_stale) > CompactDuration::default();
+        let usable =
+            !self.no_cache && self.lifetime.max(longest_stale) > CompactDuration::default();
         if usable { Ok(()) } else { Err(NotStorable::NoValidator) }
     }
 }
@@ -262,9 +263,11 @@ fn headers_to_store(
     date: SystemTime,
 ) -> Option<HeaderMap> {
     let has_date = |headers: &HeaderMap| {
-        list::single_value(headers, &DATE).is_some_and(|line| date::is_formatted(line.as_bytes(), date))
+        list::single_value(headers, &DATE)
+            .is_some_and(|line| date::is_formatted(line.as_bytes(), date))
     };
-    let mut excluded = directives.no_cache.headers().iter().chain(directives.private.headers()).peekable();
+    let mut excluded =
+        directives.no_cache.headers().iter().chain(directives.private.headers()).peekable();
     if excluded.peek().is_none()
         && !response.keys().any(|name| *name == AGE || is_hop_by_hop(name))
         && has_date(response)

@@ -36,8 +36,11 @@ pub(crate) fn parse_dictionary<'a>(
     parser.skip(b" ");
     while !parser.rest.is_empty() {
         let key = parser.parse_key()?;
-        let member =
-            if parser.eat(b'=') { parser.parse_member()? } else { Member::Item(BareItem::Boolean(true)) };
+        let member = if parser.eat(b'=') {
+            parser.parse_member()?
+        } else {
+            Member::Item(BareItem::Boolean(true))
+        };
         parser.parse_parameters()?.into_iter().for_each(|(key, value)| parameter(key, value));
         match members.iter_mut().find(|(existing, _)| *existing == key) {
             Some((_, existing)) => *existing = member,
@@ -145,7 +148,8 @@ impl Parser<'_> {
         while self.eat(b';') {
             self.skip(b" ");
             let key = self.parse_key()?;
-            let value = if self.eat(b'=') { self.parse_bare_item()? } else { BareItem::Boolean(true) };
+            let value =
+                if self.eat(b'=') { self.parse_bare_item()? } else { BareItem::Boolean(true) };
             parameters.push((key, value));
         }
         Some(parameters)

@@ -72,7 +72,9 @@ impl EffectiveDirectives {
             return Self { source: DirectiveSource::Targeted, directives };
         }
         let mut effective = Self::select_untargeted(response, policy);
-        effective.directives.merge_prohibitions(CacheControl::parse_header(response, &CDN_CACHE_CONTROL));
+        effective
+            .directives
+            .merge_prohibitions(CacheControl::parse_header(response, &CDN_CACHE_CONTROL));
         effective
     }
 
@@ -92,8 +94,9 @@ impl EffectiveDirectives {
 fn parse_targeted(response: &HeaderMap) -> Option<CacheControl> {
     let mut parameters = Vec::new();
     let lines = response.get_all(CDN_CACHE_CONTROL).iter();
-    let members =
-        structured::parse_dictionary(lines, |key, value| parameters.push((key, Value::Item(value))))?;
+    let members = structured::parse_dictionary(lines, |key, value| {
+        parameters.push((key, Value::Item(value)))
+    })?;
     if members.is_empty() {
         return None;
     }
@@ -121,7 +124,9 @@ fn apply_directive(parsed: &mut CacheControl, name: &str, value: &Value) -> Opti
     match kind {
         DirectiveName::MaxAge => parsed.max_age = Some(parse_seconds(value)?),
         DirectiveName::SMaxage => parsed.s_maxage = Some(parse_seconds(value)?),
-        DirectiveName::StaleWhileRevalidate => parsed.stale_while_revalidate = Some(parse_seconds(value)?),
+        DirectiveName::StaleWhileRevalidate => {
+            parsed.stale_while_revalidate = Some(parse_seconds(value)?)
+        }
         DirectiveName::StaleIfError => parsed.stale_if_error = Some(parse_seconds(value)?),
         DirectiveName::NoStore => parsed.no_store = parse_flag(value)?,
         DirectiveName::NoCache => parsed.no_cache = parse_scope_value(value)?,
@@ -143,7 +148,9 @@ fn parse_seconds(value: &Value) -> Option<Duration> {
             // A negative lifetime has already expired.
             Some(Duration::from_secs(u64::try_from(*number).unwrap_or(0).min(MAX_SECONDS)))
         }
-        Value::Item(BareItem::Boolean(_) | BareItem::String(_) | BareItem::Token(_) | BareItem::Other)
+        Value::Item(
+            BareItem::Boolean(_) | BareItem::String(_) | BareItem::Token(_) | BareItem::Other,
+        )
         | Value::InnerList => None,
     }
 }
@@ -151,7 +158,9 @@ fn parse_seconds(value: &Value) -> Option<Duration> {
 fn parse_flag(value: &Value) -> Option<bool> {
     match value {
         Value::Item(BareItem::Boolean(set)) => Some(*set),
-        Value::Item(BareItem::Integer(_) | BareItem::String(_) | BareItem::Token(_) | BareItem::Other)
+        Value::Item(
+            BareItem::Integer(_) | BareItem::String(_) | BareItem::Token(_) | BareItem::Other,
+        )
         | Value::InnerList => None,
     }
 }
@@ -199,7 +208,8 @@ fn parse_surrogate(response: &HeaderMap, general: &CacheControl) -> Option<Cache
             | None => {}
         }
     }
-    let forbids = parsed.no_store || parsed.no_cache.is_unqualified() || parsed.private.is_unqualified();
+    let forbids =
+        parsed.no_store || parsed.no_cache.is_unqualified() || parsed.private.is_unqualified();
     (forbids || parsed.max_age.is_some()).then_some(())?;
     parsed.private.widen(general.private.clone());
     parsed.must_understand = general.must_understand;
@@ -231,7 +241,8 @@ mod tests {
     use crate::fixtures::{headers, secs};
 
     fn governing(response: &str) -> (DirectiveSource, Option<u64>, bool) {
-        let EffectiveDirectives { source, directives } = EffectiveDirectives::from_headers(&headers(response), &Policy::cdn());
+        let EffectiveDirectives { source, directives } =
+            EffectiveDirectives::from_headers(&headers(response), &Policy::cdn());
         (source, directives.max_age.map(|age| age.as_secs()), directives.no_store)
     }
 
@@ -335,10 +346,16 @@ mod tests {
             ("Surrogate-Control: max-age=60", (DirectiveSource::Surrogate, Some(60), false)),
             ("Surrogate-Control: max-age=60+600", (DirectiveSource::Surrogate, Some(60), false)),
             ("Surrogate-Control: no-store", (DirectiveSource::Surrogate, None, true)),
-            ("Surrogate-Control: max-age=60, No-Store", (DirectiveSource::Surrogate, Some(60), true)),
+            (
+                "Surrogate-Control: max-age=60, No-Store",
+                (DirectiveSource::Surrogate, Some(60), true),
+            ),
             ("Surrogate-Control: max-age=x", (DirectiveSource::Surrogate, Some(0), false)),
             ("Surrogate-Control: max-age=60;one", (DirectiveSource::CacheControl, Some(5), false)),
-            ("Surrogate-Control: content=\"ESI/1.0\"", (DirectiveSource::CacheControl, Some(5), false)),
+            (
+                "Surrogate-Control: content=\"ESI/1.0\"",
+                (DirectiveSource::CacheControl, Some(5), false),
+            ),
             (
                 "Surrogate-Control: max-age=60\nCDN-Cache-Control: max-age=7",
                 (DirectiveSource::Targeted, Some(7), false),
@@ -349,7 +366,12 @@ mod tests {
             assert_eq!(governing(&response), want, "{field:?}");
         }
         let private = headers("Cache-Control: private\nSurrogate-Control: max-age=60");
-        assert!(EffectiveDirectives::from_headers(&private, &Policy::cdn()).directives.private.is_unqualified());
+        assert!(
+            EffectiveDirectives::from_headers(&private, &Policy::cdn())
+                .directives
+                .private
+                .is_unqualified()
+        );
     }
 
     #[test]
@@ -357,7 +379,9 @@ mod tests {
         let response = headers(
             "Cache-Control: max-age=1\nSurrogate-Control: max-age=2\nCDN-Cache-Control: max-age=3",
         );
-        let max_age = |policy: &Policy| EffectiveDirectives::from_headers(&response, policy).directives.max_age;
+        let max_age = |policy: &Policy| {
+            EffectiveDirectives::from_headers(&response, policy).directives.max_age
+        };
         let untargeted = Policy { targeted: false, ..Policy::cdn() };
         let neither = Policy { surrogate_control: false, ..untargeted.clone() };
         assert_eq!(max_age(&Policy::cdn()), Some(secs(3)));

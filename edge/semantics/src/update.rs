@@ -79,7 +79,11 @@ impl Update {
 
 impl StoredHead {
     /// The head for the one client whose [`Update`] may not be cached. The origin has confirmed the old body to it.
-    pub fn for_one_client(response: &ResponseView<'_>, policy: &Policy, times: &ExchangeTimes) -> Self {
+    pub fn for_one_client(
+        response: &ResponseView<'_>,
+        policy: &Policy,
+        times: &ExchangeTimes,
+    ) -> Self {
         let effective = EffectiveDirectives::from_headers(response.headers, policy);
         let request = RequestInfo { vary: Vary::default(), authorized: false };
         let draft = DraftHead::from_response(response, &effective, request, policy, times);

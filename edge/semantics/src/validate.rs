@@ -112,7 +112,8 @@ impl Validators {
 
     /// Like [`Self::from_headers`], with a known date.
     pub(crate) fn with_date(response: &HeaderMap, date: Option<SystemTime>) -> Self {
-        let etag = list::single_value(response, &ETAG).and_then(|line| EntityTag::parse(line.as_bytes()));
+        let etag =
+            list::single_value(response, &ETAG).and_then(|line| EntityTag::parse(line.as_bytes()));
         let last_modified = parse_date_header(response, &LAST_MODIFIED).map(HttpDate::from);
         Self { etag, last_modified, date: date.map(HttpDate::from) }
     }
@@ -160,7 +161,8 @@ impl Validators {
             || (theirs.last_modified.is_some() && self.last_modified == theirs.last_modified);
         let declared = list::single_value(response, &header::CONTENT_LENGTH);
         let same_length = !response.contains_key(header::CONTENT_LENGTH)
-            || declared.and_then(|declared| list::parse_decimal(declared.as_bytes())) == Some(length);
+            || declared.and_then(|declared| list::parse_decimal(declared.as_bytes()))
+                == Some(length);
         same_tag && same_date && same_length
     }
 
@@ -183,7 +185,11 @@ pub enum Precondition {
 
 /// Evaluates conditions like an origin, in the order of RFC 9110 §13.2.2. Call it only if the
 /// response would otherwise be 2xx (RFC 9110 §13.2.1).
-pub fn precondition_at_origin(method: &Method, request: &HeaderMap, validators: &Validators) -> Precondition {
+pub fn precondition_at_origin(
+    method: &Method,
+    request: &HeaderMap,
+    validators: &Validators,
+) -> Precondition {
     if has_changed(request, validators) {
         return Precondition::Failed;
     }
@@ -214,9 +220,11 @@ pub fn fails_range_condition(
 ) -> bool {
     // Some origins send tags without quotes. Their clients could otherwise never resume.
     let malformed = list::single_value(response, &ETAG).filter(|_| validators.etag.is_none());
-    let is_named = malformed.zip(list::single_value(request, &IF_MATCH)).is_some_and(|(ours, theirs)| {
-        !ours.as_bytes().starts_with(b"W/") && ours.as_bytes() == strip_quotes(theirs.as_bytes())
-    });
+    let is_named =
+        malformed.zip(list::single_value(request, &IF_MATCH)).is_some_and(|(ours, theirs)| {
+            !ours.as_bytes().starts_with(b"W/")
+                && ours.as_bytes() == strip_quotes(theirs.as_bytes())
+        });
     !is_named && has_changed(request, validators)
 }
 
@@ -438,9 +446,21 @@ mod tests {
         ];
         for (request, get, put) in rows {
             let request = headers(request);
-            assert_eq!(precondition_at_origin(&Method::GET, &request, &ours), get, "GET {request:?}");
-            assert_eq!(precondition_at_origin(&Method::HEAD, &request, &ours), get, "HEAD {request:?}");
-            assert_eq!(precondition_at_origin(&Method::PUT, &request, &ours), put, "PUT {request:?}");
+            assert_eq!(
+                precondition_at_origin(&Method::GET, &request, &ours),
+                get,
+                "GET {request:?}"
+            );
+            assert_eq!(
+                precondition_at_origin(&Method::HEAD, &request, &ours),
+                get,
+                "HEAD {request:?}"
+            );
+            assert_eq!(
+                precondition_at_origin(&Method::PUT, &request, &ours),
+                put,
+                "PUT {request:?}"
+            );
         }
     }
 
@@ -470,8 +490,11 @@ mod tests {
             let got = precondition_at_cache(&Method::GET, &headers(request), &validators(stored));
             assert_eq!(got, want, "{stored:?} {request:?}");
         }
-        let origin =
-            precondition_at_origin(&Method::GET, &headers("If-Modified-Since: @0"), &validators("Date: @0"));
+        let origin = precondition_at_origin(
+            &Method::GET,
+            &headers("If-Modified-Since: @0"),
+            &validators("Date: @0"),
+        );
         assert_eq!(origin, Proceed, "RFC 9110 §13.1.3: no modification date, no condition");
     }
 

@@ -22,7 +22,7 @@ use http::header::{
 use crate::coding::{AcceptEncoding, Coding, accepts, content_codings};
 use crate::dictionary::{is_delta, is_dictionary_header};
 use crate::identity::{Identity, is_credential_header};
-use crate::language::{Languages, LanguagePolicy};
+use crate::language::{LanguagePolicy, Languages};
 use crate::list;
 use crate::lookup::list_lines;
 
@@ -61,7 +61,9 @@ impl Vary {
         policy: LanguagePolicy,
     ) -> Result<Self, VaryAny> {
         let mut headers: Vec<(HeaderName, SelectingValue)> = Vec::new();
-        for member in list_lines(response, &VARY).flat_map(|line| list::split_members(line.as_bytes())) {
+        for member in
+            list_lines(response, &VARY).flat_map(|line| list::split_members(line.as_bytes()))
+        {
             if member.text.is_empty() {
                 continue;
             }
@@ -119,7 +121,8 @@ impl Vary {
 
     /// Request and response headers from which [`Vary::from_headers`] rebuilds the same selection.
     pub(crate) fn to_headers(&self) -> (HeaderMap, HeaderMap) {
-        let (mut request, mut response) = (HeaderMap::new(), HeaderMap::new());
+        let mut request = HeaderMap::new();
+        let mut response = HeaderMap::new();
         let set = |headers: &mut HeaderMap, name: &HeaderName, value: Vec<u8>| {
             if let Ok(value) = HeaderValue::from_maybe_shared(value) {
                 headers.insert(name.clone(), value);
@@ -143,7 +146,9 @@ impl Vary {
                     }
                     languages.request_value()
                 }
-                SelectingValue::Text(text) => Some(text.strip_suffix(b",").unwrap_or(text).to_vec()),
+                SelectingValue::Text(text) => {
+                    Some(text.strip_suffix(b",").unwrap_or(text).to_vec())
+                }
             };
             if let Some(value) = value {
                 set(&mut request, name, value);
@@ -362,10 +367,17 @@ mod tests {
     fn star_or_invalid_vary_never_matches() {
         for any in ["*", "*, Foo", "Foo, *", "Foo\nVary: *", " ,*", "\"Foo\"", "a b"] {
             let vary = headers(&format!("Vary: {any}"));
-            assert_eq!(Vary::from_headers(&HeaderMap::new(), &vary, READING), Err(VaryAny), "{any:?}");
+            assert_eq!(
+                Vary::from_headers(&HeaderMap::new(), &vary, READING),
+                Err(VaryAny),
+                "{any:?}"
+            );
         }
-        assert!(Vary::from_headers(&HeaderMap::new(), &headers("Vary: ,"), READING).unwrap().is_empty());
-        let named = Vary::from_headers(&HeaderMap::new(), &headers("Vary: Foo, foo, Bar"), READING).unwrap();
+        assert!(
+            Vary::from_headers(&HeaderMap::new(), &headers("Vary: ,"), READING).unwrap().is_empty()
+        );
+        let named = Vary::from_headers(&HeaderMap::new(), &headers("Vary: Foo, foo, Bar"), READING)
+            .unwrap();
         assert_eq!(named.names().collect::<Vec<_>>(), ["foo", "bar"]);
     }
 

@@ -195,7 +195,13 @@ impl Candidate<'_> {
         }
         let authorized = update.is_some_and(|update| update.was_authorized)
             || has_header(request.headers, &AUTHORIZATION) && !request.has_site_authorization;
-        storable::check_storable(request.headers, authorized, response, &effective.directives, policy)?;
+        storable::check_storable(
+            request.headers,
+            authorized,
+            response,
+            &effective.directives,
+            policy,
+        )?;
         let vary = match update {
             Some(update) => update.vary.clone(),
             None => Vary::from_headers(request.headers, response.headers, policy.language),

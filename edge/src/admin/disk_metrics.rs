@@ -3,15 +3,15 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use meridian_control_wire::edge_status::DiskStatus;
+use meridian_edge_cache::disk::Disk;
+use meridian_edge_cache::purge::disk_validity::ValidityState;
+use meridian_edge_disk::{DiskState, DiskStats};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
-use meridian_control_wire::edge_status::DiskStatus;
-use meridian_edge_disk::{DiskState, DiskStats};
-use meridian_edge_cache::disk::Disk;
-use meridian_edge_cache::purge::disk_validity::ValidityState;
 
 /// For `/v1/status`.
 pub(crate) fn build_status(disk: &Disk) -> DiskStatus {

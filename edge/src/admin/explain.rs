@@ -8,36 +8,42 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use http::{HeaderMap, Method};
-use serde_json::json;
 use meridian_config::site_rule::SiteRule;
-use meridian_control_wire::explain::{AppliedPurge, AppliedRules, ControlLoss, ExplainedBreaker, ExplainedOrigin, Explanation, ExplainedPurges, MatchingRule, MatchingSelector, NextRequest, NotStored, DiskEntryInfo, RejectedTag, StoredVariant};
-use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
-use meridian_edge_semantics::time::{Now, CompactDuration};
-use meridian_edge_proxy::access_rules::describe::describe_layers;
-use meridian_edge_proxy::access_rules::limits;
+use meridian_control_wire::explain::{
+    AppliedPurge, AppliedRules, ControlLoss, DiskEntryInfo, ExplainedBreaker, ExplainedOrigin,
+    ExplainedPurges, Explanation, MatchingRule, MatchingSelector, NextRequest, NotStored,
+    RejectedTag, StoredVariant,
+};
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::purge::selector::{Group, Resource, Selector};
 use meridian_edge_cache::purge::selector_table::NewestEpochs;
 use meridian_edge_cache::purge::tags::{invalid_tags, valid_tags};
-use meridian_edge_proxy::respond::from_store::forward_for_missing;
-use meridian_edge_proxy::respond::can_satisfy;
-use meridian_edge_proxy::seeding::error_page::ERROR_PAGE;
-use meridian_edge_proxy::site::{Site, evaluate};
-use meridian_edge_proxy::site::fallback::find_last_resort_time;
-use meridian_edge_proxy::site::rules::RuleSet;
-use meridian_edge_proxy::state::Edge;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
+use meridian_edge_proxy::access_rules::describe::describe_layers;
+use meridian_edge_proxy::access_rules::limits;
+use meridian_edge_proxy::respond::can_satisfy;
+use meridian_edge_proxy::respond::from_store::forward_for_missing;
+use meridian_edge_proxy::seeding::error_page::ERROR_PAGE;
+use meridian_edge_proxy::site::fallback::find_last_resort_time;
+use meridian_edge_proxy::site::rules::RuleSet;
+use meridian_edge_proxy::site::{Site, evaluate};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_semantics::decide::{Decision, Forward, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
+use meridian_edge_semantics::time::{CompactDuration, Now};
 use meridian_edge_upstream::server::Upstream;
+use serde_json::json;
 
-use crate::admin::resolve::{Routing, ProbeRequest, ResolvedUrl, read_from_disk, resolve_url, list_shields};
+use crate::admin::resolve::{
+    ProbeRequest, ResolvedUrl, Routing, list_shields, read_from_disk, resolve_url,
+};
 
 /// Invalid tags are truncated to this many characters.
 const MAX_SHOWN_TAG_LEN: usize = 64;
@@ -60,7 +66,10 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
         segment: loaded.segment,
         stamp: loaded.stamp,
         variants: loaded.variants.len(),
-        age_seconds: loaded.variants.last().map_or(0, |last| last.head().current_age(now).as_secs()),
+        age_seconds: loaded
+            .variants
+            .last()
+            .map_or(0, |last| last.head().current_age(now).as_secs()),
         in_memory: !variants.is_empty(),
     });
     if variants.is_empty() {
@@ -113,7 +122,10 @@ fn explain_purges(edge: &Edge, site: &Site, matched: RuleSet, now: Now) -> Expla
             ControlLoss {
                 loss: policy.loss.token().to_owned(),
                 max_lag_seconds: policy.limit.configured().as_secs_f64(),
-                lease_seconds: edge.lag.lease_left(now.mono).map(|remaining| remaining.as_secs_f64()),
+                lease_seconds: edge
+                    .lag
+                    .lease_left(now.mono)
+                    .map(|remaining| remaining.as_secs_f64()),
                 lagging: site.control_loss(matched, now.mono).is_some(),
                 held: control.force_fail_closed,
             }
@@ -199,7 +211,8 @@ fn explain_variant(
     probe: &ProbeRequest,
     now: Now,
 ) -> StoredVariant {
-    let (head, surrogate) = (stored.head(), stored.surrogate());
+    let head = stored.head();
+    let surrogate = stored.surrogate();
     let headers = head.headers.to_map();
     let header_text =
         |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
@@ -300,7 +313,11 @@ fn encoded_sizes(stored: &CacheObject) -> BTreeMap<String, u64> {
 }
 
 /// The selectors that match `stored`: the implicit ones (all, site, URL), and those of past purges.
-fn list_matching_selectors(edge: &Edge, resource: &Resource<'_>, stored: &CacheObject) -> Vec<MatchingSelector> {
+fn list_matching_selectors(
+    edge: &Edge,
+    resource: &Resource<'_>,
+    stored: &CacheObject,
+) -> Vec<MatchingSelector> {
     let always = [Selector::All, Selector::Site(resource.site)];
     let urls = resource.split_targets().map(Selector::Url);
     let mut all: Vec<(Selector<'_>, NewestEpochs)> = always
@@ -315,15 +332,17 @@ fn list_matching_selectors(edge: &Edge, resource: &Resource<'_>, stored: &CacheO
     let surrogate = stored.surrogate();
     let tags: Vec<_> = valid_tags(&surrogate).collect();
     let site_tags = tags.iter().map(|tag| Selector::SiteTag { site: resource.site, tag });
-    let site_tags = site_tags.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
+    let site_tags =
+        site_tags.filter(|selector| edge.epochs.newest_for_selector(*selector).latest() > 0);
     let tags = tags.iter().map(|tag| Selector::Tag(tag)).chain(site_tags);
     all.extend(tags.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
     let groups = parse_groups(&stored.head().headers.to_map(), &CACHE_GROUPS);
     let Resource { site, host, .. } = *resource;
     let groups = groups.iter().map(|name| Selector::Group(Group { site, host, name }));
     all.extend(groups.map(|selector| (selector, edge.epochs.newest_for_selector(selector))));
-    let purge =
-        |epoch: u64| (epoch > 0).then(|| AppliedPurge { epoch, id: edge.purger.operation_id(epoch) });
+    let purge = |epoch: u64| {
+        (epoch > 0).then(|| AppliedPurge { epoch, id: edge.purger.operation_id(epoch) })
+    };
     let stamp = stored.mark().stamp();
     let matching = all.into_iter().map(|(selector, newest)| MatchingSelector {
         selector: selector_to_json(selector),

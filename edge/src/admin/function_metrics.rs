@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use meridian_edge_proxy::functions::activity::FunctionOutcome;
+use meridian_edge_proxy::functions::version::short_name;
+use meridian_edge_proxy::site::Sites;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
-use meridian_edge_proxy::functions::activity::FunctionOutcome;
-use meridian_edge_proxy::functions::version::short_name;
-use meridian_edge_proxy::site::Sites;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
 
@@ -41,7 +41,8 @@ pub(super) fn encode(
         MetricType::Counter,
     )?;
     let rows = versions().flat_map(|(labels, counters)| {
-        FunctionOutcome::ALL.map(|outcome| (labels.with_kind("outcome", outcome.as_str()), counters.get(outcome)))
+        FunctionOutcome::ALL
+            .map(|outcome| (labels.with_kind("outcome", outcome.as_str()), counters.get(outcome)))
     });
     limit.encode_counters("edge_function_requests", metric, rows)?;
     let mut metric = encoder.encode_descriptor(

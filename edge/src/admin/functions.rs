@@ -6,14 +6,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use http::{Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_config::units::CodeName;
-use meridian_control_wire::function::{FunctionCounts, FunctionLogLine, FunctionLog, FunctionView, RejectedCode};
+use meridian_control_wire::function::{
+    FunctionCounts, FunctionLog, FunctionLogLine, FunctionView, RejectedCode,
+};
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::functions::activity::{VersionCounters, FunctionOutcome, FunctionActivity};
+use meridian_edge_proxy::functions::activity::{
+    FunctionActivity, FunctionOutcome, VersionCounters,
+};
 use meridian_edge_proxy::functions::code_store::CodeError;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::function::SiteFunction;
 
-use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
+use crate::admin::handlers::{Admin, SyncCall, auth_error_response, json_response};
 
 fn build_rejected_code(version: String, error: Option<CodeError>) -> RejectedCode {
     let (line, column) = error.as_ref().map(|cause| (cause.line, cause.column)).unwrap_or_default();
@@ -22,7 +26,8 @@ fn build_rejected_code(version: String, error: Option<CodeError>) -> RejectedCod
 
 fn list_version_counts(activity: &FunctionActivity) -> Vec<FunctionCounts> {
     let to_counts = |(name, counters): (CodeName, Arc<VersionCounters>)| {
-        let failed = FunctionOutcome::ALL.iter().filter(|outcome| **outcome != FunctionOutcome::Answered);
+        let failed =
+            FunctionOutcome::ALL.iter().filter(|outcome| **outcome != FunctionOutcome::Answered);
         FunctionCounts {
             version: name.to_string(),
             answered: counters.get(FunctionOutcome::Answered),
@@ -45,12 +50,16 @@ impl Admin {
         let function = site.function.as_deref();
         let file = function.and_then(SiteFunction::watched_file);
         let pushed_rejection = code_store.rejected_update(call.name);
-        let pushed_rejection = pushed_rejection.map(|rejection| build_rejected_code(rejection.code.to_string(), rejection.error));
+        let pushed_rejection = pushed_rejection
+            .map(|rejection| build_rejected_code(rejection.code.to_string(), rejection.error));
         let file_rejection = file.and_then(|file| file.rejected_code());
-        let file_rejection = file_rejection.map(|(name, error)| build_rejected_code(name.to_string(), Some(error)));
+        let file_rejection =
+            file_rejection.map(|(name, error)| build_rejected_code(name.to_string(), Some(error)));
         json_response(&FunctionView {
             edge: self.edge.name.clone(),
-            version: function.and_then(SiteFunction::main_version).map(|version| version.name.to_string()),
+            version: function
+                .and_then(SiteFunction::main_version)
+                .map(|version| version.name.to_string()),
             canaries: function.into_iter().flat_map(SiteFunction::canaries).collect(),
             file: file.map(|file| file.path.display().to_string()),
             refused: pushed_rejection.or(file_rejection),
@@ -75,7 +84,8 @@ impl Admin {
             return site_not_found(call);
         }
         let (lines, next) = self.edge.functions.code_store.activity(call.name).lines_from(from);
-        let to_unix_ms = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let to_unix_ms =
+            |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let lines = lines.into_iter().map(|line| FunctionLogLine {
             at_unix_ms: u64::try_from(to_unix_ms(line.at)).unwrap_or(u64::MAX),
             version: line.version,

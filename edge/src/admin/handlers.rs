@@ -7,14 +7,9 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
-use prometheus_client::registry::Registry;
-use serde::Serialize;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::shared::Scope;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::Reloader;
@@ -22,16 +17,21 @@ use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
 use meridian_control_wire::uncounted::UncountedMark;
-use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_base::message::min_rate::ConnectionRate;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::store::{CacheObject, key};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::seeding::upload;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::seed_queue::SeedJob;
-use meridian_edge_cache::store::{CacheObject, key};
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
+use meridian_edge_upstream::server::Upstream;
+use prometheus_client::registry::Registry;
+use serde::Serialize;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use crate::admin::explain::explain;
 use crate::admin::metrics;
@@ -92,15 +92,16 @@ impl Admin {
     /// Stores an uploaded response: see `meridian_edge_proxy::seeding::upload`.
     pub(super) async fn upload_response(self, call: AsyncCall) -> Response<Body> {
         let AsyncCall { request, rate, .. } = call;
-        let (method, edge) = (request.method().clone(), &self.edge);
+        let method = request.method().clone();
+        let edge = &self.edge;
         let reject = |status, code, detail: &str| problem(&method, status, code, detail);
         let actor = match self.authorize(request.headers(), Scope::Publish) {
             Ok(actor) => actor,
             Err(denial) => return auth_error_response(&method, &denial),
         };
         let query = request.uri().query().unwrap_or_default();
-        let parsed =
-            parse_query(query).and_then(|params| upload::parse_upload(edge, &params, request.headers()));
+        let parsed = parse_query(query)
+            .and_then(|params| upload::parse_upload(edge, &params, request.headers()));
         let mut upload = match parsed {
             Ok(upload) => upload,
             Err(message) => return reject(StatusCode::BAD_REQUEST, "bad_request", &message),
@@ -162,7 +163,9 @@ impl Admin {
             Ok(actor) => actor,
             Err(denial) => return auth_error_response(&method, &denial),
         };
-        let Some(upstream) = self.find_origin(&name) else { return origin_not_found(&method, &name) };
+        let Some(upstream) = self.find_origin(&name) else {
+            return origin_not_found(&method, &name);
+        };
         let detail = "must be {\"state\":\"auto\"}, \"open\" or \"closed\"";
         let update = read_breaker_request(request.into_body()).await;
         let Some(forced) = update.and_then(|update| ForcedState::parse(&update.state)) else {
@@ -223,7 +226,8 @@ impl Admin {
         let mut encoded = String::new();
         match prometheus_client::encoding::text::encode(&mut encoded, &self.registry) {
             Ok(()) => {
-                let (content_type, encoded) = metrics_format::negotiate_format(call.headers, encoded);
+                let (content_type, encoded) =
+                    metrics_format::negotiate_format(call.headers, encoded);
                 text_response(content_type, encoded)
             }
             Err(error) => {
@@ -275,7 +279,8 @@ impl Admin {
             let scheme = key::scheme(stored.key());
             let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
             let is_complete = stored.body().is_complete() && stored.head().status == StatusCode::OK;
-            let url = SeedUrl::new(format!("{host}{}", resource.target)).ok().filter(|_| is_complete)?;
+            let url =
+                SeedUrl::new(format!("{host}{}", resource.target)).ok().filter(|_| is_complete)?;
             Some(SeedUrl { size: Some(stored.body().len()), ..url })
         };
         json_response(&self.edge.store.list().take(max).filter_map(seed).collect::<Vec<_>>())
@@ -283,7 +288,8 @@ impl Admin {
 
     /// `GET /v1/explain`. May read from disk.
     pub(super) async fn get_explanation(self, call: AsyncCall) -> Response<Body> {
-        let (method, uri) = (call.request.method().clone(), call.request.uri().clone());
+        let method = call.request.method().clone();
+        let uri = call.request.uri().clone();
         match parse_probe(uri.query().unwrap_or_default()) {
             Ok(mut probe) => match explain(&self.edge, &mut probe).await {
                 Some(explanation) => json_response(&explanation),
@@ -330,9 +336,8 @@ pub(super) fn add_header(headers: &mut HeaderMap, value: &str) -> Result<(), Str
         .ok_or_else(|| format!("header = {value:?}: must be \"Name: value\""))?;
     let invalid_name = |_| format!("header = {name:?}: must be a header name");
     let name = header::HeaderName::try_from(name.trim()).map_err(invalid_name)?;
-    let value = HeaderValue::from_str(value.trim()).map_err(|_invalid| {
-        format!("header {name}: the value must not have control characters")
-    })?;
+    let value = HeaderValue::from_str(value.trim())
+        .map_err(|_invalid| format!("header {name}: the value must not have control characters"))?;
     headers.try_append(name, value).map(drop).map_err(|_full| "too many headers".to_owned())
 }
 

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use prometheus_client::encoding::DescriptorEncoder;
-use prometheus_client::metrics::MetricType;
 use meridian_edge_access::limit::decide::Limit;
 use meridian_edge_proxy::site::Sites;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
 

@@ -10,6 +10,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use meridian_control_client::traces;
+use meridian_edge_base::sys::process_metrics;
+use meridian_edge_cache::store::deltas::DeltaStatus;
+use meridian_edge_proxy::downstream::connection::TimeoutKind;
+use meridian_edge_proxy::downstream::counters::RecheckResult;
+use meridian_edge_proxy::site::outcome::Outcome;
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_semantics::coding::Coding;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -17,25 +25,24 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
-use meridian_control_client::traces;
-use meridian_edge_semantics::coding::Coding;
-use meridian_edge_proxy::downstream::connection::TimeoutKind;
-use meridian_edge_proxy::downstream::counters::RecheckResult;
-use meridian_edge_proxy::site::outcome::Outcome;
-use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::deltas::DeltaStatus;
-use meridian_edge_base::sys::process_metrics;
 
-use crate::admin::{disk_metrics, function_metrics, limit_metrics, memory_metrics, response_metrics, seed_metrics, shield_metrics, tls_metrics};
 use crate::admin::series_limit::{Labels, SeriesLimit};
+use crate::admin::{
+    disk_metrics, function_metrics, limit_metrics, memory_metrics, response_metrics, seed_metrics,
+    shield_metrics, tls_metrics,
+};
 
 /// A registry that reads the counters of `edge` on each request.
 pub(crate) fn build_registry(edge: Arc<Edge>) -> Registry {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(process_metrics::ProcessCollector(Arc::clone(&edge.runtimes))));
+    registry.register_collector(Box::new(process_metrics::ProcessCollector(Arc::clone(
+        &edge.runtimes,
+    ))));
     let max = edge.settings().max_label_values;
-    let limits =
-        SeriesLimits { sites: SeriesLimit::new("site", max), origins: SeriesLimit::new("upstream", max) };
+    let limits = SeriesLimits {
+        sites: SeriesLimit::new("site", max),
+        origins: SeriesLimit::new("upstream", max),
+    };
     registry.register_collector(Box::new(EdgeCollector(edge, Mutex::new(limits))));
     traces::register_metrics(registry.sub_registry_with_prefix("edge"));
     registry
@@ -56,10 +63,16 @@ impl fmt::Debug for EdgeCollector {
 
 impl Collector for EdgeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (mut limits, sites) = (self.1.lock(), self.0.sites.load_full());
+        let mut limits = self.1.lock();
+        let sites = self.0.sites.load_full();
         limits.sites.update_owners(sites.all().iter().map(|site| site.name.as_str()));
         self.encode_requests(&mut limits.sites, &mut encoder)?;
-        response_metrics::encode(&sites, &mut limits.sites, self.0.access_log.dropped_lines(), &mut encoder)?;
+        response_metrics::encode(
+            &sites,
+            &mut limits.sites,
+            self.0.access_log.dropped_lines(),
+            &mut encoder,
+        )?;
         limit_metrics::encode(&sites, &mut limits.sites, &mut encoder)?;
         self.encode_connections(&mut encoder)?;
         if let Some(tls) = &self.0.tls {
@@ -95,7 +108,12 @@ pub(crate) fn load(value: &AtomicU64) -> u64 {
     value.load(Ordering::Relaxed)
 }
 
-fn write_counter(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
+fn write_counter(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    value: u64,
+) -> fmt::Result {
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     ConstCounter::new(value).encode(metric)
 }
@@ -127,7 +145,8 @@ impl EdgeCollector {
         )?;
         let rows = sites.all().iter().flat_map(|site| {
             Outcome::ALL.map(|outcome| {
-                let value = site.counters.iter().map(|core| core.read_outcome(outcome)).sum::<u64>();
+                let value =
+                    site.counters.iter().map(|core| core.read_outcome(outcome)).sum::<u64>();
                 (Labels::new(&site.name).with_kind("cache", outcome.as_str()), value)
             })
         });
@@ -289,7 +308,8 @@ impl EdgeCollector {
     }
 
     fn encode_compression(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (compressor, counts) = (&self.0.compressor, &self.0.compressor.counters);
+        let compressor = &self.0.compressor;
+        let counts = &self.0.compressor.counters;
         let mut metric = encoder.encode_descriptor(
             "edge_compressions",
             "Compressed bodies created, by encoding. Each is created once per cached response: a \
@@ -360,7 +380,8 @@ impl EdgeCollector {
     }
 
     fn encode_purges(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (epochs, counts) = (&self.0.epochs, &self.0.purger.counters);
+        let epochs = &self.0.epochs;
+        let counts = &self.0.purger.counters;
         let counters = [
             (
                 "edge_purge_operations",

@@ -12,24 +12,27 @@ mod verdict;
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode};
-use tokio::task::coop::consume_budget;
 use meridian_config::shared::Scope;
-use meridian_control_wire::outage::{MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal, RehearsalRequest, Verdict};
+use meridian_control_wire::outage::{
+    MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
+    RehearsalRequest, Verdict,
+};
 use meridian_edge_access::rehearsal::sign_token;
-use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_base::message::host;
+use meridian_edge_cache::store::key::resource;
+use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::tls::unix_time;
+use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
 use crate::admin::outage::assets::list_assets;
 use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{failure_verdict, judge_url};
 use crate::admin::purges::read_json;
-use crate::admin::resolve::{ProbeRequest, read_from_disk, resolve_url, list_shields};
-use crate::admin::traffic::{AdminError, find_site, bad_request, into_response};
+use crate::admin::resolve::{ProbeRequest, list_shields, read_from_disk, resolve_url};
+use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
 impl Admin {
     pub(super) async fn report_outage(self, call: AsyncCall) -> Response<Body> {
@@ -48,17 +51,23 @@ impl Admin {
             return auth_error_response(&Method::POST, &denial);
         }
         let request = read_json(call.request.into_body()).await.map_err(bad_request);
-        into_response(&Method::POST, request.and_then(|request| sign_rehearsal(&self.edge, &request)))
+        into_response(
+            &Method::POST,
+            request.and_then(|request| sign_rehearsal(&self.edge, &request)),
+        )
     }
 }
 
 fn sign_rehearsal(edge: &Edge, request: &RehearsalRequest) -> Result<Rehearsal, AdminError> {
     let seconds = request.seconds.unwrap_or(MAX_REHEARSAL_SECONDS);
     if !(1..=MAX_REHEARSAL_SECONDS).contains(&seconds) {
-        return Err(bad_request(format!("seconds = {seconds}: must be 1 to {MAX_REHEARSAL_SECONDS}")));
+        return Err(bad_request(format!(
+            "seconds = {seconds}: must be 1 to {MAX_REHEARSAL_SECONDS}"
+        )));
     }
-    let (target, sites, headers) =
-        (parse_target(&request.url).map_err(bad_request)?, edge.sites.load(), HeaderMap::new());
+    let target = parse_target(&request.url).map_err(bad_request)?;
+    let sites = edge.sites.load();
+    let headers = HeaderMap::new();
     let site = sites.route(|| host::host(&target, &headers)).ok_or_else(|| {
         (StatusCode::NOT_FOUND, "not_found", format!("no site has the host of {}", request.url))
     })?;
@@ -66,16 +75,29 @@ fn sign_rehearsal(edge: &Edge, request: &RehearsalRequest) -> Result<Rehearsal, 
     let mark = sign_token(edge.rehearsal_key(), &site.name, expires);
     let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("{REHEARSAL_PATH}{mark}{}{query}", target.path());
-    Ok(Rehearsal { site: site.name.clone(), mark, path, expires, is_shared: edge.shield_protocol.is_some() })
+    Ok(Rehearsal {
+        site: site.name.clone(),
+        mark,
+        path,
+        expires,
+        is_shared: edge.shield_protocol.is_some(),
+    })
 }
 
 async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdicts, AdminError> {
     if query.urls.len() > MAX_URLS {
-        return Err(bad_request(format!("urls has {} entries: at most {MAX_URLS}", query.urls.len())));
+        return Err(bad_request(format!(
+            "urls has {} entries: at most {MAX_URLS}",
+            query.urls.len()
+        )));
     }
     let site = query.site.as_ref().map(|name| find_site(edge, name)).transpose()?;
     let mut headers = HeaderMap::new();
-    query.headers.iter().try_for_each(|line| add_header(&mut headers, line)).map_err(bad_request)?;
+    query
+        .headers
+        .iter()
+        .try_for_each(|line| add_header(&mut headers, line))
+        .map_err(bad_request)?;
     let paths = if query.any_query {
         CachedPaths::find(edge, &query.urls).await
     } else {
@@ -85,7 +107,8 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     let mut urls = Vec::with_capacity(query.urls.len());
     for url in &query.urls {
         consume_budget().await; // health checks share this thread
-        let verdict = report.find_verdict(url).await.unwrap_or_else(|reason| failure_verdict(reason, None));
+        let verdict =
+            report.find_verdict(url).await.unwrap_or_else(|reason| failure_verdict(reason, None));
         urls.push(Verdict { url: url.clone(), ..verdict });
     }
     Ok(OutageVerdicts { urls })

@@ -4,19 +4,19 @@ use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 use meridian_config::shared::Scope;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::tokens::{Denied, Grant};
 use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::site_purge::{AllowedSite, restrict_purge};
+use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::purge_selectors::has_site;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
-use crate::admin::handlers::{Admin, BODY_TIMEOUT, AsyncCall, json_response, auth_error_response};
+use crate::admin::handlers::{Admin, AsyncCall, BODY_TIMEOUT, auth_error_response, json_response};
 
 /// Fits the largest purge: the max number of selectors, with every character escaped.
 const MAX_JSON_BODY: usize = 1 << 20;
@@ -31,7 +31,9 @@ impl Admin {
         };
         let spec: PurgeSpec = match read_json(call.request.into_body()).await {
             Ok(spec) => spec,
-            Err(detail) => return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail),
+            Err(detail) => {
+                return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail);
+            }
         };
         let spec = match self.restrict_purge(&grant, spec) {
             Ok(spec) => spec,
@@ -66,8 +68,9 @@ impl Admin {
         let Some(names) = &grant.sites else { return Ok(spec) };
         let sites = self.edge.sites.load();
         let allowed = names.iter().filter_map(|name| sites.by_name(name.as_str()));
-        let allowed: Vec<_> =
-            allowed.map(|site| AllowedSite { name: &site.name, hosts: &site.config.hosts }).collect();
+        let allowed: Vec<_> = allowed
+            .map(|site| AllowedSite { name: &site.name, hosts: &site.config.hosts })
+            .collect();
         let is_allowed = |host: &str| {
             sites
                 .route(|| Some(host))

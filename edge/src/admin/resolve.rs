@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri};
-use meridian_edge_http::forwarded::find_client_address;
 use meridian_control_wire::explain::ExplainedFunction;
-use meridian_edge_semantics::time::Now;
-use meridian_edge_cache::disk::{LoadedVariants, Disk};
-use meridian_edge_proxy::functions::last_fetches::FetchRecord;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_cache::disk::{Disk, LoadedVariants};
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_http::forwarded::find_client_address;
+use meridian_edge_proxy::functions::last_fetches::FetchRecord;
 use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
 use meridian_edge_proxy::site::rewrite::rewrite_target;
 use meridian_edge_proxy::site::rules::{RuleSet, VariableValues};
@@ -19,8 +20,7 @@ use meridian_edge_proxy::site::signatures::without_signature;
 use meridian_edge_proxy::site::visitor::Visitor;
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::server::Upstream;
 
 /// The URL and headers of the request to explain.
@@ -51,7 +51,8 @@ impl ResolvedUrl<'_> {
         if self.routing.redirected_to.is_some() {
             return Some("redirect");
         }
-        is_answered_by_rule(self.site, self.routing.client_rules.union(self.matched)).then_some("respond")
+        is_answered_by_rule(self.site, self.routing.client_rules.union(self.matched))
+            .then_some("respond")
     }
 }
 
@@ -71,14 +72,16 @@ pub(super) fn resolve_url<'s>(
     let mut routing = apply_rewrites(edge, site, probe);
     let (site, function) = follow_function(edge, sites, site, &client_target, probe, &mut routing)?;
     let matched = apply_header_rules(edge, site, probe);
-    let (key, variants) = find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
+    let (key, variants) =
+        find_key_and_variants(edge, site, probe, matched, routing.client_targets.as_deref());
     Some(ResolvedUrl { site, function, routing, matched, key, variants })
 }
 
 /// The client in `X-Forwarded-For`, if the request has that header.
 fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
     let address = find_client_address(headers, |_| false);
-    let country = address.and_then(|address| edge.settings().geoip.find_country(headers, true, address));
+    let country =
+        address.and_then(|address| edge.settings().geoip.find_country(headers, true, address));
     Visitor { address, country, ..Visitor::UNKNOWN }
 }
 
@@ -95,10 +98,11 @@ fn match_rules(edge: &Edge, site: &Site, probe: &ProbeRequest) -> RuleSet {
 
 /// Applies the matching rules to the headers of `probe`, and returns them.
 fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> RuleSet {
-    let (matched, visitor) =
-        (match_rules(edge, site, probe), find_visitor(edge, &probe.headers));
+    let matched = match_rules(edge, site, probe);
+    let visitor = find_visitor(edge, &probe.headers);
     let authority = host::authority(&probe.target, &probe.headers);
-    let host = evaluate::resolve_seed_host(site, authority, edge.site_host.as_deref()).map(str::to_owned);
+    let host =
+        evaluate::resolve_seed_host(site, authority, edge.site_host.as_deref()).map(str::to_owned);
     let values = VariableValues {
         visitor: &visitor,
         scheme: edge.client_scheme(site, &probe.target),
@@ -139,7 +143,12 @@ fn is_answered_by_rule(site: &Site, matched: RuleSet) -> bool {
 }
 
 /// The `Location` of a matching redirect rule.
-fn find_redirect_location(site: &Site, matched: RuleSet, scheme: &str, probe: &ProbeRequest) -> Option<String> {
+fn find_redirect_location(
+    site: &Site,
+    matched: RuleSet,
+    scheme: &str,
+    probe: &ProbeRequest,
+) -> Option<String> {
     let ProbeRequest { target, headers, .. } = probe;
     let target = &Destination::resolve(target);
     let url = evaluate::request_url(scheme, target, headers);
@@ -170,10 +179,16 @@ fn follow_function<'s>(
     } else if is_rewrite_deferred {
         let ProbeRequest { target, headers, .. } = &*probe;
         let matched = match_rules(edge, site, probe);
-        let (scheme, client_targets) = (edge.client_scheme(site, target), last.client_targets.as_deref());
-        if let Some((to, client_targets)) =
-            rewrite_target(site, matched, scheme, &Destination::resolve(target), headers, client_targets)
-        {
+        let scheme = edge.client_scheme(site, target);
+        let client_targets = last.client_targets.as_deref();
+        if let Some((to, client_targets)) = rewrite_target(
+            site,
+            matched,
+            scheme,
+            &Destination::resolve(target),
+            headers,
+            client_targets,
+        ) {
             (probe.target, routing.client_targets) = (to, Some(client_targets));
         }
     }
@@ -197,7 +212,8 @@ fn explain_function(
 /// Reads the usable variants of `key` from disk.
 pub(super) async fn read_from_disk(edge: &Edge, site: &Site, key: &str) -> Option<LoadedVariants> {
     let disk = edge.disk.as_ref().filter(|disk| may_be_on_disk(disk, site, key))?;
-    let (key, language) = (CacheKey::from(key), site.policy.language);
+    let key = CacheKey::from(key);
+    let language = site.policy.language;
     disk.read(&key, language, &edge.disk_validity).await
 }
 
@@ -238,9 +254,15 @@ fn find_key_and_variants(
         let variants = edge.store.variants(&key);
         (key, variants)
     };
-    let candidates = [(scheme, authority), (scheme, default_host), (other_scheme, authority), (other_scheme, default_host)];
+    let candidates = [
+        (scheme, authority),
+        (scheme, default_host),
+        (other_scheme, authority),
+        (other_scheme, default_host),
+    ];
     let found = || candidates.into_iter().map(|(scheme, host)| lookup(scheme, host));
-    let is_on_disk = |key: &str| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
+    let is_on_disk =
+        |key: &str| edge.disk.as_ref().is_some_and(|disk| may_be_on_disk(disk, site, key));
     let in_memory = found().find(|(_, variants)| !variants.is_empty());
     let on_disk = || found().find(|(key, _)| is_on_disk(key));
     in_memory.or_else(on_disk).unwrap_or_else(|| lookup(scheme, default_host))

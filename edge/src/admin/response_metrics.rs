@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_control_wire::traffic::Cause;
+use meridian_edge_proxy::site::counters::SiteCounters;
+use meridian_edge_proxy::site::response_counters::{
+    BUCKET_BOUNDS, DurationHistogram, STATUS_CLASSES,
+};
+use meridian_edge_proxy::site::{Site, Sites};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Unit;
-use meridian_control_wire::traffic::Cause;
-use meridian_edge_proxy::site::counters::SiteCounters;
-use meridian_edge_proxy::site::response_counters::{DurationHistogram, BUCKET_BOUNDS, STATUS_CLASSES};
-use meridian_edge_proxy::site::{Site, Sites};
 
 use crate::admin::series_limit::{Labels, SeriesLimit, to_count};
 
@@ -68,7 +70,8 @@ fn encode_responses(
         MetricType::Counter,
     )?;
     let rows = sites.all().iter().map(|site| {
-        let sent = site.counters.iter().map(|core| load_counter(&core.responses.bytes_sent)).sum::<u64>();
+        let sent =
+            site.counters.iter().map(|core| load_counter(&core.responses.bytes_sent)).sum::<u64>();
         (Labels::new(&site.name), sent)
     });
     limit.encode_counters("edge_sent", metric, rows)
@@ -128,7 +131,10 @@ fn encode_durations(
 }
 
 /// Sums over all cores: the total seconds, followed by the count of each bucket.
-fn sum_histogram(site: &Site, read: fn(&SiteCounters) -> &DurationHistogram) -> [f64; BUCKET_BOUNDS.len() + 2] {
+fn sum_histogram(
+    site: &Site,
+    read: fn(&SiteCounters) -> &DurationHistogram,
+) -> [f64; BUCKET_BOUNDS.len() + 2] {
     let mut totals = [0.0; BUCKET_BOUNDS.len() + 2];
     for core in site.counters.iter() {
         let (seconds, counts) = read(core).read();

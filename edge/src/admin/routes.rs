@@ -3,9 +3,11 @@
 use std::pin::Pin;
 
 use http::Response;
-use serde_json::Value;
 use meridian_config::shared::Scope;
-use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, EdgePurgeResult, SignatureRequest, SignatureView, StoreView, StoredReceipt, SweepReceipt};
+use meridian_control_wire::edge_admin::{
+    BreakerRequest, BreakerView, EdgePurgeResult, SignatureRequest, SignatureView, StoreView,
+    StoredReceipt, SweepReceipt,
+};
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
 use meridian_control_wire::explain::Explanation;
@@ -16,12 +18,13 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage};
-use meridian_control_wire::trial::{TrialRequest, TrialReport};
+use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_control_wire::uncounted::UncountedMark;
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use meridian_edge_proxy::downstream::body::Body;
+use serde_json::Value;
 
-use crate::admin::handlers::{Admin, SyncCall, AsyncCall, json_response, text_response};
+use crate::admin::handlers::{Admin, AsyncCall, SyncCall, json_response, text_response};
 
 /// An endpoint and its handler.
 pub(super) struct Route {

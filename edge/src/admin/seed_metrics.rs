@@ -3,12 +3,12 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use meridian_edge_proxy::state::seed_queue::SeedCounters;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
-use meridian_edge_proxy::state::seed_queue::SeedCounters;
 
 /// `pinned`: the number of URLs, their bytes, and those dropped because memory was full.
 pub(crate) fn encode(

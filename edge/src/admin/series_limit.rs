@@ -77,7 +77,8 @@ struct Overflow {
 impl SeriesLimit {
     /// At most `max` owners get their own value of `label`.
     pub(super) fn new(label: &'static str, max: usize) -> Self {
-        let (admitted, hasher) = (HashSet::default(), RandomState::default());
+        let admitted = HashSet::default();
+        let hasher = RandomState::default();
         Self { label, max, admitted, overflows: HashMap::new(), hasher }
     }
 
@@ -108,13 +109,15 @@ impl SeriesLimit {
     ) -> Vec<(LabelPairs<'a>, [f64; N])> {
         let Overflow { mut totals, counted: previous } =
             self.overflows.remove(name).unwrap_or_default();
-        let (mut series, mut counted) = (Vec::new(), HashMap::default());
+        let mut series = Vec::new();
+        let mut counted = HashMap::default();
         for (labels, mut values) in rows {
             let is_admitted = self.admit(labels.owner);
             for (index, value) in values.iter_mut().enumerate().filter(|(_, value)| **value > 0.0) {
                 let id = self.hasher.hash_one((labels, index));
                 // A lower value comes from a new owner with the same name.
-                let counted_before = previous.get(&id).copied().filter(|counted_before| *counted_before <= *value);
+                let counted_before =
+                    previous.get(&id).copied().filter(|counted_before| *counted_before <= *value);
                 let counted_now = if is_admitted { counted_before } else { Some(*value) };
                 counted.extend(counted_now.map(|counted_now| (id, counted_now)));
                 *value -= counted_before.unwrap_or(0.0);
@@ -157,13 +160,16 @@ impl SeriesLimit {
     where
         ConstGauge<T>: EncodeMetric,
     {
-        let (mut admitted, mut others) = (Vec::new(), BTreeMap::<Labels<'a>, T>::new());
+        let mut admitted = Vec::new();
+        let mut others = BTreeMap::<Labels<'a>, T>::new();
         for (labels, value) in rows {
             if self.admit(labels.owner) {
                 admitted.push((labels, value));
             } else {
                 let merged = others.entry(labels.to_other());
-                merged.and_modify(|current| *current = merge(labels, *current, value)).or_insert(value);
+                merged
+                    .and_modify(|current| *current = merge(labels, *current, value))
+                    .or_insert(value);
             }
         }
         for (labels, value) in admitted.into_iter().chain(others) {

@@ -3,12 +3,15 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use meridian_edge_upstream::shield_protocol::ShieldCounters;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
-use meridian_edge_upstream::shield_protocol::ShieldCounters;
 
-pub(crate) fn encode(counters: &ShieldCounters, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+pub(crate) fn encode(
+    counters: &ShieldCounters,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
     let needs = [
         ("met", &counters.met),
         ("caught_up", &counters.caught_up),

@@ -7,13 +7,13 @@ use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::signature::Grant;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
-use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_base::message::host;
+use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::signatures::find_signature_policy;
 use meridian_edge_proxy::state::Edge;
 
-use crate::admin::handlers::{Admin, AsyncCall, json_response, auth_error_response, parse_target};
+use crate::admin::handlers::{Admin, AsyncCall, auth_error_response, json_response, parse_target};
 use crate::admin::purges::read_json;
 
 /// Why a URL was not signed.
@@ -32,7 +32,10 @@ impl Admin {
             Err(denial) => return auth_error_response(&method, &denial),
         };
         let request: Result<SignatureRequest, String> = read_json(call.request.into_body()).await;
-        match request.map_err(SignError::BadRequest).and_then(|request| sign_url(&self.edge, &request)) {
+        match request
+            .map_err(SignError::BadRequest)
+            .and_then(|request| sign_url(&self.edge, &request))
+        {
             Ok(view) => {
                 tracing::info!(by = actor, "URL signed");
                 json_response(&view)
@@ -59,15 +62,18 @@ fn sign_url(edge: &Edge, request: &SignatureRequest) -> Result<SignatureView, Si
         }
         check_directory(directory, target.path()).map_err(SignError::BadRequest)?;
     }
-    let (sites, no_headers) = (edge.sites.load(), HeaderMap::new());
+    let sites = edge.sites.load();
+    let no_headers = HeaderMap::new();
     let site = sites.route(|| host::host(&target, &no_headers));
     let rule = site.and_then(|site| find_signature_policy(site, &target));
     let path = in_path.as_deref().unwrap_or(target.path());
-    let (is_prefix, address) = (*prefix || in_path.is_some(), address.as_deref());
+    let is_prefix = *prefix || in_path.is_some();
+    let address = address.as_deref();
     let grant = Grant { path, is_prefix, expires: *expires, address };
     rule.and_then(|rule| {
         let signature = rule.keys.sign(&grant)?;
-        let (parameter, cookie) = (rule.parameter.clone(), rule.cookie.clone());
+        let parameter = rule.parameter.clone();
+        let cookie = rule.cookie.clone();
         let path = in_path.is_some().then(|| add_signature(&signature, target.path()));
         Some(SignatureView { signature, parameter, cookie, path })
     })

@@ -6,12 +6,12 @@
 use http::{Response, StatusCode};
 use meridian_config::edge::site_json::without_defaults;
 use meridian_config::shared::Scope;
-use meridian_control_tls::redacted_sites::redact;
 use meridian_control_tls::encrypted_sites::encrypt_secrets;
+use meridian_control_tls::redacted_sites::redact;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 
-use crate::admin::handlers::{Admin, SyncCall, json_response, auth_error_response};
+use crate::admin::handlers::{Admin, SyncCall, auth_error_response, json_response};
 
 impl Admin {
     pub(super) fn get_site(&self, call: &SyncCall<'_>) -> Response<Body> {

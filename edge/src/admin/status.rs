@@ -2,15 +2,18 @@
 
 use std::sync::atomic::Ordering;
 
-use meridian_control_wire::edge_status::{BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus, RequestCounts, SiteStatus};
+use meridian_control_wire::edge_status::{
+    BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus,
+    RequestCounts, SiteStatus,
+};
 use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::traffic::Cause;
+use meridian_edge_base::sys::process_metrics;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::{Edge, problems};
-use meridian_edge_base::sys::process_metrics;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::resilience::breaker::TransitionReason;
+use meridian_edge_upstream::server::Upstream;
 
 use crate::admin::disk_metrics;
 use crate::admin::metrics::estimate::HitRatioEstimates;
@@ -19,7 +22,8 @@ use crate::admin::metrics::load;
 /// The current state of `edge`; `ready` as in `/readyz`.
 pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
     let cache = edge.store.stats();
-    let sites: Vec<SiteStatus> = edge.sites.load().all().iter().map(|site| build_site_status(site)).collect();
+    let sites: Vec<SiteStatus> =
+        edge.sites.load().all().iter().map(|site| build_site_status(site)).collect();
     let connections = edge.counters.connections.load(Ordering::Relaxed);
     let HitRatioEstimates { by_memory, by_disk } = HitRatioEstimates::for_edge(edge);
     let uptime = edge.clock.mono().saturating_duration_since(edge.started_at);
@@ -45,7 +49,11 @@ pub(crate) fn build_status(edge: &Edge, ready: bool) -> EdgeStatus {
         disk: edge.disk.as_deref().map(disk_metrics::build_status),
         hit_ratio_estimates: by_memory,
         disk_hit_ratio_estimates: by_disk,
-        origins: edge.list_upstreams().iter().map(|upstream| build_origin_status(edge, upstream)).collect(),
+        origins: edge
+            .list_upstreams()
+            .iter()
+            .map(|upstream| build_origin_status(edge, upstream))
+            .collect(),
         purges: PurgeStatus {
             applied: load(&edge.purger.counters.applied),
             epoch: edge.epochs.current(),
@@ -96,7 +104,8 @@ fn hit_ratio(requests: &RequestCounts) -> Option<f64> {
 }
 
 fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
-    let (guard, now) = (&upstream.guard, edge.clock.mono());
+    let guard = &upstream.guard;
+    let now = edge.clock.mono();
     let breaker = guard.breaker(now);
     let changes = TransitionReason::ALL.iter().zip(&guard.counters.changes);
     OriginStatus {
@@ -109,7 +118,9 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
             reason: breaker.last_reason.map(|reason| reason.as_str().to_owned()),
             refusals: load(&guard.counters.rejected),
             probes: breaker.probes,
-            changes: changes.map(|(cause, count)| (cause.as_str().to_owned(), load(count))).collect(),
+            changes: changes
+                .map(|(cause, count)| (cause.as_str().to_owned(), load(count)))
+                .collect(),
         },
         requests: load(&guard.counters.requests),
         attempts: load(&upstream.counters.requests),

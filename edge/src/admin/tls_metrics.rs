@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use meridian_edge_http::http3::shared::{HandshakeOutcome, Http3Shared};
+use meridian_edge_proxy::tls::{Tls, TlsHandshakeOutcome, unix_time};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
-use meridian_edge_http::http3::shared::{Http3Shared, HandshakeOutcome};
-use meridian_edge_proxy::tls::{TlsHandshakeOutcome, Tls, unix_time};
 
 use crate::admin::series_limit::OTHER;
 

@@ -8,17 +8,19 @@ use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
 use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter};
-use meridian_control_wire::trial::{TrialRequest, TrialReport};
+use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::outcome::Outcome;
-use meridian_edge_proxy::site::traffic::history::{TrafficCounts, MAX_MINUTES};
+use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
 use meridian_edge_proxy::site::traffic::trials::TrialError;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
 
-use crate::admin::handlers::{Admin, SyncCall, AsyncCall, json_response, auth_error_response, parse_query};
+use crate::admin::handlers::{
+    Admin, AsyncCall, SyncCall, auth_error_response, json_response, parse_query,
+};
 use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::purges::read_json;
 use crate::control_plane::site_builder::build_proposed_site;
@@ -48,7 +50,9 @@ pub(super) fn find_site(edge: &Edge, name: &str) -> Result<Arc<Site>, AdminError
 }
 
 fn parse_number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, AdminError> {
-    value.parse().map_err(|_invalid| bad_request(format!("{name} = {value:?}: must be a whole number")))
+    value
+        .parse()
+        .map_err(|_invalid| bad_request(format!("{name} = {value:?}: must be a whole number")))
 }
 
 impl Admin {
@@ -104,7 +108,8 @@ impl Admin {
         spec: Option<TrialRequest>,
         should_end: bool,
     ) -> Result<TrialReport, AdminError> {
-        let (edge, trials) = (&self.edge, &self.edge.traffic.trials);
+        let edge = &self.edge;
+        let trials = &self.edge.traffic.trials;
         let trial = if let Some(spec) = spec {
             let current = find_site(edge, name)?;
             let proposed = build_proposed_site(edge, self.reloader.running(), name, &spec.site);
@@ -126,13 +131,17 @@ impl Admin {
 }
 
 fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
-    let (mut site, mut rows, mut minutes) = (None, DEFAULT_ROWS, MAX_MINUTES);
+    let mut site = None;
+    let mut rows = DEFAULT_ROWS;
+    let mut minutes = MAX_MINUTES;
     for (name, value) in parse_query(query).map_err(bad_request)? {
         match name.as_str() {
             "site" => site = Some(find_site(edge, &value)?),
             "top" => rows = parse_number(&name, &value)?,
             "minutes" => minutes = parse_number(&name, &value)?,
-            _ => return Err(bad_request(format!("{name:?} is unknown: use site, top and minutes"))),
+            _ => {
+                return Err(bad_request(format!("{name:?} is unknown: use site, top and minutes")));
+            }
         }
     }
     let all = edge.sites.load();
@@ -156,26 +165,35 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
 /// Adds the totals, the details and the last `minutes` of these sites.
 fn add_counts(report: &mut EdgeTraffic, sites: &[Arc<Site>], now: u64, minutes: usize) {
     let first = (now / 60 + 1).saturating_sub(minutes as u64) * 60;
-    let (mut totals, mut by_minute) = (TrafficCounts::default(), BTreeMap::<u64, TrafficCounts>::new());
+    let mut totals = TrafficCounts::default();
+    let mut by_minute = BTreeMap::<u64, TrafficCounts>::new();
     report.since = now;
     for site in sites {
         // Read before the counts, so that the details of a cause never exceed its count.
         site.traffic.findings.lock().add_details_to(&mut report.details);
-        let (counts, history) = (TrafficCounts::read(&site.counters), site.traffic.history.lock());
+        let counts = TrafficCounts::read(&site.counters);
+        let history = site.traffic.history.lock();
         totals.add(&counts);
         report.since = report.since.min(history.since);
-        for (minute, counts) in history.list_minutes(counts).filter(|(minute, _)| *minute >= first) {
+        for (minute, counts) in history.list_minutes(counts).filter(|(minute, _)| *minute >= first)
+        {
             by_minute.entry(minute).or_default().add(&counts);
         }
     }
     report.totals = totals.to_totals();
-    let to_minute = |(minute, counts): (u64, TrafficCounts)| Minute { at: minute, totals: counts.to_totals() };
+    let to_minute =
+        |(minute, counts): (u64, TrafficCounts)| Minute { at: minute, totals: counts.to_totals() };
     report.minutes = by_minute.into_iter().map(to_minute).collect();
 }
 
 fn estimate_memory_gain(edge: &Edge) -> Option<f64> {
     let estimates = HitRatioEstimates::for_edge(edge).by_memory;
-    let find = |memory| estimates.iter().find(|estimate| estimate.memory == memory).map(|estimate| estimate.hit_ratio);
+    let find = |memory| {
+        estimates
+            .iter()
+            .find(|estimate| estimate.memory == memory)
+            .map(|estimate| estimate.hit_ratio)
+    };
     Some((find(2.0)? - find(1.0)?).max(0.0))
 }
 

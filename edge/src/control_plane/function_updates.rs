@@ -11,13 +11,13 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use serde_json::Value;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::units::{CODE_PREFIX, CodeName};
 use meridian_control_wire::frame::Frame;
-use meridian_edge_proxy::functions::code_store::{CodeError, RejectedUpdate, CodeStore};
+use meridian_edge_proxy::functions::code_store::{CodeError, CodeStore, RejectedUpdate};
 use meridian_edge_proxy::functions::version::short_name;
 use meridian_edge_proxy::state::Edge;
+use serde_json::Value;
 
 /// Why a site keeps its previous function.
 #[derive(Debug, thiserror::Error)]
@@ -98,10 +98,15 @@ fn list_code_names(site: &Value) -> Vec<CodeName> {
 /// # Errors
 /// The first one that is not. A new site is accepted even without its code: rejecting it would
 /// leave its clients with nothing.
-pub(super) fn check_functions(code_store: &CodeStore, before: &EdgeConfig, after: &EdgeConfig) -> Result<(), FunctionNotReady> {
+pub(super) fn check_functions(
+    code_store: &CodeStore,
+    before: &EdgeConfig,
+    after: &EdgeConfig,
+) -> Result<(), FunctionNotReady> {
     let previous: HashMap<&str, &SiteConfig> =
         before.site.iter().map(|site| (site.name.as_str(), site)).collect();
-    let check = |site: &SiteConfig| check_site(code_store, previous.get(site.name.as_str()).copied(), site);
+    let check =
+        |site: &SiteConfig| check_site(code_store, previous.get(site.name.as_str()).copied(), site);
     after.site.iter().try_for_each(check)
 }
 
@@ -134,9 +139,9 @@ pub(super) fn check_site(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use meridian_edge_proxy::functions::code_parts::{hash_code, split_code};
     use meridian_edge_proxy::functions::version::SourceCode;
+    use serde_json::json;
 
     use super::*;
 
@@ -154,7 +159,10 @@ mod tests {
         let (shelf, text) = (CodeStore::default(), SourceCode::new("export default {}"));
         let function = format!("[site.function]\ncode = \"{}\"", text.name);
         let (before, after) = (edge(""), edge(&function));
-        assert!(matches!(check_functions(&shelf, &before, &after), Err(FunctionNotReady::Missing(_))));
+        assert!(matches!(
+            check_functions(&shelf, &before, &after),
+            Err(FunctionNotReady::Missing(_))
+        ));
         assert!(check_functions(&shelf, &after, &after).is_ok(), "it has that already");
         let mut empty = edge("");
         empty.site.clear();
@@ -162,7 +170,10 @@ mod tests {
         shelf.apply_register(&text.name.register_key(), Some("export default {}"));
         assert!(check_functions(&shelf, &before, &after).is_ok());
         let unknown = edge("[site.function]\nfile = \"/etc/shadow\"");
-        assert!(matches!(check_functions(&shelf, &before, &unknown), Err(FunctionNotReady::UnknownFile(_))));
+        assert!(matches!(
+            check_functions(&shelf, &before, &unknown),
+            Err(FunctionNotReady::UnknownFile(_))
+        ));
     }
 
     #[test]
@@ -171,11 +182,17 @@ mod tests {
         let (index, part) = (hash_code(&split.index), hash_code(&split.parts[0]));
         let (before, after) = (edge(""), edge(&format!("function.code = \"{index}\"")));
         shelf.apply_register(&index.register_key(), Some(&split.index));
-        shelf.set_rejected_update("a", check_functions(&shelf, &before, &after).unwrap_err().to_rejected_update(&json!({})));
+        shelf.set_rejected_update(
+            "a",
+            check_functions(&shelf, &before, &after).unwrap_err().to_rejected_update(&json!({})),
+        );
         assert_eq!(shelf.sites_waiting_for(&part).len(), 1);
         shelf.apply_register(&part.register_key(), Some(&split.parts[0]));
         assert!(shelf.queue_if_large("a", &index));
-        assert!(matches!(check_functions(&shelf, &before, &after), Err(FunctionNotReady::Loading(_))));
+        assert!(matches!(
+            check_functions(&shelf, &before, &after),
+            Err(FunctionNotReady::Loading(_))
+        ));
         shelf.dequeue(&index);
         assert!(check_functions(&shelf, &before, &after).is_ok());
     }

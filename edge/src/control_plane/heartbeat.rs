@@ -14,18 +14,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tracing::debug;
 use meridian_control_node::sys::handover;
 use meridian_control_wire::Ping;
 use meridian_edge_proxy::site::counters::SiteCounters;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
 
-use crate::control_plane::limit_exchange::{LimitExchange, ExchangeProgress};
-use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt};
+use crate::control_plane::limit_exchange::{ExchangeProgress, LimitExchange};
+use crate::control_plane::replica_connection::{
+    Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
+};
 use crate::control_plane::site_updates::SiteRegistry;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
@@ -60,7 +62,8 @@ pub(crate) fn collect_load(edge: &Edge) -> Ping {
         sites.all().iter().flat_map(|site| site.counters.iter()).map(|core| read(core)).sum()
     };
     let now = edge.clock.mono();
-    let (settings, upstreams) = (edge.settings(), edge.list_upstreams());
+    let settings = edge.settings();
+    let upstreams = edge.list_upstreams();
     let origins = || upstreams.iter().filter(|upstream| !upstream.is_shield);
     let breakers = |phase| {
         let matching = origins().filter(|origin| origin.guard.breaker(now).phase == phase);
@@ -106,7 +109,8 @@ impl Heartbeats {
     async fn run_for_replica(mut self, index: usize) {
         let replicas = Arc::clone(&self.replicas);
         let Some(replica) = replicas.get(index) else { return };
-        let (mut connection, mut progress) = (None, ExchangeProgress::default());
+        let mut connection = None;
+        let mut progress = ExchangeProgress::default();
         loop {
             let current = self.identity.borrow_and_update().clone();
             let Some(identity) = current else {
@@ -117,13 +121,18 @@ impl Heartbeats {
             };
             let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
             let was_catching_up = is_catching_up(&self.edge);
-            if let Err(error) = self.send_heartbeat(replica, &identity, &mut connection, sequence).await {
+            if let Err(error) =
+                self.send_heartbeat(replica, &identity, &mut connection, sequence).await
+            {
                 debug!(replica = replica.name, %error, "heartbeat failed");
             }
-            if let Err(error) = self.exchange_limits(&identity, &mut connection, &mut progress).await {
+            if let Err(error) =
+                self.exchange_limits(&identity, &mut connection, &mut progress).await
+            {
                 debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
             }
-            self.wait_for_next(self.interval.min(identity.heartbeat_interval), was_catching_up).await;
+            self.wait_for_next(self.interval.min(identity.heartbeat_interval), was_catching_up)
+                .await;
         }
     }
 
@@ -153,11 +162,12 @@ impl Heartbeats {
             None => ReplicaConnection::open(replica).await?,
         };
         let problems = Some(self.edge.counters.problems.summary.lock().clone());
-        let rollouts =
-            Some(self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()));
+        let rollouts = Some(
+            self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
+        );
         let ping = Ping { sequence, problems, rollouts, ..collect_load(&self.edge) };
-        let ping =
-            serde_json::to_vec(&ping).map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
+        let ping = serde_json::to_vec(&ping)
+            .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
         let path = format!("/v1/edge/{}/beat", identity.id);
         let (status, body) = conn.post(&path, &identity.secret, ping.into()).await?;
         *connection = Some(conn);

@@ -10,12 +10,14 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use parking_lot::Mutex;
 use meridian_config::units::NodeName;
-use meridian_control_wire::limits::{BatchCursor, LimitBatch, LimitResponse, LimitReport, MAX_BATCH_BYTES};
+use meridian_control_wire::limits::{
+    BatchCursor, LimitBatch, LimitReport, LimitResponse, MAX_BATCH_BYTES,
+};
 use meridian_edge_access::limit::decide::Limit;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::state::Edge;
+use parking_lot::Mutex;
 
 /// Max batches retained for replicas that are slow to respond.
 const MAX_BATCHES: usize = 32;
@@ -93,7 +95,11 @@ impl LimitExchange {
     }
 
     /// Builds the report for a replica. `None`: no site of this edge has a region-wide limit.
-    pub(crate) fn build_report(&self, edge: &Edge, progress: ExchangeProgress) -> Option<LimitReport> {
+    pub(crate) fn build_report(
+        &self,
+        edge: &Edge,
+        progress: ExchangeProgress,
+    ) -> Option<LimitReport> {
         let sites = edge.sites.load();
         let mut limits = list_shared_limits(&sites).peekable();
         limits.peek()?;
@@ -103,7 +109,8 @@ impl LimitExchange {
                 break; // the rest goes with the next heartbeat
             }
             let unreported = limit.take_unreported().into_iter();
-            let unreported: BTreeMap<_, _> = unreported.map(|(key, n)| (key.to_string(), n)).collect();
+            let unreported: BTreeMap<_, _> =
+                unreported.map(|(key, n)| (key.to_string(), n)).collect();
             if !unreported.is_empty() {
                 batch.counts.insert(name, unreported);
             }

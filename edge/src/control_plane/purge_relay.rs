@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
+use meridian_edge_proxy::state::purge_relay::{PurgeRelay, RelayError};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
-use meridian_edge_proxy::state::purge_relay::{PurgeRelay, RelayError};
 
-use crate::control_plane::replica_connection::{ReplicaError, Replica, ReplicaConnection, ReplicaList, body_excerpt};
+use crate::control_plane::replica_connection::{
+    Replica, ReplicaConnection, ReplicaError, ReplicaList, body_excerpt,
+};
 use crate::control_plane::token_file::TokenFile;
 
 /// Max concurrent purge requests to the control plane.
@@ -27,10 +29,12 @@ struct RelayClient {
 }
 
 pub(super) fn build_relay(replicas: ReplicaList, token: Arc<TokenFile>) -> PurgeRelay {
-    let (last, permits) = (AtomicUsize::new(0), Semaphore::new(MAX_IN_FLIGHT));
+    let last = AtomicUsize::new(0);
+    let permits = Semaphore::new(MAX_IN_FLIGHT);
     let client = Arc::new(RelayClient { replicas, token, last, permits });
     Box::new(move |spec, authorization| {
-        let (client, body) = (Arc::clone(&client), json!(spec).to_string());
+        let client = Arc::clone(&client);
+        let body = json!(spec).to_string();
         Box::pin(async move { client.send(body.into(), authorization).await })
     })
 }

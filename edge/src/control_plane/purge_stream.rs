@@ -28,12 +28,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use parking_lot::{Mutex, MutexGuard};
-use rand::RngExt;
-use rand::seq::IndexedRandom;
-use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
-use tokio::time::{sleep, timeout};
-use tracing::{debug, error, info, warn};
 use meridian_config::units::NodeName;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
@@ -42,9 +36,17 @@ use meridian_control_wire::frame::{Bye, ByeReason, Frame, FrameDecoder, Mode};
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_edge_cache::purge::control_lag::SyncPoint;
 use meridian_edge_proxy::state::Edge;
+use parking_lot::{Mutex, MutexGuard};
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, error, info, warn};
 
 use crate::control_plane::purge_stream::batch::Batch;
-use crate::control_plane::replica_connection::{CALL_TIMEOUT, ReplicaError, Identity, Replica, ReplicaConnection};
+use crate::control_plane::replica_connection::{
+    CALL_TIMEOUT, Identity, Replica, ReplicaConnection, ReplicaError,
+};
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::site_updates::{RouteDeclaration, SiteRegistry};
 
@@ -123,7 +125,14 @@ impl ChangeStream {
     ) -> Self {
         let cursor = edge.journal.resume_state().map(|resumed| resumed.cursor.clone());
         let progress = Mutex::new(Progress { cursor, ..Progress::default() });
-        Self { edge, registry: registry.into(), progress, applying: Arc::default(), ack_interval, lag_timeout }
+        Self {
+            edge,
+            registry: registry.into(),
+            progress,
+            applying: Arc::default(),
+            ack_interval,
+            lag_timeout,
+        }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -172,7 +181,8 @@ impl ChangeStream {
         let mut ring = ReplicaRing::new(access.replicas.len(), backoff, &mut rand::rng());
         let mut has_warned = false;
         loop {
-            let current = access.identity.wait_for(Option::is_some).await.map(|current| current.clone());
+            let current =
+                access.identity.wait_for(Option::is_some).await.map(|current| current.clone());
             let (Ok(Some(identity)), Some(replica)) = (current, access.replicas.get(ring.index()))
             else {
                 return pending().await; // the registrar has ended: the edge is stopping
@@ -209,7 +219,12 @@ impl ChangeStream {
     }
 
     /// Handles a graceful end of the stream. Returns the delay before the next stream.
-    fn handle_bye(&self, access: &ControlAccess<'_>, ring: &mut ReplicaRing, bye: &Bye) -> Duration {
+    fn handle_bye(
+        &self,
+        access: &ControlAccess<'_>,
+        ring: &mut ReplicaRing,
+        bye: &Bye,
+    ) -> Duration {
         info!(reason = bye.reason.as_str(), "the replica ended the change stream");
         let index_of = |name: &NodeName| {
             access.replicas.iter().position(|replica| replica.name == name.as_str())
@@ -249,14 +264,17 @@ impl ChangeStream {
         drop(self.applying.lock().await); // the previous stream may have left a batch running
         let mut connection = ReplicaConnection::open(session.replica).await?;
         let cursor = self.cursor();
-        let mut body =
-            connection.open_stream(&format!("/v1/edge/{id}/stream"), secret, cursor.as_ref()).await?;
+        let mut body = connection
+            .open_stream(&format!("/v1/edge/{id}/stream"), secret, cursor.as_ref())
+            .await?;
         self.edge.counters.streams.fetch_add(1, Ordering::Relaxed);
         self.edge.counters.stream_open.store(1, Ordering::Relaxed);
         self.progress().last_progress = Some(self.edge.clock.mono());
-        let (mut decoder, mut batch) = (FrameDecoder::default(), Batch::default());
+        let mut decoder = FrameDecoder::default();
+        let mut batch = Batch::default();
         loop {
-            let idle_timeout = (self.progress().heartbeat * MAX_MISSED_HEARTBEATS).max(CALL_TIMEOUT);
+            let idle_timeout =
+                (self.progress().heartbeat * MAX_MISSED_HEARTBEATS).max(CALL_TIMEOUT);
             let batch_wait = self.compute_wait(&batch);
             let next = tokio::select! {
                 next = timeout(batch_wait.unwrap_or(idle_timeout), body.frame()) => next,
@@ -314,7 +332,8 @@ impl ChangeStream {
         if last.as_ref().is_some_and(|ack| ack.cursor == cursor) {
             return false;
         }
-        let (epoch, applied_operations) = (self.edge.epochs.current(), self.edge.purger.applied_count());
+        let epoch = self.edge.epochs.current();
+        let applied_operations = self.edge.purger.applied_count();
         *last = Some(Ack { cursor, epoch, applied_operations });
         true
     }
@@ -365,7 +384,8 @@ impl ChangeStream {
                 if progress.cursor.is_some() {
                     progress.received_keys.clear();
                 }
-                edge.cursors.announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
+                edge.cursors
+                    .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
                 edge.purger.apply(&edge.sites.load(), &operation);
                 self.advance_cursor(&mut progress, cursor);
             }
@@ -459,7 +479,8 @@ impl ChangeStream {
                         self.edge.counters.acks.fetch_add(1, Ordering::Relaxed);
                         backoff.reset();
                         let (threshold, factor) = ACK_THROTTLE;
-                        let is_flood = ack.applied_operations.saturating_sub(acked_count) >= threshold;
+                        let is_flood =
+                            ack.applied_operations.saturating_sub(acked_count) >= threshold;
                         acked_count = ack.applied_operations;
                         sleep(self.ack_interval * if is_flood { factor } else { 1 }).await;
                         break;

@@ -20,25 +20,29 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
+use meridian_control_node::sys::{self};
+use meridian_control_wire::operation::Pong;
+use meridian_control_wire::{
+    DiskHistory, FailClosed, LeaveRequest, Ping, Registration, RegistrationResponse,
+};
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
-use meridian_control_node::backoff::Backoff;
-use meridian_control_node::sys::{self};
-use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
-use meridian_control_wire::operation::Pong;
-use meridian_control_wire::{DiskHistory, FailClosed, LeaveRequest, Ping, RegistrationResponse, Registration};
-use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::state::Edge;
 
-use crate::control_plane::heartbeat::{Heartbeats, is_catching_up, collect_load};
+use crate::control_plane::heartbeat::{Heartbeats, collect_load, is_catching_up};
 use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_relay::build_relay;
-use crate::control_plane::purge_stream::{ControlAccess, ChangeStream};
-use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, ReplicaList, bearer_header, body_excerpt};
+use crate::control_plane::purge_stream::{ChangeStream, ControlAccess};
+use crate::control_plane::replica_connection::{
+    Identity, Replica, ReplicaConnection, ReplicaError, ReplicaList, bearer_header, body_excerpt,
+};
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
 use crate::control_plane::token_file::{Token, TokenFile};
@@ -184,7 +188,11 @@ impl Registrar {
         drop(timeout(UNREGISTER_TIMEOUT, attempts).await);
     }
 
-    async fn unregister_at(&self, replica: &Replica, identity: &Identity) -> Result<(), ReplicaError> {
+    async fn unregister_at(
+        &self,
+        replica: &Replica,
+        identity: &Identity,
+    ) -> Result<(), ReplicaError> {
         let path = format!("/v1/edges/{}", identity.id);
         let request = self.edge.journal.history().map(|disk| LeaveRequest { disk: Some(disk) });
         let request = request.and_then(|request| serde_json::to_vec(&request).ok());
@@ -273,9 +281,14 @@ impl Registrar {
         let invalid = |error: String| ReplicaError::InvalidResponse(error);
         let registered: RegistrationResponse =
             serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
-        let secret = bearer_header(&registered.secret).map_err(|error| invalid(error.to_string()))?;
+        let secret =
+            bearer_header(&registered.secret).map_err(|error| invalid(error.to_string()))?;
         let interval = registered.heartbeat_interval();
-        let identity = Arc::new(Identity { id: registered.id.to_string(), secret, heartbeat_interval: interval });
+        let identity = Arc::new(Identity {
+            id: registered.id.to_string(),
+            secret,
+            heartbeat_interval: interval,
+        });
         if let Some(recorded) = registered.disk {
             self.check_disk_history(&recorded, state);
         }

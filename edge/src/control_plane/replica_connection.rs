@@ -7,7 +7,6 @@ use bytes::Bytes;
 use http::header::{self, ACCEPT, AUTHORIZATION};
 use http::{HeaderName, HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
-use tokio::sync::watch;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::request::BuilderExt;
 use meridian_control_client::client::{self, ApiClient, Connection, read_body};
@@ -17,6 +16,7 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::WireError;
 use meridian_control_wire::secret::Secret;
+use tokio::sync::watch;
 
 /// Timeout of one call to a replica, including the connect.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -137,7 +137,10 @@ impl ReplicaConnection {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), ReplicaError> {
         let request = Request::post(path).header(AUTHORIZATION, secret).json_body(body);
-        self.send_request(request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?).await
+        self.send_request(
+            request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?,
+        )
+        .await
     }
 
     /// Sends DELETE for `path`, with an optional body, and reads the complete response.
@@ -148,7 +151,10 @@ impl ReplicaConnection {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), ReplicaError> {
         let request = Request::delete(path).header(AUTHORIZATION, secret).body(body);
-        self.send_request(request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?).await
+        self.send_request(
+            request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?,
+        )
+        .await
     }
 
     async fn send_request(

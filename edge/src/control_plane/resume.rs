@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tracing::info;
 use meridian_edge_cache::purge::control_lag::SyncPoint;
 use meridian_edge_proxy::state::Edge;
+use tracing::info;
 
 use crate::control_plane::site_updates::SiteRegistry;
 

@@ -34,7 +34,8 @@ fn read_counts(sites: &Sites, name: &str) -> RolloutCounts {
 impl RolloutReports {
     /// Starts counting for the current stage of `rollout`, unless already started.
     pub(super) fn begin_stage(&mut self, sites: &Sites, site: &str, rollout: &Rollout) {
-        let (Rollout { id, stage, .. }, counts) = (rollout, read_counts(sites, site));
+        let Rollout { id, stage, .. } = rollout;
+        let counts = read_counts(sites, site);
         let before = match self.running.get(site).filter(|(previous, _)| previous.id == *id) {
             Some((previous, _)) if previous.stage == *stage => return,
             Some((previous, _)) => previous.before,

@@ -9,20 +9,22 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, sleep_until};
-use tracing::debug;
 use meridian_config::edge::seeding::Seeding;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
 use meridian_edge_proxy::seeding::error_page::PageRequest;
 use meridian_edge_proxy::seeding::{prefetch, upload};
-use meridian_edge_proxy::state::seed_queue::{SeedOrder, SeedJob};
+use meridian_edge_proxy::state::seed_queue::{SeedJob, SeedOrder};
 use meridian_edge_proxy::state::{Core, Edge};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until};
+use tracing::debug;
 
 use crate::control_plane::purge_stream::ControlAccess;
-use crate::control_plane::replica_connection::{ReplicaError, Identity, Replica, ReplicaConnection, body_excerpt};
+use crate::control_plane::replica_connection::{
+    Identity, Replica, ReplicaConnection, ReplicaError, body_excerpt,
+};
 use crate::control_plane::replica_rotation::ReplicaRing;
 
 /// Backoff between attempts at two replicas.
@@ -40,7 +42,12 @@ pub(crate) struct Seeder {
 impl Seeder {
     pub(crate) fn new(edge: Arc<Edge>, config: &Seeding) -> Self {
         let interval = Duration::from_secs(1) / config.rate.get();
-        Self { edge, wake: Notify::new(), max_concurrent: usize::from(config.max_requests.get()), interval }
+        Self {
+            edge,
+            wake: Notify::new(),
+            max_concurrent: usize::from(config.max_requests.get()),
+            interval,
+        }
     }
 
     /// Reports that there are tasks.
@@ -66,7 +73,11 @@ impl Seeder {
         }
     }
 
-    async fn process_tasks(&self, replica: &Replica, identity: &Identity) -> Result<(), ReplicaError> {
+    async fn process_tasks(
+        &self,
+        replica: &Replica,
+        identity: &Identity,
+    ) -> Result<(), ReplicaError> {
         let path = format!("/v1/edge/{}/seeds", identity.id);
         let mut report = SeedReport::default();
         loop {
@@ -90,7 +101,8 @@ impl Seeder {
 
     /// Fetches all of `tasks`, several at a time.
     async fn fetch_all(&self, tasks: Vec<SeedTask>) -> Vec<SeedResult> {
-        let (mut results, mut running) = (Vec::with_capacity(tasks.len()), JoinSet::new());
+        let mut results = Vec::with_capacity(tasks.len());
+        let mut running = JoinSet::new();
         let mut next = self.edge.clock.mono();
         for task in tasks {
             if running.len() >= self.max_concurrent {
@@ -100,7 +112,8 @@ impl Seeder {
             next += self.interval;
             let edge = Arc::clone(&self.edge);
             running.spawn(async move {
-                let (seed, number) = (task.seed.clone(), task.number);
+                let seed = task.seed.clone();
+                let number = task.number;
                 let outcome = edge.seed_queue.submit(SeedJob::Fetch(task)).await;
                 SeedResult { seed, number, outcome }
             });

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use http::HeaderName;
-use serde_json::Value;
-use tracing::warn;
 use meridian_config::edge::site_json::{default_site, stored_site_from_json};
 use meridian_config::edge::{Edge as EdgeConfig, Profile, Site as SiteConfig};
 use meridian_config::load;
@@ -14,9 +12,11 @@ use meridian_config::units::HumanDuration;
 use meridian_config::violation::KeyPath;
 use meridian_control_wire::plugin_purge::TAG_HEADERS;
 use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::functions::code_store::CodeStore;
 use meridian_edge_base::message::destination::normalize_path;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_cache::store::encoder::CompressionSettings;
+use meridian_edge_proxy::functions::code_store::CodeStore;
 use meridian_edge_proxy::site::counters::SiteCounters;
 use meridian_edge_proxy::site::forward_auth::SiteAuth;
 use meridian_edge_proxy::site::function::SiteFunction;
@@ -28,11 +28,11 @@ use meridian_edge_proxy::site::stage::RolloutStage;
 use meridian_edge_proxy::site::traffic::site_traffic::SiteTraffic;
 use meridian_edge_proxy::site::{self, RangeRules, Site, SiteLagPolicy, Sites};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::encoder::CompressionSettings;
-use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_proxy::tls::{read_client_roots, unix_time};
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::networks::AllowedNetworks;
+use meridian_edge_upstream::server::Upstream;
+use serde_json::Value;
+use tracing::warn;
 
 /// The sites in a staged rollout, by name. One without a base falls back to the site in the file.
 pub(super) type Stages = BTreeMap<String, RolloutStage<SiteConfig>>;
@@ -58,7 +58,8 @@ impl SiteBuilder<'_> {
         configs: impl Iterator<Item = (&'c SiteConfig, bool)>,
     ) -> Result<Sites, RunError> {
         let upstreams = self.upstreams.iter().map(|entry| (&*entry.name, entry)).collect();
-        let file_site: HashMap<_, _> = self.file.site.iter().map(|site| (&site.name, site)).collect();
+        let file_site: HashMap<_, _> =
+            self.file.site.iter().map(|site| (&site.name, site)).collect();
         let results = configs.map(|(site, is_unchanged)| {
             let old_site = self.previous.and_then(|sites| sites.by_name(site.name.as_str()));
             if let Some(old_site) = old_site.filter(|_| is_unchanged) {
@@ -66,16 +67,18 @@ impl SiteBuilder<'_> {
             }
             let file_site = file_site.get(&site.name).copied();
             let build = |site: &SiteConfig| {
-                let origins = self.build_origins(site, file_site == Some(site), old_site, &upstreams)?;
+                let origins =
+                    self.build_origins(site, file_site == Some(site), old_site, &upstreams)?;
                 self.build_site(site, origins, old_site)
             };
             let mut built = build(site)?;
-            let external = site
-                .fetch_origins()
-                .iter()
-                .map(|origin| self.build_external(&built, origin, file_site == Some(site), old_site));
+            let external = site.fetch_origins().iter().map(|origin| {
+                self.build_external(&built, origin, file_site == Some(site), old_site)
+            });
             built.external = external.collect::<Result<_, _>>()?;
-            if let Some(RolloutStage { id, uses_shields, base }) = self.stages.get(site.name.as_str()) {
+            if let Some(RolloutStage { id, uses_shields, base }) =
+                self.stages.get(site.name.as_str())
+            {
                 let base = base.as_ref().or(file_site).map(build).transpose()?.map(Arc::new);
                 built.stage = Some(RolloutStage { id: *id, uses_shields: *uses_shields, base });
             }
@@ -107,8 +110,9 @@ impl SiteBuilder<'_> {
             max_control_lag: parent.max_control_lag,
             ..default_site(parent.name.clone())
         };
-        let old_site = old_site
-            .and_then(|old_site| old_site.external.iter().find(|entry| entry.config.origin == config.origin));
+        let old_site = old_site.and_then(|old_site| {
+            old_site.external.iter().find(|entry| entry.config.origin == config.origin)
+        });
         let origins = match parent
             .ordered_origins()
             .into_iter()
@@ -118,7 +122,8 @@ impl SiteBuilder<'_> {
             Some((_, shared)) => vec![Arc::clone(shared)],
             None => self.build_origins(&config, is_from_file, old_site, &HashMap::new())?,
         };
-        let (counters, traffic) = (Arc::clone(&site.counters), Arc::clone(&site.traffic));
+        let counters = Arc::clone(&site.counters);
+        let traffic = Arc::clone(&site.traffic);
         Ok(Arc::new(Site { counters, traffic, ..self.build_site(&config, origins, old_site)? }))
     }
 
@@ -143,7 +148,8 @@ impl SiteBuilder<'_> {
             };
             let allowed = (!is_from_file).then(|| AllowedNetworks::from_config(self.file));
             let previous = existing.as_ref().and_then(|(old_site, names)| {
-                let upstream = old_site.origins.get(names.iter().position(|existing| *existing == name)?)?;
+                let upstream =
+                    old_site.origins.get(names.iter().position(|existing| *existing == name)?)?;
                 Some((upstream, old_site.config.find_upstream(name)?))
             });
             match previous {
@@ -206,11 +212,13 @@ impl SiteBuilder<'_> {
             access_rules,
             security_headers: site::build_security_headers(site),
             function: site.function.as_ref().map(|function| {
-                let (name, region) = (site.name.as_str(), &config.region);
+                let name = site.name.as_str();
+                let region = &config.region;
                 Box::new(SiteFunction::new(name, function, region, code_store, normalize))
             }),
             external: Box::default(),
-            control: control.map(|(lag, force_fail_closed)| SiteLagPolicy::new(site, lag, force_fail_closed)),
+            control: control
+                .map(|(lag, force_fail_closed)| SiteLagPolicy::new(site, lag, force_fail_closed)),
             shows_cache_status: site.cache_status,
             shows_key: site.cache_status_key,
             shielded: site.shielded,
@@ -237,17 +245,30 @@ pub(crate) fn build_proposed_site(
     name: &str,
     value: &Value,
 ) -> Result<Arc<Site>, String> {
-    let mut site = stored_site_from_json(name, value).map_err(|violations| violations.to_string())?;
+    let mut site =
+        stored_site_from_json(name, value).map_err(|violations| violations.to_string())?;
     site.function = None;
     file.site.retain(|other| other.name != site.name && !(other.default && site.default));
     file.site.push(site.clone());
     load::check_with_stored_sites(&file, name).map_err(|violations| violations.to_string())?;
-    let (settings, code_store) = (edge.settings(), &edge.functions.code_store);
-    let (file, upstreams, clock) = (&file, &*settings.upstreams, &edge.clock);
+    let settings = edge.settings();
+    let code_store = &edge.functions.code_store;
+    let file = &file;
+    let upstreams = &*settings.upstreams;
+    let clock = &edge.clock;
     let stages = &Stages::new();
-    let builder =
-        SiteBuilder { file, upstreams, cores: 1, clock, control: None, previous: None, code_store, stages };
-    let sites = builder.build_sites([(&site, false)].into_iter()).map_err(|error| error.to_string())?;
+    let builder = SiteBuilder {
+        file,
+        upstreams,
+        cores: 1,
+        clock,
+        control: None,
+        previous: None,
+        code_store,
+        stages,
+    };
+    let sites =
+        builder.build_sites([(&site, false)].into_iter()).map_err(|error| error.to_string())?;
     sites.by_name(name).cloned().ok_or_else(|| format!("the site must be named {name}"))
 }
 

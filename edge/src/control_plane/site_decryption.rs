@@ -7,9 +7,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_tls::error::EncryptionError;
-use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
+use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::error::EncryptionError;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
@@ -63,7 +63,9 @@ impl SiteDecryptor {
 
     /// The values to retry, if the keyring has changed since the last call.
     pub(super) fn retry_candidates(&self, keyring: &Keyring) -> Option<BTreeMap<String, Value>> {
-        let (mut state, current) = (self.lock(), keyring.fingerprints());
-        (std::mem::replace(&mut state.fingerprints, current.clone()) != current).then(|| state.undecryptable.clone())
+        let mut state = self.lock();
+        let current = keyring.fingerprints();
+        (std::mem::replace(&mut state.fingerprints, current.clone()) != current)
+            .then(|| state.undecryptable.clone())
     }
 }

@@ -28,10 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use serde_json::Value;
-use tracing::{info, warn};
-use xxhash_rust::xxh3::xxh3_64;
 use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
@@ -41,23 +37,29 @@ use meridian_config::origin_url::OriginRef;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::units::Address;
 use meridian_config::violation::Violations;
-use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::error::EncryptionError;
 use meridian_control_wire::FailClosed;
 use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::functions::code_store::CodeStore;
+use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
+use meridian_edge_proxy::functions::code_store::CodeStore;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_base::sys::clock::SharedClock;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::networks::AllowedNetworks;
+use meridian_edge_upstream::server::Upstream;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tracing::{info, warn};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
-use crate::control_plane::site_decryption::SiteDecryptor;
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
-use crate::control_plane::site_updates::buckets::{describe_site_buckets, hash_buckets, list_moved_sites};
+use crate::control_plane::site_decryption::SiteDecryptor;
+use crate::control_plane::site_updates::buckets::{
+    describe_site_buckets, hash_buckets, list_moved_sites,
+};
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
 
@@ -129,8 +131,8 @@ impl SiteRegistry {
     /// Loads the stored sites. Invalid ones are ignored with a warning.
     pub(crate) fn open(file: &EdgeConfig, cores: usize, lag: &Arc<ControlLag>) -> Self {
         let state = file.control.as_ref().and_then(|control| control.state.as_ref());
-        let (sites_path, code) =
-            (state.map(|dir| dir.join(SITES_FILE)), state.map(|dir| StoredCode::in_state_dir(dir)));
+        let sites_path = state.map(|dir| dir.join(SITES_FILE));
+        let code = state.map(|dir| StoredCode::in_state_dir(dir));
         let code_store = CodeStore::with_files(function_files(file));
         for text in code.iter().flat_map(StoredCode::load_all) {
             code_store.apply_register(&text.name.register_key(), Some(&text.source));
@@ -154,9 +156,9 @@ impl SiteRegistry {
             decryptor: SiteDecryptor::new(keyring.as_ref()),
         };
         let Some(path) = sites_path else { return registry };
-        match stored_sites::read_sites(&path, keyring.as_ref())
-            .map(|managed| (load::check_with_stored_sites(&registry.merged_config(&managed), SITES_FILE), managed))
-        {
+        match stored_sites::read_sites(&path, keyring.as_ref()).map(|managed| {
+            (load::check_with_stored_sites(&registry.merged_config(&managed), SITES_FILE), managed)
+        }) {
             Ok((Ok(()), managed)) => {
                 *registry.managed.lock() = managed;
             }
@@ -229,10 +231,21 @@ impl SiteRegistry {
         force_fail_closed: bool,
     ) -> Result<Sites, RunError> {
         let all = config.site.iter().map(|site| (site, false));
-        let (file, control, code_store) = (&*self.file.load_full(), self.control_state(force_fail_closed), &self.code_store);
+        let file = &*self.file.load_full();
+        let control = self.control_state(force_fail_closed);
+        let code_store = &self.code_store;
         let stages = &*self.stages.load_full();
-        SiteBuilder { file, upstreams, cores: self.cores, clock, control, previous, code_store, stages }
-            .build_sites(all)
+        SiteBuilder {
+            file,
+            upstreams,
+            cores: self.cores,
+            clock,
+            control,
+            previous,
+            code_store,
+            stages,
+        }
+        .build_sites(all)
     }
 
     fn control_state(&self, force_fail_closed: bool) -> Option<(&Arc<ControlLag>, bool)> {
@@ -253,13 +266,21 @@ impl SiteRegistry {
         };
         if self.update_sites(edge, "site/*", change).is_err() {
             // One of them conflicts with the current configuration: apply the others one by one.
-            self.apply_changes(edge, registers.iter().map(|(key, value)| (key.as_str(), Some(value))));
+            self.apply_changes(
+                edge,
+                registers.iter().map(|(key, value)| (key.as_str(), Some(value))),
+            );
         }
         self.resume_rollouts(edge, registers);
     }
 
     /// Decrypts and parses a site received from the control plane.
-    fn decode_site(&self, edge: &Edge, name: &str, value: &Value) -> Result<SiteConfig, SiteUpdateError> {
+    fn decode_site(
+        &self,
+        edge: &Edge,
+        name: &str,
+        value: &Value,
+    ) -> Result<SiteConfig, SiteUpdateError> {
         let key = format!("{SITE_PREFIX}{name}");
         let decrypted = self.decryptor.decrypt(edge.secrets.keyring(), &key, name, value)?;
         self.parse_site(name, &decrypted)
@@ -268,7 +289,9 @@ impl SiteRegistry {
     fn parse_site(&self, name: &str, decrypted: &Value) -> Result<SiteConfig, SiteUpdateError> {
         let site = stored_site_from_json(name, decrypted)?;
         let allowed = AllowedNetworks::from_config(&self.file.load());
-        site.list_urls().try_for_each(|url| allowed.check_url(url)).map_err(SiteUpdateError::Network)?;
+        site.list_urls()
+            .try_for_each(|url| allowed.check_url(url))
+            .map_err(SiteUpdateError::Network)?;
         Ok(site)
     }
 
@@ -287,7 +310,10 @@ impl SiteRegistry {
     pub(crate) fn apply_keyring_change(&self, edge: &Edge) {
         let Some(keyring) = edge.secrets.keyring() else { return };
         let Some(undecryptable) = self.decryptor.retry_candidates(keyring) else { return };
-        self.apply_changes(edge, undecryptable.iter().map(|(key, value)| (key.as_str(), Some(value))));
+        self.apply_changes(
+            edge,
+            undecryptable.iter().map(|(key, value)| (key.as_str(), Some(value))),
+        );
         let managed = self.managed.lock();
         self.persist(&managed, None, Some(keyring));
     }
@@ -295,11 +321,14 @@ impl SiteRegistry {
     /// Removes every site whose key is not in `keys`: the control plane has removed it.
     pub(crate) fn retain_keys(&self, edge: &Edge, keys: &BTreeSet<String>) {
         self.decryptor.retain_keys(keys);
-        edge.counters.problems.retain(REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
+        edge.counters
+            .problems
+            .retain(REJECTED, |name| keys.contains(&format!("{SITE_PREFIX}{name}")));
         self.end_other_rollouts(edge, keys);
         let stages = self.stages.load_full();
-        let is_retained =
-            |name: &String| keys.contains(&format!("{SITE_PREFIX}{name}")) || stages.contains_key(name);
+        let is_retained = |name: &String| {
+            keys.contains(&format!("{SITE_PREFIX}{name}")) || stages.contains_key(name)
+        };
         let retain = |managed: &mut BTreeMap<String, SiteConfig>| {
             managed.retain(|name, _| is_retained(name));
             Ok(())
@@ -322,12 +351,16 @@ impl SiteRegistry {
     ) -> Result<(), SiteUpdateError> {
         let mut managed = self.managed.lock();
         let mut next = managed.clone();
-        let (before, changed) = (self.merged_config(&managed), change(&mut next));
+        let before = self.merged_config(&managed);
+        let changed = change(&mut next);
         if changed.is_ok() && next == *managed {
             return Ok(());
         }
-        let (after, settings) = (self.merged_config(&next), edge.settings.load_full());
-        match changed.and_then(|()| self.replace_sites(edge, &before, &after, &settings.upstreams, key)) {
+        let after = self.merged_config(&next);
+        let settings = edge.settings.load_full();
+        match changed
+            .and_then(|()| self.replace_sites(edge, &before, &after, &settings.upstreams, key))
+        {
             Ok(()) => {
                 *managed = next;
                 edge.counters.site_changes.fetch_add(1, Ordering::Relaxed);
@@ -355,7 +388,9 @@ impl SiteRegistry {
         load::check_with_stored_sites(after, cause)?;
         function_updates::check_functions(&self.code_store, before, after)?;
         let live = edge.sites.load_full();
-        let build = |force_fail_closed| self.build_sites(after, upstreams, &edge.clock, Some(&live), force_fail_closed);
+        let build = |force_fail_closed| {
+            self.build_sites(after, upstreams, &edge.clock, Some(&live), force_fail_closed)
+        };
         self.swap_sites(edge, classify_fail_closed(&after.site), build)?;
         edge.refresh_certificates();
         if edge.journal.tracks_meta() {
@@ -380,11 +415,16 @@ impl SiteRegistry {
         // The control plane may rely on all routes being closed: declare the change before it takes
         // effect.
         let previous = self.next_declaration();
-        let force_fail_closed = routes != FailClosed::All && (previous.force_fail_closed || previous.fail_closed == FailClosed::All);
+        let force_fail_closed = routes != FailClosed::All
+            && (previous.force_fail_closed || previous.fail_closed == FailClosed::All);
         let sites = build(force_fail_closed)?;
         let mut declaration = self.declaration.lock();
         edge.replace_sites(sites);
-        *declaration = RouteDeclaration { fail_closed: routes, version: previous.version.wrapping_add(1), force_fail_closed };
+        *declaration = RouteDeclaration {
+            fail_closed: routes,
+            version: previous.version.wrapping_add(1),
+            force_fail_closed,
+        };
         Ok(())
     }
 
@@ -407,9 +447,12 @@ impl SiteRegistry {
         if !edge.journal.tracks_meta() || self.is_resuming.load(Ordering::Relaxed) {
             return;
         }
-        let (before, mut current) = (edge.journal.key_rules(), key_fingerprints(&config.site));
+        let before = edge.journal.key_rules();
+        let mut current = key_fingerprints(&config.site);
         current.extend(hash_buckets(config));
-        let changed = list_outdated_sites(&before, &current).into_iter().chain(list_moved_sites(&before, config));
+        let changed = list_outdated_sites(&before, &current)
+            .into_iter()
+            .chain(list_moved_sites(&before, config));
         let existing = changed.filter(|site| before.contains_key(*site));
         for site in existing.chain(list_untrusted_sites(&before, &config.site)) {
             edge.purger.purge_site(site);
@@ -491,7 +534,8 @@ fn has_other_urls(old: &SiteConfig, new: &SiteConfig) -> bool {
 fn key_fingerprints<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMap<String, u64> {
     let mut entries = BTreeMap::from([(EFFECTIVE_KEYS.to_owned(), 0)]);
     for site in sites {
-        let (name, rules) = (&site.name, key_affecting_rules(&site.rule).collect::<Vec<&SiteRule>>());
+        let name = &site.name;
+        let rules = key_affecting_rules(&site.rule).collect::<Vec<&SiteRule>>();
         // An IP address may change with each start while the content stays the same.
         let is_name = |host: &&Address| !site.preserves_host() && !is_address(host.as_str());
         let host = site.default_host.as_ref().filter(is_name);
@@ -520,7 +564,9 @@ fn list_outdated_sites<'k>(
     before: &'k BTreeMap<String, u64>,
     current: &BTreeMap<String, u64>,
 ) -> BTreeSet<&'k str> {
-    let (mut changed, mut served, mut moved) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut changed = BTreeSet::new();
+    let mut served = BTreeSet::new();
+    let mut moved = BTreeSet::new();
     for (entry, rules) in before {
         let is_same = current.get(entry) == Some(rules);
         let group = match (entry.contains(ORIGIN_SEPARATOR), is_same) {
@@ -537,7 +583,10 @@ fn list_outdated_sites<'k>(
 
 /// The sites for which an earlier release may have written a personal response to the disk under a shared key, or the
 /// response of the wrong origin.
-fn list_untrusted_sites<'s>(before: &BTreeMap<String, u64>, sites: &'s [SiteConfig]) -> Vec<&'s str> {
+fn list_untrusted_sites<'s>(
+    before: &BTreeMap<String, u64>,
+    sites: &'s [SiteConfig],
+) -> Vec<&'s str> {
     if before.contains_key(EFFECTIVE_KEYS) {
         return Vec::new();
     }

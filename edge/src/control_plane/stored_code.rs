@@ -8,10 +8,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tracing::warn;
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::units::CodeName;
 use meridian_edge_proxy::functions::version::SourceCode;
+use tracing::warn;
 
 const DIR_NAME: &str = "functions";
 const EXTENSION: &str = "js";

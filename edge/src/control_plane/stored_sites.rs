@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use meridian_config::atomic_file::{DEFAULT_MODE, sync_parent_dir, write_atomically};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_to_json, stored_site_from_json};
+use meridian_control_tls::encrypted_sites::{decrypt_secrets, encrypt_secrets};
 use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::encrypted_sites::{encrypt_secrets, decrypt_secrets};
 use serde_json::{Map, Value};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
@@ -234,7 +234,11 @@ mod tests {
 
         let log = fs::read(log_path(&file)).unwrap();
         fs::write(log_path(&file), &log[..log.len() - 5]).unwrap();
-        assert_eq!(read_sites(&file, None).unwrap(), before_last, "a batch counts whole or not at all");
+        assert_eq!(
+            read_sites(&file, None).unwrap(),
+            before_last,
+            "a batch counts whole or not at all"
+        );
 
         let all: Vec<&str> = sites.keys().map(String::as_str).collect();
         stored.save(&sites, Some(&all), None).unwrap();

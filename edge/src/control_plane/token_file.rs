@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use http::HeaderValue;
-use parking_lot::Mutex;
 use meridian_control_wire::secret::Secret;
 use meridian_edge_base::error::RunError;
+use parking_lot::Mutex;
 
 use crate::control_plane::replica_connection::bearer_header;
 

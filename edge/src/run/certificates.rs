@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-use serde_json::Value;
 use meridian_config::edge::acme::EdgeAcme;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::tls::CertificateSource;
@@ -12,12 +11,16 @@ use meridian_control_tls::error::EncryptionError;
 use meridian_control_tls::shared_secrets::SharedSecrets;
 use meridian_control_tls::site_tls::StandaloneEdge;
 use meridian_edge_proxy::state::Edge;
+use serde_json::Value;
 
 /// Loads the secrets that the control plane sent before a restart. With `[acme]` they start empty:
 /// the ACME task has the only copy on disk. Blocks.
 pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, EncryptionError> {
     if let Some(control) = &config.control {
-        return SharedSecrets::open(control.encryption_key_file.as_deref(), control.state.as_deref());
+        return SharedSecrets::open(
+            control.encryption_key_file.as_deref(),
+            control.state.as_deref(),
+        );
     }
     SharedSecrets::open(config.acme.as_ref().map(EdgeAcme::encryption_key_file).as_deref(), None)
 }

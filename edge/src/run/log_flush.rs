@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 /// Timeout for a slow log reader: less than the time that the process has left after its drain.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,10 @@ pub(super) fn list_authorities(config: &EdgeConfig) -> Vec<String> {
         let local = listen.ip().is_loopback().then(|| format!("localhost:{}", listen.port()));
         [Some(listen.to_string()), local].into_iter().flatten()
     });
-    listeners.chain(public).map(|authority| host::normalize_authority(&authority).into_owned()).collect()
+    listeners
+        .chain(public)
+        .map(|authority| host::normalize_authority(&authority).into_owned())
+        .collect()
 }
 
 /// The port at which clients reach the sites over HTTPS, here or at a proxy in front of this edge.

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::sync::watch;
-use meridian_config::edge::{Edge as EdgeConfig, ControlPlane};
+use meridian_config::edge::{ControlPlane, Edge as EdgeConfig};
 use meridian_config::shared::Location;
 use meridian_control_wire::Registration;
 use meridian_control_wire::base_url::BaseUrl;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
+use tokio::sync::watch;
 
 use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::registration::Registrar;
@@ -55,6 +55,7 @@ pub(super) fn build_registrar(
     let addresses = watch::Sender::new(replicas.collect::<Result<_, _>>()?);
     let replicas = ReplicaList { addresses, certificate: edge.certificate.clone() };
     let seeder = Seeder::new(Arc::clone(edge), &config.seeding);
-    let (edge, interval) = (Arc::clone(edge), control.heartbeat_interval.get());
+    let edge = Arc::clone(edge);
+    let interval = control.heartbeat_interval.get();
     Registrar::new(edge, stream, seeder, registration, replicas, &control.token_file, interval)
 }

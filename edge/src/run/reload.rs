@@ -26,7 +26,8 @@ impl BoundEdge {
     /// Applies the configurations that `reloader` delivers from now on.
     #[must_use]
     pub fn with_reloader(self, reloader: Arc<Reloader<EdgeConfig>>) -> Self {
-        let (edge, registry) = (Arc::downgrade(&self.edge), Arc::clone(&self.registry));
+        let edge = Arc::downgrade(&self.edge);
+        let registry = Arc::clone(&self.registry);
         let token_file = self.registrar.as_ref().map(|registrar| Arc::clone(&registrar.token));
         reloader.set_handler(move |config| {
             let edge = edge.upgrade().ok_or("the edge has stopped")?;

@@ -12,25 +12,25 @@ use std::time::Duration;
 
 use http::Response;
 use http_body_util::BodyExt as _;
-use tracing::field::{Field, Visit};
-use tracing::span::{Attributes, Id, Record};
-use tracing::{Event, Metadata, Subscriber};
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::load::parse;
-use meridian_edge_semantics::time::Now;
-use meridian_edge_cache::purge::control_lag::{ControlLag, SyncPoint};
 use meridian_edge_base::sys::clock::{Clock, SystemClock};
+use meridian_edge_cache::purge::control_lag::{ControlLag, SyncPoint};
 use meridian_edge_proxy::access_rules::decision::ACCESS_CHECKS;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::downstream::connection::Connection;
-use meridian_edge_proxy::downstream::serve::Handler as _;
 use meridian_edge_proxy::downstream::http1_socket::FastPathResult;
+use meridian_edge_proxy::downstream::serve::Handler as _;
 use meridian_edge_proxy::request::fast_path;
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::counters::LagAction;
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::site::response_counters::{DurationHistogram, STATUS_CLASSES};
 use meridian_edge_proxy::state::{Core, Edge};
+use meridian_edge_semantics::time::Now;
+use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Metadata, Subscriber};
 
 use crate::control_plane::site_updates::SiteRegistry;
 use crate::run::build_edge;
@@ -330,7 +330,8 @@ impl TestEdge {
                 FastPathResult::UseHyper => panic!("this request is not plain: {head}"),
             }
         } else {
-            let request = fast_path::parse_request(head.as_bytes(), &edge.settings().accept).unwrap();
+            let request =
+                fast_path::parse_request(head.as_bytes(), &edge.settings().accept).unwrap();
             Err(self.clients.call(request, &connection, address, None).into_pending())
         };
         let (status, mut fields, body) = match answer {

@@ -7,9 +7,8 @@ use std::time::Duration;
 use http::header::{CACHE_CONTROL, ETAG, HOST};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::destination::{Destination, normalize_path};
+use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
 use meridian_edge_proxy::site::cache_key::{KeyInput, write_key};
 use meridian_edge_proxy::site::forward_auth::SiteAuth;
 use meridian_edge_proxy::site::languages::SiteLanguages;
@@ -19,7 +18,8 @@ use meridian_edge_proxy::site::rules::SiteRules;
 use meridian_edge_proxy::site::verdict::predict_head;
 use meridian_edge_proxy::site::visitor::Visitor;
 use meridian_edge_proxy::site::{self, RangeRules, Site, evaluate};
-use meridian_edge_base::sys::clock::{Clock as _, SystemClock};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::time::Now;
 
 /// Logs do not distinguish HTTP from HTTPS, so all requests get one scheme.
 const SCHEME: &str = "https";
@@ -55,7 +55,8 @@ impl SiteModel {
     /// Evaluates a GET for `uri` without cookies. The origin answers 200 with an `ETag`, and with
     /// this `max-age` if there is one.
     pub fn predict(&self, uri: &Uri, max_age: Option<Duration>) -> CachePrediction {
-        let (site, headers) = (&self.site, &self.request_headers);
+        let site = &self.site;
+        let headers = &self.request_headers;
         let find_rules = |uri: &Uri| {
             evaluate::match_rules(
                 site,
@@ -72,8 +73,10 @@ impl SiteModel {
             rewritten.as_ref().map_or((uri, client_rules), |(to, _)| (to, find_rules(to)));
         let destination = Destination::resolve(uri);
         let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
-        let input =
-            KeyInput { client_targets, ..KeyInput::new(site, SCHEME, &destination, headers, matched) };
+        let input = KeyInput {
+            client_targets,
+            ..KeyInput::new(site, SCHEME, &destination, headers, matched)
+        };
         let mut key = String::new();
         write_key(&mut key, site, &input);
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use meridian_control_node::sys::handover::{self, Step};
+use meridian_control_node::sys::{self};
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
-use meridian_control_node::sys::{self};
-use meridian_control_node::sys::handover::{self, Step};
-use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::state::Edge;
 
 /// How often to check whether the change stream has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,7 +38,11 @@ async fn prepare_takeover(edge: Arc<Edge>) {
     // Wait for the sites and certificates of the control plane: without them, requests that worked
     // until now would fail.
     let Some(max_wait) = edge.ready_after else { return };
-    let max_wait = if edge.journal.resume_state().is_some() { max_wait.min(RESUMED_TIMEOUT) } else { max_wait };
+    let max_wait = if edge.journal.resume_state().is_some() {
+        max_wait.min(RESUMED_TIMEOUT)
+    } else {
+        max_wait
+    };
     let caught_up = async {
         while edge.counters.caught_up.load(Ordering::Relaxed) == 0 {
             sleep(POLL_INTERVAL).await;

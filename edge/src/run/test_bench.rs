@@ -8,8 +8,8 @@ use std::time::Duration;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
+use meridian_edge_upstream::server::Upstream;
 
 /// A handle that controls a running edge in site tests.
 pub struct TestBench {
@@ -78,7 +78,8 @@ impl TestBench {
         let mut totals = EdgeTotals::default();
         for counters in self.edge.sites.load().all().iter().flat_map(|site| site.counters.iter()) {
             for outcome in Outcome::ALL {
-                *totals.outcomes.entry(outcome.as_str()).or_default() += counters.read_outcome(outcome);
+                *totals.outcomes.entry(outcome.as_str()).or_default() +=
+                    counters.read_outcome(outcome);
             }
             totals.stale_for_errors += counters.stale_for_errors.load(Ordering::Relaxed);
         }

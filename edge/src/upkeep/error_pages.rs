@@ -8,15 +8,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::select;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
-use tracing::{info, warn};
 use meridian_control_wire::seed::SeedOutcome;
 use meridian_edge_proxy::seeding::error_page::PageRequest;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::seed_queue::SeedJob;
-use meridian_edge_proxy::state::{RequestSource, Core, Edge};
+use meridian_edge_proxy::state::{Core, Edge, RequestSource};
+use tokio::select;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tracing::{info, warn};
 
 /// How often stale pages are fetched, and the max backoff after failures.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -103,7 +103,8 @@ pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<Infallible> {
     let core = Core::new(&edge, 0).with_source(RequestSource::Seeding);
     let mut sites = edge.sites.load_full();
     let mut pages = list_pages(&core, &sites, BTreeMap::new());
-    let (mut fetches, mut was_loading) = (JoinSet::new(), false);
+    let mut fetches = JoinSet::new();
+    let mut was_loading = false;
     loop {
         if !Arc::ptr_eq(&edge.sites.load(), &sites) {
             sites = edge.sites.load_full();
@@ -112,15 +113,16 @@ pub(super) async fn refresh_error_pages(edge: Arc<Edge>) -> Option<Infallible> {
         // After a start, the disk must load its index before it can serve these pages.
         let is_loading =
             edge.disk.as_ref().is_some_and(|disk| disk.is_waiting() || disk.is_loading());
-        let (has_loaded, now) =
-            (std::mem::replace(&mut was_loading, is_loading) && !is_loading, core.mono());
+        let has_loaded = std::mem::replace(&mut was_loading, is_loading) && !is_loading;
+        let now = core.mono();
         for (name, page) in &mut pages {
             if has_loaded {
                 page.due = now;
             }
             if page.is_due(now) && fetches.len() < MAX_FETCHES {
                 page.is_fetching = true;
-                let (edge, name) = (Arc::clone(&edge), name.clone());
+                let edge = Arc::clone(&edge);
+                let name = name.clone();
                 let work = SeedJob::ErrorPage(Arc::clone(&page.site), name.1.clone());
                 fetches.spawn(async move { (name, edge.seed_queue.submit(work).await) });
             }

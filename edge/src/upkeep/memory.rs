@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
-use tracing::warn;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_node::sys::platform::{Cgroups, HeapReader, read_machine_memory};
 use meridian_control_wire::edge_status::{MemoryPressure, MemoryStatus};
 use meridian_edge_base::error::RunError;
+use meridian_edge_cache::store::memory::budget::{
+    ConfiguredLimits, EffectiveLimits, MemoryBudget, MemoryUsage,
+};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::memory::budget::{MemoryBudget, EffectiveLimits, MemoryUsage, ConfiguredLimits};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Cgroups and function workers are read only once per this many intervals, because that opens
@@ -69,7 +71,8 @@ impl MemoryMonitor {
         if cfg!(feature = "simulation") {
             return;
         }
-        let (capacity, (limit, source)) = (self.apply_budget(edge).capacity, self.limit);
+        let capacity = self.apply_budget(edge).capacity;
+        let (limit, source) = self.limit;
         if capacity < edge.settings().cache.capacity.get() {
             warn!(capacity, limit, source, "cache.capacity is lowered to fit the memory limit");
         }
@@ -88,7 +91,8 @@ impl MemoryMonitor {
         if cfg!(feature = "simulation") {
             stop.cancelled().await; // real memory would make a seed unrepeatable
         }
-        let (mut round, mut pressure) = (0, MemoryPressure::Normal);
+        let mut round = 0;
+        let mut pressure = MemoryPressure::Normal;
         while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
             round = (round + 1) % SLOW_EVERY;
             // Socket buffers can grow by more than the headroom within a second.
@@ -105,7 +109,8 @@ impl MemoryMonitor {
             let message = is_full.then(|| CONNECTIONS_FULL.to_owned());
             edge.counters.problems.set("connections_full", "", message);
             // Responses that are passed through for lack of memory must not block their origin.
-            let (now, lacks_memory) = (edge.clock.mono(), pressure != MemoryPressure::Normal);
+            let now = edge.clock.mono();
+            let lacks_memory = pressure != MemoryPressure::Normal;
             for upstream in &edge.list_upstreams() {
                 upstream.bulkhead.offload_slow_if_queued(now);
                 upstream.bulkhead.lacks_memory.store(lacks_memory, Ordering::Relaxed);
@@ -122,17 +127,20 @@ impl MemoryMonitor {
     }
 
     fn apply_budget(&mut self, edge: &Edge) -> EffectiveLimits {
-        let (memory, counts) = (&edge.memory, edge.store.stats());
+        let memory = &edge.memory;
+        let counts = edge.store.stats();
         let evicted = memory.evicted();
         let arriving = memory.in_flight().saturating_sub(evicted);
-        let (cache, request_bodies) = (counts.bytes + counts.pinned.1, edge.body_memory.used());
+        let cache = counts.bytes + counts.pinned.1;
+        let request_bodies = edge.body_memory.used();
         let compression = edge.compressor.memory_used();
         let counted = cache + arriving + evicted + request_bodies + compression;
         let heap = self.heap.as_ref().and_then(HeapReader::read);
         let process = heap.map_or(counted, |heap| heap + memory.file_bytes());
         let total = process + self.functions + self.sockets;
         let capacity = edge.settings().cache.capacity.get();
-        let configured = ConfiguredLimits { limit: self.limit(), capacity, in_flight: self.in_flight };
+        let configured =
+            ConfiguredLimits { limit: self.limit(), capacity, in_flight: self.in_flight };
         let usage = MemoryUsage { total, cache: counts.bytes, arriving, evicted };
         let limits = self.budget.compute_limits(configured, usage);
         memory.set_limits(limits.in_flight, limits.share, self.limit() / 4);

@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use tokio::task::{AbortHandle, JoinSet};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::origin_url::OriginRef;
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::health_check::run_health_checks;
+use meridian_edge_upstream::server::Upstream;
+use tokio::task::{AbortHandle, JoinSet};
 
 /// The running health checks. They stop when this is dropped.
 #[derive(Default)]
@@ -60,7 +60,8 @@ fn select_origin_host<'s>(
 ) -> Option<&'s str> {
     let mut first = None;
     for site in sites {
-        let is_origin = |name: &&OriginRef| site.find_url(name).is_none() && name.as_str() == origin;
+        let is_origin =
+            |name: &&OriginRef| site.find_url(name).is_none() && name.as_str() == origin;
         let owner = origin.split_once('/').map(|(owner, _)| owner);
         if owner != Some(site.name.as_str()) && !site.ordered_origins().iter().any(is_origin) {
             continue;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_edge_base::error::RunError;
+use meridian_edge_proxy::state::Edge;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-use meridian_edge_base::error::RunError;
-use meridian_edge_proxy::state::Edge;
 
 pub(crate) struct Sweeper(pub(crate) Arc<Edge>);
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_control_node::sys;
-use meridian_edge_proxy::site::traffic::history::{TrafficCounts, MAX_MINUTES};
+use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
 
@@ -12,7 +12,8 @@ const MAX_ROWS: usize = 100 * MAX_MINUTES;
 
 /// Call it once a second. `minute` is that of the last call.
 pub(super) async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
-    let (now, traffic) = (edge.clock.now(), Arc::clone(&edge.traffic));
+    let now = edge.clock.now();
+    let traffic = Arc::clone(&edge.traffic);
     traffic.refill_samplers();
     traffic.tails.expire(now.mono);
     let seconds = unix_time(now.wall).as_secs();
@@ -28,7 +29,8 @@ pub(super) async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
 
 fn close_minute(edge: &Edge, now: u64) {
     let sites = edge.sites.load();
-    let counts: Vec<TrafficCounts> = sites.all().iter().map(|site| TrafficCounts::read(&site.counters)).collect();
+    let counts: Vec<TrafficCounts> =
+        sites.all().iter().map(|site| TrafficCounts::read(&site.counters)).collect();
     let active = counts.iter().filter(|counts| counts.requests() > 0).count();
     let max = (MAX_ROWS / active.max(1)).clamp(1, MAX_MINUTES);
     for (site, counts) in sites.all().iter().zip(counts) {

@@ -14,21 +14,21 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use tokio::time::{Sleep, sleep};
 use meridian_control_client::liveness::Liveness;
 use meridian_control_client::liveness::body::{BodyWatch, Refetch};
 use meridian_control_client::liveness::resume::Remainder;
-use meridian_edge_http::trailers::{remove_announcement, unpack};
-use meridian_edge_semantics::trailers::remove_forbidden;
 use meridian_edge_base::error::BodyError;
 use meridian_edge_base::message::digest::{BodyTap, Digest, HeadDigest};
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::store::body_copy::BodyCopy;
+use meridian_edge_http::trailers::{remove_announcement, unpack};
+use meridian_edge_semantics::trailers::remove_forbidden;
+use tokio::time::{Sleep, sleep};
 
-use crate::server::Upstream;
 use crate::exchange::ConnectionLease;
 use crate::resilience::body_rate::BodyRateCheck;
 use crate::resilience::guard::UpstreamCall;
+use crate::server::Upstream;
 
 /// The body of an upstream response.
 #[derive(Debug)]
@@ -162,7 +162,8 @@ impl UpstreamBody {
 impl Transfer {
     fn apply_non_stream_limits(&mut self, upstream: &Upstream) {
         self.is_stream = false;
-        (self.read_timeout, self.rate_check) = (upstream.limits.between_bytes, BodyRateCheck::for_upstream(upstream));
+        (self.read_timeout, self.rate_check) =
+            (upstream.limits.between_bytes, BodyRateCheck::for_upstream(upstream));
     }
 
     /// The response with these headers is being cached, so other clients wait for its end.
@@ -267,7 +268,9 @@ impl HttpBody for UpstreamBody {
                 }
                 if lease.is_end_stream() {
                     this.finish();
-                } else if let Some(Err(error)) = this.rate_check.as_mut().map(|rate_check| rate_check.record_bytes(bytes)) {
+                } else if let Some(Err(error)) =
+                    this.rate_check.as_mut().map(|rate_check| rate_check.record_bytes(bytes))
+                {
                     return this.abort(error);
                 } else {
                     lease.mark_waiting_for_client();
@@ -305,9 +308,9 @@ impl HttpBody for UpstreamBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Complete(bytes) => bytes.is_empty(),
-            Self::Arriving(this) => {
-                this.abandoned_watch().map_or(this.lease.is_none(), |watch| watch.remaining_len() == Some(0))
-            }
+            Self::Arriving(this) => this
+                .abandoned_watch()
+                .map_or(this.lease.is_none(), |watch| watch.remaining_len() == Some(0)),
         }
     }
 

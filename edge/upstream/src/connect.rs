@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::net::UnixStream;
 use meridian_control_node::stream::Stream;
 use meridian_control_node::sys;
 use meridian_control_node::sys::dns_error::DnsError;
@@ -11,12 +10,13 @@ use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::net;
+use tokio::net::UnixStream;
 
-use crate::server::Upstream;
 use crate::http1::Http1Connection;
-use crate::http2::connection::{StreamSlot, Http2Connection};
+use crate::http2::connection::{Http2Connection, StreamSlot};
 use crate::http2::pool::Http2Pool;
 use crate::resilience::deadline::Deadline;
+use crate::server::Upstream;
 
 /// Unacknowledged data for a shorter time may only indicate a lossy network.
 const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +63,9 @@ pub(crate) async fn acquire_connection(
     let mut permit = None;
     // Over HTTP/1.1, each request needs its own connection.
     while !pool.prefers_http1() {
-        let (now, limit, permit_count) = (upstream.clock.mono(), upstream.limits.connect, pool.permits_per_connect());
+        let now = upstream.clock.mono();
+        let limit = upstream.limits.connect;
+        let permit_count = pool.permits_per_connect();
         let result = deadline.timeout(now, limit, core.opening.acquire_many(permit_count)).await;
         let acquired = result.map_err(|limit| connect_timeout_error(upstream, limit))?;
         if let Some(slot) = find_open() {
@@ -78,7 +80,9 @@ pub(crate) async fn acquire_connection(
     let connected = connect(upstream, AlpnOffer::Http2, deadline).await?;
     pool.set_prefers_http1(matches!(connected, NewConnection::Http1(_)));
     let acquired_conn = match connected {
-        NewConnection::Http2(connection) => AcquiredConnection::Http2(pool.insert(core, connection), false),
+        NewConnection::Http2(connection) => {
+            AcquiredConnection::Http2(pool.insert(core, connection), false)
+        }
         NewConnection::Http1(conn) => AcquiredConnection::Http1(conn),
     };
     drop(permit); // waiting requests now find the connection
@@ -95,9 +99,14 @@ pub(crate) async fn connect(
     let limit = upstream.limits.connect.min(deadline.remaining(now));
     let opening = async {
         let stream = open_stream(upstream, offer, limit).await?;
-        let is_h2c = offer == AlpnOffer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
+        let is_h2c =
+            offer == AlpnOffer::Http2 && upstream.http2.is_some() && upstream.tls.is_none();
         if !is_h2c && !stream.is_http2() {
-            return Ok(NewConnection::Http1(Http1Connection::new(stream, upstream.limits.head, now)));
+            return Ok(NewConnection::Http1(Http1Connection::new(
+                stream,
+                upstream.limits.head,
+                now,
+            )));
         }
         handshake_http2(upstream, stream).await.map(NewConnection::Http2)
     };
@@ -109,7 +118,10 @@ pub(crate) async fn connect(
 
 /// Starts HTTP/2 on a new connection. The first connection to an origin waits for its `SETTINGS`
 /// with the stream limit, which it sends without a request (RFC 9113 §3.4, §6.5.3).
-async fn handshake_http2(upstream: &Upstream, stream: Stream) -> Result<Http2Connection, FetchError> {
+async fn handshake_http2(
+    upstream: &Upstream,
+    stream: Stream,
+) -> Result<Http2Connection, FetchError> {
     let name = || upstream.name.clone();
     let terminated = |source| FetchError::ConnectionTerminated { upstream: name(), source };
     // Otherwise all requests of this core would keep waiting on this connection if the origin's
@@ -120,9 +132,14 @@ async fn handshake_http2(upstream: &Upstream, stream: Stream) -> Result<Http2Con
     // Twice the limit, so that a slightly oversized head gets a specific error.
     let max_head = upstream.limits.head.bytes.saturating_mul(2);
     let max_streams = upstream.http2.as_ref().map(Http2Pool::max_streams).unwrap_or_default();
-    let handshake =
-        Http2Connection::handshake(stream, max_head, &upstream.clock, max_streams, upstream.bulkhead.has_many_slow_clients())
-            .await;
+    let handshake = Http2Connection::handshake(
+        stream,
+        max_head,
+        &upstream.clock,
+        max_streams,
+        upstream.bulkhead.has_many_slow_clients(),
+    )
+    .await;
     let connection = handshake.map_err(|error| terminated(io::Error::other(error)))?;
     if connection.wait_for_settings().await {
         return Ok(connection);
@@ -141,7 +158,8 @@ pub(crate) async fn connect_http1(
     match connect(upstream, AlpnOffer::Http1, deadline).await? {
         NewConnection::Http1(conn) => Ok(conn),
         NewConnection::Http2(_) => {
-            let (upstream, reason) = (upstream.name.clone(), "it chose HTTP/2 unasked");
+            let upstream = upstream.name.clone();
+            let reason = "it chose HTTP/2 unasked";
             Err(FetchError::HttpProtocolError { upstream, reason })
         }
     }
@@ -152,7 +170,11 @@ fn connect_timeout_error(upstream: &Upstream, limit: Duration) -> FetchError {
 }
 
 /// Connects, with TLS if configured.
-async fn open_stream(upstream: &Upstream, offer: AlpnOffer, limit: Duration) -> Result<Stream, FetchError> {
+async fn open_stream(
+    upstream: &Upstream,
+    offer: AlpnOffer,
+    limit: Duration,
+) -> Result<Stream, FetchError> {
     let name = || upstream.name.clone();
     let connect_error = |source| {
         if DnsError::is_cause_of(&source) {
@@ -166,7 +188,10 @@ async fn open_stream(upstream: &Upstream, offer: AlpnOffer, limit: Duration) -> 
         allowed
             .map_or(Ok(()), |allowed| allowed.check_socket(&upstream.address))
             .map_err(connect_error)?;
-        return UnixStream::connect(&upstream.address).await.map(Stream::Unix).map_err(connect_error);
+        return UnixStream::connect(&upstream.address)
+            .await
+            .map(Stream::Unix)
+            .map_err(connect_error);
     }
     let dial = || async {
         let check = |address| allowed.map_or(Ok(()), |allowed| allowed.check_address(address));

@@ -11,27 +11,27 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use http_body::{Frame, SizeHint};
-use tokio::time::sleep;
-use tokio_util::task::TaskTracker;
+use meridian_control_tls::handshake::HandshakeError;
+use meridian_edge_base::error::{BodyError, FetchError};
+use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::http1::client::OnInterim;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
 use meridian_edge_http::http1::pool::parse_keep_alive;
-use meridian_control_tls::handshake::HandshakeError;
-use meridian_edge_base::error::{BodyError, FetchError};
-use meridian_edge_base::message::request_body::RequestBody;
+use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
 
-use crate::server::Upstream;
-use crate::connect::{AcquiredConnection, connect_http1, acquire_connection};
+use crate::connect::{AcquiredConnection, acquire_connection, connect_http1};
 use crate::http1::{ExchangeError, Http1Connection};
-use crate::http2::stream::{ResponseStream, Http2Error, send_http2_request};
 use crate::http2::pool::Http2Pool;
+use crate::http2::stream::{Http2Error, ResponseStream, send_http2_request};
 use crate::pinned::Reuse;
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamCall;
 use crate::resilience::permit::BulkheadPermit;
 use crate::resilience::slow_call::CallTimer;
+use crate::server::Upstream;
 
 /// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
 const MAX_REPLAYS: u32 = 3;
@@ -60,9 +60,23 @@ pub struct ConnectionLease {
 }
 
 impl ConnectionLease {
-    fn for_http2(upstream: &Arc<Upstream>, core: usize, stream: Box<ResponseStream>, permit: BulkheadPermit) -> Self {
-        let (upstream, connection) = (Arc::clone(upstream), UpstreamConnection::Http2(stream));
-        Self { upstream, core, connection, reuse: Reuse::Pool, keep_alive: None, call: None, permit }
+    fn for_http2(
+        upstream: &Arc<Upstream>,
+        core: usize,
+        stream: Box<ResponseStream>,
+        permit: BulkheadPermit,
+    ) -> Self {
+        let upstream = Arc::clone(upstream);
+        let connection = UpstreamConnection::Http2(stream);
+        Self {
+            upstream,
+            core,
+            connection,
+            reuse: Reuse::Pool,
+            keep_alive: None,
+            call: None,
+            permit,
+        }
     }
 
     /// Returns the connection for reuse after a complete exchange.
@@ -250,8 +264,18 @@ pub async fn send_request(
                 let reusable = parse_keep_alive(response.headers());
                 // The origin may need the rest of the request, even after its response (RFC 9112
                 // §9.5).
-                let connection = UpstreamConnection::Http1(conn.spawn_upload(tasks, upstream.limits.between_bytes));
-                let lease = ConnectionLease { upstream, core, connection, reuse, keep_alive: reusable, call: None, permit };
+                let connection = UpstreamConnection::Http1(
+                    conn.spawn_upload(tasks, upstream.limits.between_bytes),
+                );
+                let lease = ConnectionLease {
+                    upstream,
+                    core,
+                    connection,
+                    reuse,
+                    keep_alive: reusable,
+                    call: None,
+                    permit,
+                };
                 return Ok((response, lease));
             }
             Err(ExchangeError::Closed(source)) => {
@@ -299,13 +323,16 @@ async fn send_over_http2(
     request: &mut OriginRequest<'_>,
     deadline: Deadline,
 ) -> Result<Http2Attempt, ExchangeFailure> {
-    let (mut replays, mut backoff) = (0, INITIAL_BACKOFF);
+    let mut replays = 0;
+    let mut backoff = INITIAL_BACKOFF;
     let may_reuse = may_repeat || upstream.always_reuse;
     loop {
         if pool.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
             return Ok(Http2Attempt::NeedsHttp1(None));
         }
-        let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline).await {
+        let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline)
+            .await
+        {
             Ok(AcquiredConnection::Http2(slot, is_reused)) => (slot, is_reused),
             Ok(AcquiredConnection::Http1(conn)) => return Ok(Http2Attempt::NeedsHttp1(Some(conn))),
             Err(error) => {
@@ -315,15 +342,20 @@ async fn send_over_http2(
         };
         let now = upstream.clock.mono();
         add_deadline(upstream, request, now, deadline);
-        let (spare_body, connection) = (request.body.try_clone(), slot.connection().clone());
+        let spare_body = request.body.try_clone();
+        let connection = slot.connection().clone();
         let cause = match send_http2_request(upstream, slot, request, now, deadline).await {
-            Ok((response, stream)) => return Ok(Http2Attempt::Response(response, Box::new(stream))),
+            Ok((response, stream)) => {
+                return Ok(Http2Attempt::Response(response, Box::new(stream)));
+            }
             Err(cause) => cause,
         };
         let was_sent = !matches!(cause, Http2Error::Unprocessed(Some(_)));
         let (body, should_replay) = match cause {
             Http2Error::NeedsHttp1(unsent) => {
-                let Some(body) = unsent.or(spare_body) else { return Err(refused_stream_error(upstream).into()) };
+                let Some(body) = unsent.or(spare_body) else {
+                    return Err(refused_stream_error(upstream).into());
+                };
                 request.body = body;
                 return Ok(Http2Attempt::NeedsHttp1(None));
             }
@@ -332,7 +364,8 @@ async fn send_over_http2(
                 (unsent.or(spare_body), replays <= MAX_REPLAYS)
             }
             Http2Error::Refused => {
-                let should_replay = spare_body.is_some() && back_off(upstream, deadline, &mut backoff).await;
+                let should_replay =
+                    spare_body.is_some() && back_off(upstream, deadline, &mut backoff).await;
                 (spare_body, should_replay)
             }
             Http2Error::Exchange(ExchangeError::Closed(source)) if is_reused && may_repeat => {
@@ -347,9 +380,13 @@ async fn send_over_http2(
             Http2Error::Reset(source) => {
                 return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
             }
-            Http2Error::Exchange(exchange_error) => return Err(map_exchange_error(upstream, exchange_error).into()),
+            Http2Error::Exchange(exchange_error) => {
+                return Err(map_exchange_error(upstream, exchange_error).into());
+            }
         };
-        let Some(body) = body.filter(|_| should_replay) else { return Err(refused_stream_error(upstream).into()) };
+        let Some(body) = body.filter(|_| should_replay) else {
+            return Err(refused_stream_error(upstream).into());
+        };
         if was_sent {
             upstream.guard.counters.replayed.fetch_add(1, Ordering::Relaxed);
             upstream.counters.requests.fetch_add(1, Ordering::Relaxed);

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Response, header};
-use tokio::time::sleep;
-use tracing::{debug, warn};
 use meridian_config::edge::resilience::Health;
 use meridian_edge_base::message::host::normalize_authority;
+use tokio::time::sleep;
+use tracing::{debug, warn};
 
-use crate::server::Upstream;
-use crate::connect::{NewConnection, AlpnOffer, connect};
+use crate::connect::{AlpnOffer, NewConnection, connect};
 use crate::exchange::{map_exchange_error, map_http2_error};
-use crate::request_headers::RequestHeaderLines;
 use crate::http2::stream;
 use crate::request::OriginRequest;
+use crate::request_headers::RequestHeaderLines;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::health::HealthSignal;
+use crate::server::Upstream;
 
 /// Checks `upstream` regularly, forever, if configured. `find_host` returns the `Host` that sites send
 /// to it now, unless that is its own authority.
@@ -47,7 +47,8 @@ pub async fn run_health_checks(
             }
         }
         was_healthy = result.is_ok();
-        let signal = if was_healthy { HealthSignal::CheckPassed } else { HealthSignal::CheckFailed };
+        let signal =
+            if was_healthy { HealthSignal::CheckPassed } else { HealthSignal::CheckFailed };
         upstream.guard.record_health(signal, upstream.clock.mono());
         sleep(jittered_interval(&upstream.health_check, rand::random())).await;
     }
@@ -59,7 +60,8 @@ fn jittered_interval(checks: &Health, random: f64) -> Duration {
 }
 
 async fn run_check(upstream: &Arc<Upstream>, path: &str, host: &HeaderValue) -> Result<(), String> {
-    let (now, timeout) = (upstream.clock.mono(), upstream.health_check.timeout.get());
+    let now = upstream.clock.mono();
+    let timeout = upstream.health_check.timeout.get();
     let deadline = Deadline::after(now, timeout);
     let response = deadline.timeout(now, timeout, send_check(upstream, path, host, deadline)).await;
     let timed_out = |_limit| format!("no response within origin.health.timeout ({timeout:?})");
@@ -98,12 +100,20 @@ async fn send_check(
     let result = match connected.map_err(|error| error.to_string())? {
         NewConnection::Http1(mut conn) => {
             request.start_sending(&mut conn);
-            conn.read_head(&|_, _| {}).await.map_err(|exchange_error| map_exchange_error(upstream, exchange_error))
+            conn.read_head(&|_, _| {})
+                .await
+                .map_err(|exchange_error| map_exchange_error(upstream, exchange_error))
         }
         NewConnection::Http2(connection) => {
             let now = upstream.clock.mono();
-            let sent =
-                stream::send_http2_request(upstream, connection.reserve_stream(), &mut request, now, deadline).await;
+            let sent = stream::send_http2_request(
+                upstream,
+                connection.reserve_stream(),
+                &mut request,
+                now,
+                deadline,
+            )
+            .await;
             sent.map(|(response, _body)| response).map_err(|cause| map_http2_error(upstream, cause))
         }
     };

@@ -6,7 +6,7 @@
 //! Absent on purpose: upgrades, which go over HTTP/1.1; interim responses, which hyper's client
 //! does not expose.
 
-pub(crate) mod stream;
 pub(crate) mod connection;
 pub(crate) mod pool;
+pub(crate) mod stream;
 mod upload;

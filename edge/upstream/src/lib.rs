@@ -15,23 +15,23 @@
 //!   between edges
 
 pub mod body;
-pub mod health_check;
 mod connect;
 pub mod exchange;
-pub mod request_headers;
+pub mod health_check;
 mod http1;
 mod http2;
+pub mod idempotency;
 pub mod networks;
 mod origin_tls;
-pub mod shield_protocol;
 pub mod pin_key;
 pub mod pinned;
-pub mod idempotency;
 pub mod request;
+pub mod request_headers;
 pub mod resilience;
 pub mod s3;
+pub mod server;
+pub mod shield_protocol;
 pub mod shield_response;
 pub mod shields;
 pub mod stale_timeout;
 pub mod subrequest;
-pub mod server;

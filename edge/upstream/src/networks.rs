@@ -33,7 +33,8 @@ impl AllowedNetworks {
 
     /// Checks as much as is known without resolving a name.
     pub fn check_url(&self, url: &OriginUrl) -> io::Result<()> {
-        let has_network = self.networks.iter().any(|network| !matches!(network, OriginNetwork::Sockets(_)));
+        let has_network =
+            self.networks.iter().any(|network| !matches!(network, OriginNetwork::Sockets(_)));
         match url.address.parse() {
             _ if url.transport == Transport::Unix => self.check_socket(&url.address),
             Ok(address) => self.check_address(address),
@@ -43,7 +44,8 @@ impl AllowedNetworks {
     }
 
     pub(crate) fn check_socket(&self, path: &str) -> io::Result<()> {
-        let is_allowed = self.networks.iter().any(|network| network.contains_socket(Path::new(path)));
+        let is_allowed =
+            self.networks.iter().any(|network| network.contains_socket(Path::new(path)));
         if is_allowed { Ok(()) } else { Err(denied_error(path, OUTSIDE_NETWORKS)) }
     }
 
@@ -66,7 +68,9 @@ impl AllowedNetworks {
 
     /// A listener on all interfaces has addresses that only a connection reveals.
     pub(crate) fn check_connection(&self, local: SocketAddr, peer: SocketAddr) -> io::Result<()> {
-        let is_listener = |listener: &SocketAddr| listener.ip().is_unspecified() && listener.port() == peer.port();
+        let is_listener = |listener: &SocketAddr| {
+            listener.ip().is_unspecified() && listener.port() == peer.port()
+        };
         if local.ip() == peer.ip() && self.listeners.iter().any(is_listener) {
             Err(denied_error(peer, OWN_LISTENER))
         } else {

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use tracing::{error, info};
 use meridian_config::edge::origin_tls::OriginTls as Config;
 use meridian_control_tls::certificate::{Certificate, client_files};
+use meridian_control_tls::certificate_files::fingerprint;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
-use meridian_control_tls::certificate_files::fingerprint;
 use meridian_control_tls::roots;
 use meridian_edge_base::error::RunError;
+use parking_lot::Mutex;
+use tracing::{error, info};
 
 #[derive(Debug)]
 pub struct OriginTls {
@@ -96,13 +96,15 @@ impl OriginTls {
     fn try_reload(&self, loaded: &mut LoadedFiles, now: Duration) -> Result<bool, RunError> {
         let digest = fingerprint(&self.files).ok();
         if digest.is_some() && digest == loaded.digest {
-            let valid = loaded.identity.as_ref().map_or(Ok(()), |identity| identity.check_validity(now));
+            let valid =
+                loaded.identity.as_ref().map_or(Ok(()), |identity| identity.check_validity(now));
             return match valid {
                 Ok(()) => Ok(false),
                 Err(source) => Err(config_error(&self.origin, &self.config, "identity", source)),
             };
         }
-        let (connector, identity) = build_connector(&self.origin, &self.config, &self.host, Some(now))?;
+        let (connector, identity) =
+            build_connector(&self.origin, &self.config, &self.host, Some(now))?;
         self.connector.store(Arc::new(connector));
         (loaded.digest, loaded.identity) = (digest, identity);
         Ok(true)

@@ -60,14 +60,24 @@ impl PinnedConnections {
     }
 
     /// Pins `conn` for at most `keep_alive`.
-    pub(crate) fn put(&self, key: PinKey, conn: Box<Http1Connection>, keep_alive: Duration, now: Instant) {
+    pub(crate) fn put(
+        &self,
+        key: PinKey,
+        conn: Box<Http1Connection>,
+        keep_alive: Duration,
+        now: Instant,
+    ) {
         let mut all = self.idle.lock();
         all.retain(|idle| !idle.key.matches(&key) && idle.key.is_alive());
         if all.len() >= self.max {
             debug!(max = self.max, "origin.max_requests pinned connections; closing the oldest");
             all.pop_front();
         }
-        all.push_back(IdleConnection { key, conn, expires_at: now + keep_alive.min(self.idle_timeout) });
+        all.push_back(IdleConnection {
+            key,
+            conn,
+            expires_at: now + keep_alive.min(self.idle_timeout),
+        });
     }
 
     /// Closes connections that were idle for too long, or whose client has left.

@@ -3,15 +3,15 @@
 use std::borrow::Cow;
 
 use http::Method;
-use meridian_edge_http::connection_auth::authenticates_connection;
-use meridian_edge_http::trailers::is_grpc;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_http::connection_auth::authenticates_connection;
+use meridian_edge_http::trailers::is_grpc;
 
-use crate::request_headers::RequestHeaderLines;
 use crate::http1::Http1Connection;
-use crate::pin_key::PinKey;
 use crate::idempotency::is_repeatable;
+use crate::pin_key::PinKey;
+use crate::request_headers::RequestHeaderLines;
 
 #[derive(Debug)]
 pub struct OriginRequest<'a> {
@@ -27,7 +27,8 @@ pub struct OriginRequest<'a> {
 impl<'a> OriginRequest<'a> {
     /// A GET for `target`.
     pub fn get(target: &'a str, headers: RequestHeaderLines) -> Self {
-        let (method, body) = (Method::GET, RequestBody::Empty);
+        let method = Method::GET;
+        let body = RequestBody::Empty;
         Self { method, target: target.into(), headers, body, pin: None }
     }
 

@@ -6,9 +6,9 @@
 use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_edge_http::http1::writer::{split_lines, write_header};
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::store::header_lines::{is_valid_value, parse_lines};
+use meridian_edge_http::http1::writer::{split_lines, write_header};
 
 /// Header lines in sending order. Names are in lower case.
 #[derive(Clone, Default)]
@@ -39,11 +39,7 @@ impl RequestHeaderLines {
 
     /// Adds a header whose value `write` appends. `false`: that is not a valid value, so nothing was added.
     #[inline(always)]
-    pub fn push_with(
-        &mut self,
-        name: &'static str,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) -> bool {
+    pub fn push_with(&mut self, name: &'static str, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let line = self.text.len();
         self.push_name(name);
         let value = self.text.len();

@@ -9,7 +9,6 @@
 //! - [`health`], [`window`] evaluate recent calls and checks
 
 mod backoff;
-pub(crate) mod failure_scope;
 pub(crate) mod body_rate;
 pub mod breaker;
 #[cfg(test)]
@@ -21,12 +20,13 @@ mod breaker_set;
 mod breakers_laws;
 mod budget;
 pub mod bulkhead;
-pub mod load_balancing;
 pub mod deadline;
+pub(crate) mod failure_scope;
 mod gradient;
 pub mod guard;
 pub(crate) mod health;
 mod latency;
+pub mod load_balancing;
 pub mod permit;
 pub mod retry;
 pub(crate) mod silence;

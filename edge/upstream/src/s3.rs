@@ -18,16 +18,16 @@ use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use parking_lot::Mutex;
-use tracing::{error, info};
 use meridian_config::edge::s3::{BucketStyle, MAX_OBJECT_NAME, S3};
 use meridian_edge_access::target::split_query;
-use meridian_edge_semantics::cdn_loop::CDN_LOOP;
 use meridian_edge_base::error::{FetchError, RunError};
 use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_semantics::cdn_loop::CDN_LOOP;
+use parking_lot::Mutex;
+use tracing::{error, info};
 
-use crate::request_headers::RequestHeaderLines;
 use crate::request::OriginRequest;
+use crate::request_headers::RequestHeaderLines;
 use crate::s3::object_path::{decode_path, encode_name};
 use crate::s3::signature::Signer;
 
@@ -137,7 +137,8 @@ impl Bucket {
             || FetchError::HttpRequestError { reason: "it names no object of the bucket" };
         let target =
             self.find_object(&request.method, &request.target).map_err(|_status| invalid())?;
-        let (method, mut headers) = (request.method.clone(), request.headers.clone());
+        let method = request.method.clone();
+        let mut headers = request.headers.clone();
         headers.set(&header::HOST, host);
         let signed = self.signer.load().sign(&method, &target, &mut headers, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue};
-use tracing::{info, warn};
 use meridian_config::edge::origin_tls::Scheme;
 use meridian_config::edge::resilience::Health;
 use meridian_config::edge::s3::BucketStyle;
@@ -15,26 +14,27 @@ use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::origin_url::Transport;
 use meridian_config::units::{Address, NodeName};
-use meridian_edge_http::http1::limits::HeadLimits;
-use meridian_edge_http::http1::pool::Pools;
-use meridian_control_node::identity::Identity;
 use meridian_control_client::liveness::{Liveness, ProbeTarget};
+use meridian_control_node::identity::Identity;
 use meridian_edge_base::error::{FetchError, RunError};
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_base::message::min_rate::MinRate;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_http::http1::limits::HeadLimits;
+use meridian_edge_http::http1::pool::Pools;
+use tracing::{info, warn};
 
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
-use crate::shield_protocol::TIMEOUT_HEADER;
 use crate::pinned::PinnedConnections;
 use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamGuard;
 use crate::resilience::silence::SilenceDetector;
 use crate::s3::Bucket;
+use crate::shield_protocol::TIMEOUT_HEADER;
 
 /// An origin server.
 pub struct Upstream {
@@ -218,7 +218,10 @@ impl Upstream {
         existing: Option<&Self>,
     ) -> Result<Arc<Self>, RunError> {
         let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
-        Ok(Arc::new(Self { allowed, ..Self::new(&name, config, None, None, cores, clock, existing)? }))
+        Ok(Arc::new(Self {
+            allowed,
+            ..Self::new(&name, config, None, None, cores, clock, existing)?
+        }))
     }
 
     /// Whether a site defines it. No origin name in the edge's file has a slash.
@@ -230,7 +233,14 @@ impl Upstream {
     pub fn is_same_server(&self, other: &Self) -> bool {
         let fold = |address: &str| address.replace("localhost:", "127.0.0.1:");
         let name = |upstream: &Self| {
-            fold(upstream.authority.to_str().ok().filter(|_| !upstream.is_unix).unwrap_or(&upstream.address))
+            fold(
+                upstream
+                    .authority
+                    .to_str()
+                    .ok()
+                    .filter(|_| !upstream.is_unix)
+                    .unwrap_or(&upstream.address),
+            )
         };
         fold(&self.address) == fold(&other.address) || name(self) == name(other)
     }
@@ -284,7 +294,10 @@ impl Upstream {
                 .map_err(|_invalid| config_error("its authority is not a valid Host"))?,
             tls,
             certificate: certificate.cloned(),
-            client_scheme: config.enabled_tls().and_then(|tls| tls.client_scheme).map(Scheme::token),
+            client_scheme: config
+                .enabled_tls()
+                .and_then(|tls| tls.client_scheme)
+                .map(Scheme::token),
             limits: UpstreamLimits::from_config(config),
             bulkhead: Bulkhead::new(BulkheadLimits::from_config(config)),
             guard: UpstreamGuard::new(
@@ -317,7 +330,11 @@ impl Upstream {
     ) -> (Deadline, Duration) {
         let first_byte = self.guard.first_byte_timeout(now);
         let grpc_timeout = self.limits.between_events.max(first_byte);
-        if is_grpc_call { (Deadline::after(now, grpc_timeout), grpc_timeout) } else { (deadline, first_byte) }
+        if is_grpc_call {
+            (Deadline::after(now, grpc_timeout), grpc_timeout)
+        } else {
+            (deadline, first_byte)
+        }
     }
 
     /// Closes connections that were idle for too long.

@@ -24,15 +24,15 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use sha2::{Digest, Sha256};
-use subtle::ConstantTimeEq;
 use meridian_config::edge::shield::Shield;
-use meridian_edge_http::connection_auth::DEDICATED;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::header_kinds::INTERNAL;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_http::connection_auth::DEDICATED;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 /// The secret, in requests.
 const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
@@ -53,8 +53,7 @@ pub const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 /// Marks a shield's last-resort copy, which the child must not cache.
 pub const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 /// The mark of an outage rehearsal. Between edges, any value is valid.
-pub const REHEARSAL: HeaderName =
-    HeaderName::from_static(meridian_control_wire::outage::MARK);
+pub const REHEARSAL: HeaderName = HeaderName::from_static(meridian_control_wire::outage::MARK);
 
 /// The child's timeout for the response head, in milliseconds.
 pub(crate) const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("meridian-time");
@@ -170,7 +169,13 @@ impl ShieldProtocol {
         secret_header.set_sensitive(true);
         let catch_up_timeout = config.catch_up.get();
         let counters = ShieldCounters::default();
-        Ok(Self { name: to_header(name)?, secret: secret_header, digest, catch_up_timeout, counters })
+        Ok(Self {
+            name: to_header(name)?,
+            secret: secret_header,
+            digest,
+            catch_up_timeout,
+            counters,
+        })
     }
 
     /// The edge that sent a request, if the request contains the secret.
@@ -187,7 +192,9 @@ impl ShieldProtocol {
             // An unreadable cursor counts as unknown: the request goes to the origin.
             bypass: cursor_header.is_some() && required_cursor.is_none(),
             client_targets: text(SEEN_AS).and_then(ClientTargets::parse),
-            timeout: text(TIMEOUT_HEADER).and_then(|text| text.parse().ok()).map_or(Duration::MAX, subtract_return_margin),
+            timeout: text(TIMEOUT_HEADER)
+                .and_then(|text| text.parse().ok())
+                .map_or(Duration::MAX, subtract_return_margin),
             required_cursor,
             has_other_version: false,
             function_key: text(FUNCTION_KEY).map(Arc::from),
@@ -228,22 +235,31 @@ impl ShieldProtocol {
     ) {
         headers.extend([(SECRET, self.secret.clone()), (NODE, self.name.clone())]);
         headers.extend(HeaderValue::from_str(site).ok().map(|site| (SITE, site)));
-        let required_cursor = required_cursor.and_then(|required_cursor| HeaderValue::from_str(required_cursor.as_str()).ok());
+        let required_cursor = required_cursor
+            .and_then(|required_cursor| HeaderValue::from_str(required_cursor.as_str()).ok());
         headers.extend(required_cursor.map(|required_cursor| (NEED_CURSOR, required_cursor)));
-        let client_targets = client_targets.and_then(|targets| HeaderValue::from_str(targets.as_str()).ok());
+        let client_targets =
+            client_targets.and_then(|targets| HeaderValue::from_str(targets.as_str()).ok());
         headers.extend(client_targets.map(|targets| (SEEN_AS, targets)));
         // An older shield caches the response anyway, but never sees its key again.
         let unique = function_key
             .filter(|function_key| function_key.contains(BYPASSES_SHIELD))
             .map(|_| format!("{BYPASSES_SHIELD}{:x}", rand::random::<u128>()));
-        let function_key = unique.as_deref().or(function_key).and_then(|function_key| HeaderValue::from_str(function_key).ok());
+        let function_key = unique
+            .as_deref()
+            .or(function_key)
+            .and_then(|function_key| HeaderValue::from_str(function_key).ok());
         headers.extend(function_key.map(|function_key| (FUNCTION_KEY, function_key)));
     }
 }
 
 impl ChildEdge {
     pub fn bypasses_cache(&self) -> bool {
-        self.bypass || self.function_key.as_ref().is_some_and(|function_key| function_key.contains(BYPASSES_SHIELD))
+        self.bypass
+            || self
+                .function_key
+                .as_ref()
+                .is_some_and(|function_key| function_key.contains(BYPASSES_SHIELD))
     }
 
     /// Makes the request bypass the cache.
@@ -308,7 +324,12 @@ mod tests {
         let child = ours.authenticate_child(&shown(&ours)).unwrap();
         assert_eq!(child.client_targets, Some(ClientTargets::prepend("/a", None)));
         assert_eq!(
-            (child.site.as_str(), child.required_cursor, child.bypass, child.function_key.as_deref()),
+            (
+                child.site.as_str(),
+                child.required_cursor,
+                child.bypass,
+                child.function_key.as_deref()
+            ),
             ("shop", Some(need.clone()), false, Some("a1"))
         );
         assert!(ours.authenticate_child(&shown(&theirs)).is_none());

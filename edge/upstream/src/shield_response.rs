@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use http::{HeaderMap, Response};
 use meridian_control_wire::cursor::Cursor;
-use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_cache::purge::cursors::Cursors;
+use meridian_edge_semantics::stored::StoredHead;
 
-use crate::shield_protocol::{ShieldCounters, FILL_CURSOR, LAST_RESORT, LIFETIME};
+use crate::shield_protocol::{FILL_CURSOR, LAST_RESORT, LIFETIME, ShieldCounters};
 
 /// A shield's metadata for a response. A response from an origin has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,8 @@ impl ShieldFill {
             }
             (None, Some(_)) => (None, &counters.unknown),
             (Some(cursor), _) => {
-                let stamp = cursor.parse().ok().and_then(|position| cursors.stamp_for_cursor(&position));
+                let stamp =
+                    cursor.parse().ok().and_then(|position| cursors.stamp_for_cursor(&position));
                 (stamp, if stamp.is_some() { &counters.older } else { &counters.unknown })
             }
         };
@@ -113,7 +114,12 @@ mod tests {
                 answer.insert(FILL_CURSOR, cursor.parse().unwrap());
             }
             let need = need.map(place);
-            let fill = ShieldFill::from_headers(&answer, need.as_ref(), &cursors, &ShieldCounters::default());
+            let fill = ShieldFill::from_headers(
+                &answer,
+                need.as_ref(),
+                &cursors,
+                &ShieldCounters::default(),
+            );
             assert_eq!(fill.stamp, want, "{cursor:?} {need:?}");
             assert_eq!(fill.may_be_stored(), want.is_some());
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::HeaderMap;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 use meridian_control_client::liveness::HUNG_EDGE;
 use meridian_edge_base::error::FetchError;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::server::Upstream;
 
@@ -43,8 +43,9 @@ impl Shields {
     pub fn rank_for(&self, site: &str, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
         let mut healthy: Vec<_> = self.0.iter().filter(|shield| shield.guard.is_up(now)).collect();
         if healthy.len() > 1 {
-            healthy
-                .sort_by_cached_key(|shield| std::cmp::Reverse(rendezvous_weight(&shield.name, site, target)));
+            healthy.sort_by_cached_key(|shield| {
+                std::cmp::Reverse(rendezvous_weight(&shield.name, site, target))
+            });
         }
         healthy
     }

@@ -7,11 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::{BodyExt, Limited};
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
-use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 
-use crate::server::Upstream;
 use crate::body::UpstreamBody;
 use crate::exchange::send_request;
 use crate::request::OriginRequest;
@@ -19,6 +18,7 @@ use crate::resilience::bulkhead::RequestKind;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamCall;
 use crate::resilience::slow_call::CallTimer;
+use crate::server::Upstream;
 
 const MAX_BODY_SIZE: usize = 64 << 10;
 
@@ -34,9 +34,11 @@ pub async fn send_subrequest(
     core: usize,
     tasks: &TaskTracker,
 ) -> Result<Response<Bytes>, String> {
-    let (clock, timed_out) = (&*upstream.clock, |_| format!("no complete response within {limit:?}"));
+    let clock = &*upstream.clock;
+    let timed_out = |_| format!("no complete response within {limit:?}");
     let deadline = Deadline::after(clock.mono(), limit);
-    let permit = timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await.map_err(timed_out)?;
+    let permit =
+        timeout(limit, upstream.bulkhead.acquire(RequestKind::Client)).await.map_err(timed_out)?;
     let permit = permit.map_err(|full| format!("the limit {} is reached", full.limit))?;
     upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
     let started_at = clock.mono();
@@ -50,15 +52,18 @@ pub async fn send_subrequest(
                 return Err(failure.error.to_string());
             }
         };
-    let ((mut head, ()), now) = (response.into_parts(), clock.mono());
+    let (mut head, ()) = response.into_parts();
+    let now = clock.mono();
     remove_hop_by_hop(&mut head.headers);
     let mut body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
-    if let Some(call) = call.report_response(head.status, Some(now.saturating_duration_since(started_at)), now)
+    if let Some(call) =
+        call.report_response(head.status, Some(now.saturating_duration_since(started_at)), now)
     {
         body.report_to(call, now);
     }
-    let body =
-        timeout(deadline.remaining(now), Limited::new(body, MAX_BODY_SIZE).collect()).await.map_err(timed_out)?;
+    let body = timeout(deadline.remaining(now), Limited::new(body, MAX_BODY_SIZE).collect())
+        .await
+        .map_err(timed_out)?;
     let body = body.map_err(|error| format!("its body, which may have 64KiB: {error}"))?;
     Ok(Response::from_parts(head, body.to_bytes()))
 }

@@ -8,7 +8,8 @@ pub(crate) type Dependencies<'s> = BTreeMap<&'s str, Vec<&'s str>>;
 /// The components, each after those that it refers to, with sorted members. A file without cyclic
 /// references is its own component.
 pub(crate) fn find_components<'s>(deps: &Dependencies<'s>) -> Vec<Vec<&'s str>> {
-    let mut search = Search { deps, visited: BTreeMap::new(), stack: Vec::new(), components: Vec::new() };
+    let mut search =
+        Search { deps, visited: BTreeMap::new(), stack: Vec::new(), components: Vec::new() };
     for file in deps.keys() {
         if !search.visited.contains_key(file) {
             search.visit(file);

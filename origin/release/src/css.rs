@@ -69,7 +69,10 @@ impl Rewriter<'_, '_> {
                         .iter()
                         .any(|known| name.eq_ignore_ascii_case(known));
                     let is_url = is_url && prelude != Some(AtRule::Namespace);
-                    self.visit_nested(parser, if is_url { StringContext::Urls } else { StringContext::Text });
+                    self.visit_nested(
+                        parser,
+                        if is_url { StringContext::Urls } else { StringContext::Text },
+                    );
                     prelude = prelude.map(|_| AtRule::Other);
                 }
                 Token::ParenthesisBlock | Token::SquareBracketBlock => {

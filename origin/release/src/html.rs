@@ -9,12 +9,12 @@ use std::ops::Range;
 use html5gum::emitters::callback::{CallbackEmitter, CallbackEvent};
 use html5gum::{Span, Tokenizer};
 
-use crate::site_url::is_external;
 use crate::css;
 use crate::json;
-use crate::url_ref::{Edits, Replacement, UrlRef, UrlRole, SyntaxError, Visitor};
 use crate::script;
+use crate::site_url::is_external;
 use crate::srcset;
+use crate::url_ref::{Edits, Replacement, SyntaxError, UrlRef, UrlRole, Visitor};
 
 /// Values of `rel` for links that the page loads; others are for people and robots.
 const LOADED_LINKS: [&str; 9] = [
@@ -166,7 +166,8 @@ impl Rewriter<'_, '_> {
         for attribute in &element.attributes {
             let Some((value, span)) = &attribute.value else { continue };
             match attribute.name.as_str() {
-                "style" => self.visit_nested(value, span, |base, text, visit| css::rewrite(base, text, visit)),
+                "style" => self
+                    .visit_nested(value, span, |base, text, visit| css::rewrite(base, text, visit)),
                 "srcset" | "imagesrcset" => self.visit_nested(value, span, srcset::rewrite),
                 name => {
                     let Some(role) = url_role(tag, name, rel) else { continue };
@@ -209,7 +210,10 @@ impl Rewriter<'_, '_> {
         rewrite: impl FnOnce(&str, &str, &mut Visitor<'_>) -> Option<String>,
     ) {
         if let Some(new) = rewrite(&self.base, value, self.visit) {
-            self.edits.replace(span.clone(), escape_attribute(&new, opening_quote(self.text, span.start)));
+            self.edits.replace(
+                span.clone(),
+                escape_attribute(&new, opening_quote(self.text, span.start)),
+            );
         }
     }
 

@@ -3,8 +3,8 @@
 use serde::de::IgnoredAny;
 use tree_sitter::Node;
 
-use crate::url_ref::{Edits, UrlRef, UrlRole, SyntaxError, Visitor};
 use crate::script::{parse, quote_url, unquote};
+use crate::url_ref::{Edits, SyntaxError, UrlRef, UrlRole, Visitor};
 
 /// Prepended so that an object parses as a JavaScript expression.
 const OPEN_PAREN: &str = "(";

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
-use super::version_assets;
 use super::site::{Content, Options, Release, Site};
+use super::version_assets;
 
 /// Scripts that import each other, by number, and pages that load them.
 #[derive(Debug, Clone)]

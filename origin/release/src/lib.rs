@@ -19,18 +19,18 @@
 //!
 //! Absent on purpose: networks, disks, clocks.
 
-mod site_url;
 mod components;
 mod css;
 mod html;
 mod json;
-mod url_ref;
 mod naming;
 pub mod references;
 pub mod report;
 mod script;
 pub mod site;
+mod site_url;
 mod srcset;
+mod url_ref;
 
 use std::collections::BTreeSet;
 

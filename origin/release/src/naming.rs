@@ -12,11 +12,11 @@ use base64::engine::general_purpose::STANDARD;
 use meridian_config::hex;
 use sha2::{Digest as _, Sha256};
 
-use crate::site_url::{SiteUrl, versioned_path};
 use crate::components::{Dependencies, find_components};
-use crate::url_ref::{Replacement, UrlRef, UrlRole, SyntaxError, Visitor};
-use crate::report::{Skipped, Report, SkipReason};
+use crate::report::{Report, SkipReason, Skipped};
 use crate::site::{Content, Digest, File, Options, Release, Site};
+use crate::site_url::{SiteUrl, versioned_path};
+use crate::url_ref::{Replacement, SyntaxError, UrlRef, UrlRole, Visitor};
 use crate::{css, html, json, script};
 
 /// Hexadecimal digits of the hash; more only if the shorter name exists.
@@ -119,7 +119,8 @@ impl<'s> Namer<'s> {
         };
         let mut graph: Dependencies<'s> = BTreeMap::new();
         for path in site.keys() {
-            let (mut loaded, mut fixed_names) = (Vec::new(), Vec::new());
+            let mut loaded = Vec::new();
+            let mut fixed_names = Vec::new();
             // Errors are reported later, when the file is written.
             let _unreadable = namer.rewrite_file(path, &mut |url_ref| {
                 let target = SiteUrl::parse(url_ref.base, url_ref.url)?;
@@ -196,7 +197,10 @@ impl<'s> Namer<'s> {
         let hex = hex::encode(digest);
         let mut hashes = HASH_LENGTHS.iter().filter_map(|digits| hex.get(..*digits));
         let unused = hashes.find(|hash| !self.site.contains_key(&versioned_path(path, hash)));
-        let name = VersionedName { hash: unused.unwrap_or(&hex).to_owned(), integrity: integrity_hash(digest) };
+        let name = VersionedName {
+            hash: unused.unwrap_or(&hex).to_owned(),
+            integrity: integrity_hash(digest),
+        };
         self.names.insert(path, name);
     }
 
@@ -214,7 +218,11 @@ impl<'s> Namer<'s> {
     }
 
     /// Passes the references of a file to `visit`, and returns its text if it changed.
-    fn rewrite_file(&self, path: &str, visit: &mut Visitor<'_>) -> Result<Option<String>, SyntaxError> {
+    fn rewrite_file(
+        &self,
+        path: &str,
+        visit: &mut Visitor<'_>,
+    ) -> Result<Option<String>, SyntaxError> {
         if self.is_hashed(path) {
             return Ok(None); // a hashed name must keep its content
         }
@@ -239,7 +247,8 @@ impl<'s> Namer<'s> {
         if role == UrlRole::Import && !is_path {
             return Err(Some(SkipReason::Bare));
         }
-        let (name, role) = (self.names.get(target.path.as_str()), url_ref.role);
+        let name = self.names.get(target.path.as_str());
+        let role = url_ref.role;
         match (name, role) {
             (Some(name), UrlRole::Load | UrlRole::Import) => Ok(Replacement {
                 url: target.with_hash(url, &name.hash),
@@ -252,7 +261,8 @@ impl<'s> Namer<'s> {
 
     /// Why a reference to a file without a versioned name is not rewritten.
     fn skip_reason(&self, path: &str, role: UrlRole) -> Option<SkipReason> {
-        let (is_dir, is_link) = (path.ends_with('/'), matches!(role, UrlRole::Link { .. }));
+        let is_dir = path.ends_with('/');
+        let is_link = matches!(role, UrlRole::Link { .. });
         let index = format!("{path}{}index.html", if is_dir { "" } else { "/" });
         if self.site.contains_key(path) {
             // Links between pages are not reported.
@@ -272,8 +282,11 @@ impl<'s> Namer<'s> {
     pub(crate) fn finish(mut self) -> Release {
         let mut files = BTreeMap::new();
         for path in self.site.keys() {
-            let (mut skipped, mut rewritten) = (BTreeSet::new(), 0);
-            let result = self.rewrite_file(path, &mut |url_ref| match self.find_replacement(&url_ref) {
+            let mut skipped = BTreeSet::new();
+            let mut rewritten = 0;
+            let result = self.rewrite_file(path, &mut |url_ref| match self
+                .find_replacement(&url_ref)
+            {
                 Ok(replacement) => {
                     rewritten += 1;
                     Some(replacement)

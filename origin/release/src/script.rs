@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tree_sitter::{Node, Parser, Tree};
 
-use crate::url_ref::{Edits, UrlRef, UrlRole, SyntaxError, Visitor};
+use crate::url_ref::{Edits, SyntaxError, UrlRef, UrlRole, Visitor};
 
 /// Start of the comment with a source map's URL.
 const SOURCE_MAP: &str = "//# sourceMappingURL=";
@@ -104,7 +104,9 @@ impl<'r> Rewriter<'r, '_> {
             }
             "call_expression" => self.visit_call(node),
             "new_expression" => {
-                let constructor = node.child_by_field_name("constructor").map(|constructor| self.source(constructor));
+                let constructor = node
+                    .child_by_field_name("constructor")
+                    .map(|constructor| self.source(constructor));
                 if let [url, base] = arguments(node).as_slice()
                     && constructor == Some("URL")
                     && self.source(*base) == "import.meta.url"
@@ -119,7 +121,8 @@ impl<'r> Rewriter<'r, '_> {
 
     fn visit_call(&mut self, node: Node<'_>) {
         let callee = node.child_by_field_name("function").map(|callee| self.source(callee));
-        let (callee, arguments) = (callee.unwrap_or_default(), arguments(node));
+        let callee = callee.unwrap_or_default();
+        let arguments = arguments(node);
         let role = match callee {
             "import" | "import.meta.resolve" => UrlRole::Import,
             "importScripts" => UrlRole::Load,
@@ -150,7 +153,8 @@ impl<'r> Rewriter<'r, '_> {
     fn visit_comment(&mut self, span: Range<usize>) {
         let text = self.text.get(span.clone()).unwrap_or_default();
         let Some(url) = text.strip_prefix(SOURCE_MAP) else { return };
-        let (start, url) = (span.start + SOURCE_MAP.len(), url.trim_end());
+        let start = span.start + SOURCE_MAP.len();
+        let url = url.trim_end();
         let replacement = (self.visit)(UrlRef { base: self.base, url, role: UrlRole::Load });
         if let Some(replacement) = replacement {
             self.edits.replace(start..start + url.len(), replacement.url);

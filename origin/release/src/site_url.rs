@@ -59,10 +59,12 @@ impl SiteUrl {
         let name = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
         let expected = name(&versioned_path(&self.path, hash));
         let raw = versioned_path(url.get(self.last.clone()).unwrap_or_default(), hash);
-        let decodes_ok = percent_decode_str(&raw).decode_utf8().is_ok_and(|decoded| decoded == expected);
+        let decodes_ok =
+            percent_decode_str(&raw).decode_utf8().is_ok_and(|decoded| decoded == expected);
         let segment =
             if decodes_ok { raw } else { utf8_percent_encode(&expected, &ESCAPED).to_string() };
-        let (before, after) = (url.get(..self.last.start), url.get(self.last.end..));
+        let before = url.get(..self.last.start);
+        let after = url.get(self.last.end..);
         format!("{}{segment}{}", before.unwrap_or_default(), after.unwrap_or_default())
     }
 }

@@ -9,7 +9,8 @@ pub(crate) fn rewrite(base: &str, text: &str, visit: &mut Visitor<'_>) -> Option
     let mut offset = 0;
     loop {
         let rest = text.get(offset..).unwrap_or_default();
-        let start = offset + rest.len() - rest.trim_start_matches(|c| is_blank(c) || c == ',').len();
+        let start =
+            offset + rest.len() - rest.trim_start_matches(|c| is_blank(c) || c == ',').len();
         let rest = text.get(start..).unwrap_or_default();
         if rest.is_empty() {
             return edits.apply(text);

@@ -2,9 +2,9 @@
 
 use meridian_config::pattern::PathPattern;
 
-use super::version_assets;
 use super::report::SkipReason;
 use super::site::{Content, Options, Release, Site};
+use super::version_assets;
 
 /// A site of text files; the text `-` makes an opaque file.
 fn site(files: &[(&str, &str)]) -> Site {

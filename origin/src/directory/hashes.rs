@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::header::HeaderValue;
+use meridian_config::hex;
+use meridian_edge_semantics::validate::EntityTag;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::task::spawn_blocking;
-use meridian_config::hex;
-use meridian_edge_semantics::validate::EntityTag;
 
 use crate::charset::CharsetDetector;
 use crate::media::{content_type, is_text};
@@ -65,7 +65,12 @@ pub(crate) struct HashCache {
 
 impl HashCache {
     pub(crate) fn new(capacity: usize, metrics: Arc<Metrics>) -> Self {
-        Self { entries: Mutex::default(), capacity, permits: Semaphore::new(MAX_CONCURRENT), metrics }
+        Self {
+            entries: Mutex::default(),
+            capacity,
+            permits: Semaphore::new(MAX_CONCURRENT),
+            metrics,
+        }
     }
 
     /// The metadata of `file` at `path` with this `version`. If the request that hashes it is
@@ -113,7 +118,9 @@ impl HashCache {
 
 /// Hashes `file`, and detects its type from its `name` and content. Blocks.
 fn hash_file(file: &File, version: FileVersion, name: &str) -> Result<FileInfo, HashError> {
-    let (mut digest, mut detector, is_text) = (Sha256::new(), CharsetDetector::default(), is_text(name));
+    let mut digest = Sha256::new();
+    let mut detector = CharsetDetector::default();
+    let is_text = is_text(name);
     let mut chunk = vec![0; CHUNK_SIZE];
     let mut offset = 0;
     loop {
@@ -135,7 +142,9 @@ fn hash_file(file: &File, version: FileVersion, name: &str) -> Result<FileInfo, 
         }
     }
     let metadata = file.metadata().map_err(HashError::Unreadable)?;
-    if offset != version.length() || !version.has_same_content(&FileVersion::from_metadata(&metadata)) {
+    if offset != version.length()
+        || !version.has_same_content(&FileVersion::from_metadata(&metadata))
+    {
         return Err(HashError::Changed);
     }
     let tag = EntityTag::strong(&hex::encode(&digest.finalize())).ok_or(HashError::Changed)?;

@@ -163,7 +163,11 @@ database_errors!(CommitError, DatabaseError, StorageError, TableError, Transacti
 
 impl OrderStore {
     /// Opens or creates the file.
-    pub(crate) fn open(file: &Path, max_orders: u64, max_keys: u64) -> Result<Self, OrderStoreError> {
+    pub(crate) fn open(
+        file: &Path,
+        max_orders: u64,
+        max_keys: u64,
+    ) -> Result<Self, OrderStoreError> {
         if let Some(dir) = file.parent() {
             std::fs::create_dir_all(dir).map_err(OrderStoreError::CreateDir)?;
         }
@@ -179,7 +183,11 @@ impl OrderStore {
         }
     }
 
-    fn with_opener(opener: Opener, max_orders: u64, max_keys: u64) -> Result<Self, OrderStoreError> {
+    fn with_opener(
+        opener: Opener,
+        max_orders: u64,
+        max_keys: u64,
+    ) -> Result<Self, OrderStoreError> {
         let database = ReopenableDatabase::open(opener)?;
         let transaction = database.begin_write()?;
         let found = {
@@ -198,7 +206,8 @@ impl OrderStore {
         transaction.open_table(KEYS)?;
         transaction.open_table(EXPIRIES)?;
         transaction.commit()?;
-        let (writer, full_at_ms) = (Mutex::default(), AtomicU64::new(u64::MAX));
+        let writer = Mutex::default();
+        let full_at_ms = AtomicU64::new(u64::MAX);
         Ok(Self { database, writer, full_at_ms, max_orders, max_keys })
     }
 
@@ -235,18 +244,27 @@ impl OrderStore {
         let placed = self.place_in(&transaction, request)?;
         match placed {
             PlaceResult::Created(_) => transaction.commit()?,
-            PlaceResult::Replayed(_) | PlaceResult::Mismatch | PlaceResult::Full(_) => transaction.abort()?,
+            PlaceResult::Replayed(_) | PlaceResult::Mismatch | PlaceResult::Full(_) => {
+                transaction.abort()?
+            }
         }
         Ok(placed)
     }
 
     /// The earlier result for the key of `request`, if there is one. Changes nothing.
-    pub(crate) fn find_earlier(&self, request: &OrderRequest) -> Result<Option<PlaceResult>, OrderStoreError> {
+    pub(crate) fn find_earlier(
+        &self,
+        request: &OrderRequest,
+    ) -> Result<Option<PlaceResult>, OrderStoreError> {
         let transaction = self.database.begin_read()?;
         lookup_key(&transaction.open_table(KEYS)?, &transaction.open_table(ORDERS)?, request)
     }
 
-    fn place_in(&self, transaction: &WriteTransaction, request: OrderRequest) -> Result<PlaceResult, OrderStoreError> {
+    fn place_in(
+        &self,
+        transaction: &WriteTransaction,
+        request: OrderRequest,
+    ) -> Result<PlaceResult, OrderStoreError> {
         let mut orders = transaction.open_table(ORDERS)?;
         let mut keys = transaction.open_table(KEYS)?;
         let mut expiries = transaction.open_table(EXPIRIES)?;
@@ -296,7 +314,11 @@ impl OrderStore {
     }
 
     /// The number of orders, and up to `limit` of them with a number above `after`.
-    pub(crate) fn list(&self, after: u64, limit: usize) -> Result<(u64, Vec<Order>), OrderStoreError> {
+    pub(crate) fn list(
+        &self,
+        after: u64,
+        limit: usize,
+    ) -> Result<(u64, Vec<Order>), OrderStoreError> {
         let transaction: ReadTransaction = self.database.begin_read()?;
         let orders = transaction.open_table(ORDERS)?;
         let mut page = Vec::new();
@@ -343,7 +365,9 @@ mod tests {
     use redb::{Database, StorageBackend};
     use tempfile::TempDir;
 
-    use super::{OrderStore, OrderStoreError, META, PlaceResult, DISK_FULL_BACKOFF_MS, OrderRequest};
+    use super::{
+        DISK_FULL_BACKOFF_MS, META, OrderRequest, OrderStore, OrderStoreError, PlaceResult,
+    };
 
     fn wish(key: &str, order: &str, now_ms: u64) -> OrderRequest {
         OrderRequest {

@@ -21,22 +21,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Method, Request};
+use meridian_config::units::HumanDuration;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_edge_http::client_body::ClientBody;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
-use meridian_config::units::HumanDuration;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_control_node::problem::{Code, Problem};
 
-use crate::request_limits::to_usize;
 use crate::idempotency::parse_key;
 use crate::manifest::{Manifest, is_digest};
-use crate::timestamp::now_ms;
-use crate::request_body::read_body;
+use crate::releases::blob_store::{BlobStore, UploadStatus};
 use crate::releases::format::LoadError;
-use crate::releases::history::{History, KeyMismatch, ChangeMeta};
-use crate::releases::blob_store::{UploadStatus, BlobStore};
+use crate::releases::history::{ChangeMeta, History, KeyMismatch};
 use crate::releases::{Releases, Snapshot, keep_count, missing_blobs, remove_unused};
+use crate::request_body::read_body;
+use crate::request_limits::to_usize;
+use crate::timestamp::now_ms;
 
 /// Path of the API.
 pub(crate) const PATH: &str = "/v1/releases";
@@ -83,7 +83,8 @@ impl Releases {
         if !self.snapshot().summaries.iter().any(|summary| summary.release == release) {
             return Err(unknown_release(release));
         }
-        let (store, release) = (Arc::clone(&self.store), release.to_owned());
+        let store = Arc::clone(&self.store);
+        let release = release.to_owned();
         let result = spawn_blocking(move || {
             store.read_manifest(&release).map_err(|error| unreadable_manifest(&release, &error))
         });
@@ -109,7 +110,9 @@ impl Releases {
         let body = read_body(body, limit, size, auth.body_timeout).await?;
         match (&head.method, path) {
             (&Method::POST, "") => self.prepare(change_meta(&head.headers, auth)?, &body).await,
-            (&Method::PUT, "/current") => self.switch(change_meta(&head.headers, auth)?, &body).await,
+            (&Method::PUT, "/current") => {
+                self.switch(change_meta(&head.headers, auth)?, &body).await
+            }
             (&Method::PUT, _) if path.starts_with("/contents/") => {
                 let sha256 = path.strip_prefix("/contents/").unwrap_or_default();
                 self.receive_chunk(sha256, &head.headers, body).await
@@ -146,7 +149,8 @@ impl Releases {
             if !tx.history.retained(tx.keep).contains(release.as_str()) {
                 return Err(unknown_release(&release));
             }
-            let manifest = tx.store.read_manifest(&release).map_err(|e| unreadable_manifest(&release, &e))?;
+            let manifest =
+                tx.store.read_manifest(&release).map_err(|e| unreadable_manifest(&release, &e))?;
             let missing: BTreeMap<_, _> =
                 missing_blobs(tx.store, &manifest).map_err(|e| io_problem(&e))?;
             if !missing.is_empty() {
@@ -172,9 +176,16 @@ impl Releases {
         self.transact(move |tx| {
             let by = meta.by.clone();
             let (switch, replayed) = tx.history.switch(None, meta).map_err(key_mismatch)?;
-            let (number, before) = (switch.number, switch.before);
+            let number = switch.number;
+            let before = switch.before;
             tracing::info!(by, switch = number, replayed, "serving the content, not a release");
-            Ok(SwitchResponse { release: None, switch: number, before, changed: Vec::new(), replayed })
+            Ok(SwitchResponse {
+                release: None,
+                switch: number,
+                before,
+                changed: Vec::new(),
+                replayed,
+            })
         })
         .await
         .map(|response| json!(response))
@@ -194,7 +205,8 @@ impl Releases {
         let offset = parse_offset(headers)?;
         // Two concurrent uploads of one blob would overwrite each other.
         let guard = self.blob_locks.lock(sha256).await;
-        let (store, sha256) = (Arc::clone(&self.store), sha256.to_owned());
+        let store = Arc::clone(&self.store);
+        let sha256 = sha256.to_owned();
         let received = spawn_blocking(move || {
             let _guard = guard; // held even if the client disconnects
             store.append_chunk(&sha256, size, offset, &chunk)
@@ -220,8 +232,10 @@ impl Releases {
         &self,
         work: impl FnOnce(&mut Transaction<'_>) -> Result<T, Problem> + Send + 'static,
     ) -> Result<T, Problem> {
-        let (store, history) = (Arc::clone(&self.store), Arc::clone(&self.history));
-        let (snapshot, keep) = (Arc::clone(&self.snapshot), keep_count(&self.config));
+        let store = Arc::clone(&self.store);
+        let history = Arc::clone(&self.history);
+        let snapshot = Arc::clone(&self.snapshot);
+        let keep = keep_count(&self.config);
         let result = spawn_blocking(move || {
             let mut current = history.lock();
             let mut next = current.clone();
@@ -269,7 +283,9 @@ impl Transaction<'_> {
         manifest: &Manifest,
         before: Option<String>,
     ) -> (Option<String>, Vec<String>) {
-        let Some(name) = before else { return (None, manifest.changed_paths(&Manifest::default())) };
+        let Some(name) = before else {
+            return (None, manifest.changed_paths(&Manifest::default()));
+        };
         match self.store.read_manifest(&name) {
             Ok(old) => (Some(name), manifest.changed_paths(&old)),
             Err(_) => {

@@ -211,7 +211,7 @@ mod tests {
     use sha2::{Digest, Sha256};
     use tempfile::TempDir;
 
-    use super::{UploadStatus, BlobStore};
+    use super::{BlobStore, UploadStatus};
 
     #[test]
     fn contents_arrive_in_pieces_and_match_their_hash() {

@@ -36,7 +36,9 @@ impl ContentTypes {
 
 /// Reads enough of `file` to detect its charset.
 fn detect_charset(file: &File) -> io::Result<CharsetDetector> {
-    let (mut detector, mut chunk, mut offset) = (CharsetDetector::default(), vec![0; CHUNK_SIZE], 0);
+    let mut detector = CharsetDetector::default();
+    let mut chunk = vec![0; CHUNK_SIZE];
+    let mut offset = 0;
     while !detector.is_done() {
         match file.read_at(&mut chunk, offset) {
             Ok(0) => break,

@@ -35,7 +35,10 @@ fn default_version() -> u64 {
 }
 
 /// Reads `file`, unless its version is newer than `supported`.
-pub(crate) fn read_versioned<T: DeserializeOwned>(file: &Path, supported: u64) -> Result<T, LoadError> {
+pub(crate) fn read_versioned<T: DeserializeOwned>(
+    file: &Path,
+    supported: u64,
+) -> Result<T, LoadError> {
     let text = fs::read(file)?;
     // Check the version first: a newer format may not parse.
     let VersionField { version: found } = serde_json::from_slice(&text)?;
@@ -67,7 +70,8 @@ mod tests {
         ];
         for (text, want) in rows {
             fs::write(&file, text).unwrap();
-            let fields = read_versioned::<BTreeMap<String, Value>>(&file, 2).map(|fields| fields.len());
+            let fields =
+                read_versioned::<BTreeMap<String, Value>>(&file, 2).map(|fields| fields.len());
             match (fields, want) {
                 (Ok(found), Ok(want)) => assert_eq!(found, want, "{text}"),
                 (Err(error), Err(want)) => assert!(error.to_string().contains(want), "{error}"),

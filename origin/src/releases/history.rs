@@ -152,7 +152,13 @@ impl History {
 
     fn add(&mut self, release: &str, action: Action, meta: ChangeMeta) {
         let ChangeMeta { key, by, at_ms } = meta;
-        self.orders.push(ReleaseChange { key, release: release.to_owned(), act: action, at_ms, by });
+        self.orders.push(ReleaseChange {
+            key,
+            release: release.to_owned(),
+            act: action,
+            at_ms,
+            by,
+        });
         if self.orders.len() > MAX_REMEMBERED {
             // The last switch is always kept, as it names the current release.
             let last = self.orders.iter().rposition(|change| change.act != Action::Prepare);
@@ -163,7 +169,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::{History, MAX_REMEMBERED, KeyMismatch, ChangeMeta, Switch};
+    use super::{ChangeMeta, History, KeyMismatch, MAX_REMEMBERED, Switch};
 
     fn signed(key: &str) -> ChangeMeta {
         ChangeMeta { key: key.to_owned(), by: "test".to_owned(), at_ms: 0 }

@@ -56,7 +56,8 @@ impl IntegrityCache {
 
 /// The SHA-256 of the complete content of `file`.
 pub(crate) fn hash_file(mut file: &File) -> io::Result<String> {
-    let (mut digest, mut chunk) = (Sha256::new(), vec![0; CHUNK_SIZE]);
+    let mut digest = Sha256::new();
+    let mut chunk = vec![0; CHUNK_SIZE];
     file.rewind()?;
     loop {
         match file.read(&mut chunk) {

@@ -101,7 +101,8 @@ fn serves_the_objects_of_a_log() {
 #[test]
 fn tags_depend_on_key_and_size() {
     let (one, other) = (read("key,size\n1,10\n11,0\n").unwrap(), read("key,size\n1,11\n").unwrap());
-    let tag = |trace: &Trace, uri: &str| match trace.find(&Target::from_uri(&uri.parse().unwrap())) {
+    let tag = |trace: &Trace, uri: &str| match trace.find(&Target::from_uri(&uri.parse().unwrap()))
+    {
         Lookup::Found(found) => {
             assert!(matches!(found.source, Source::Generated(_)));
             found.validators.etag.unwrap()

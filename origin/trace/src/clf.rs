@@ -22,7 +22,8 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let (time, rest) = rest.split_once(']')?;
     let (request, rest) = rest.split_once('"')?.1.split_once("\" ")?;
     let mut after = rest.split_ascii_whitespace();
-    let (status, sent) = (after.next()?, after.next());
+    let status = after.next()?;
+    let sent = after.next();
     status.parse::<u16>().ok()?;
     let (method, target) = split_request_line(request);
     // Three words come before the time, possibly after a virtual host.
@@ -101,7 +102,10 @@ mod tests {
             "h - - [10/Oct/2000:13:55:36 -0700] \"GET / HT",
         ];
         for line in rows {
-            assert!(parse_entry(line).is_none() && matches!(parse_line(line), ParsedLine::Invalid(_)), "{line}");
+            assert!(
+                parse_entry(line).is_none() && matches!(parse_line(line), ParsedLine::Invalid(_)),
+                "{line}"
+            );
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
+use crate::fields::{Column, Field, log_column, trace_column};
 use crate::log_entry::ParsedLine;
-use crate::w3c::{self, W3cParser};
-use crate::fields::{Field, Column, log_column, trace_column};
 use crate::path::key_to_path;
 use crate::table::{Splitter, Table};
 use crate::time::parse_datetime;
-use crate::{clf, json, edge_log};
+use crate::w3c::{self, W3cParser};
+use crate::{clf, edge_log, json};
 
 /// The format of a file, with the parser state from its lines so far.
 pub(crate) enum Format {
@@ -112,7 +112,11 @@ fn split_fields(line: &str, separator: u8) -> Vec<String> {
 
 /// Parses `line` as a header. If it has one of the `required` columns, returns the table and the
 /// number of recognised names.
-fn parse_header(line: &str, lookup: fn(&str) -> Option<Column>, required: &[Field]) -> Option<(Table, usize)> {
+fn parse_header(
+    line: &str,
+    lookup: fn(&str) -> Option<Column>,
+    required: &[Field],
+) -> Option<(Table, usize)> {
     let tables = SEPARATORS.into_iter().filter_map(|separator| {
         let names = split_fields(line, separator);
         if names.iter().any(|name| name.contains('/')) {
@@ -140,13 +144,15 @@ fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
         .collect();
     let excerpt: String = first.trim().chars().take(80).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or_default();
-    let column = |index: usize| rows.iter().map(move |row| row.get(index).map_or("", String::as_str));
+    let column =
+        |index: usize| rows.iter().map(move |row| row.get(index).map_or("", String::as_str));
     let is_key = |value: &str| key_to_path(value).is_ok();
     if width == 1 && column(0).all(is_key) {
         let columns = vec![Some((Field::Key, 0))];
         return Ok((Format::Table(Box::new(Table::new(separator, columns))), 0));
     }
-    let columns: Vec<Option<Column>> = (0..width).map(|index| infer_column(column(index))).collect();
+    let columns: Vec<Option<Column>> =
+        (0..width).map(|index| infer_column(column(index))).collect();
     let count = |field| columns.iter().flatten().filter(|(known, _)| *known == field).count();
     if count(Field::Key) != 1 {
         let has_path = first.split_ascii_whitespace().any(|word| word.starts_with('/'));

@@ -8,8 +8,8 @@
 
 use std::iter;
 
-use crate::log_entry::ParsedLine;
 use crate::fields::{Field, Fields, log_column};
+use crate::log_entry::ParsedLine;
 use crate::time::parse_datetime;
 
 const REQUEST: &str = " access: request ";
@@ -50,7 +50,8 @@ fn split_pairs(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
         let (name, rest) = text.trim_start().split_once('=')?;
         let (value, rest) = match rest.strip_prefix('"') {
             Some(rest) => {
-                let is_end = |index: &usize| !rest.get(..*index).unwrap_or_default().ends_with('\\');
+                let is_end =
+                    |index: &usize| !rest.get(..*index).unwrap_or_default().ends_with('\\');
                 let end = rest.match_indices('"').map(|(index, _)| index).find(is_end)?;
                 (rest.get(..end)?, rest.get(end + 1..)?)
             }

@@ -10,7 +10,7 @@ use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
 use crate::path::key_to_path;
 use crate::row::Row;
 use crate::time::parse_timestamp;
-use crate::values::{parse_size, normalize_region, parse_integer};
+use crate::values::{normalize_region, parse_integer, parse_size};
 
 /// The meaning of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +120,8 @@ impl<'a> Fields<'a> {
 
     /// The time, or why there is none.
     fn time(&self) -> Result<f64, Cow<'static, str>> {
-        let (date, time) = (self.get(Field::Date), self.get(Field::Time));
+        let date = self.get(Field::Date);
+        let time = self.get(Field::Time);
         let text = time.or(date).ok_or("there is no time (t)")?;
         let with_date = || parse_timestamp(&format!("{} {text}", date?));
         parse_timestamp(text).or_else(with_date).ok_or_else(|| {
@@ -139,9 +140,12 @@ impl<'a> Fields<'a> {
             (Some(target), _) | (None, Some(target)) => (self.get(Field::Method), target),
             (None, None) => return ParsedLine::Ignored,
         };
-        let (query, status) = (self.get(Field::Query), self.get(Field::Status));
-        let (region, client) = (self.get(Field::Region), self.get(Field::Client));
-        let (sent, time) = (self.get(Field::Sent), self.time());
+        let query = self.get(Field::Query);
+        let status = self.get(Field::Status);
+        let region = self.get(Field::Region);
+        let client = self.get(Field::Client);
+        let sent = self.get(Field::Sent);
+        let time = self.time();
         LogEntry { method, target, query, status, sent, region, client, time }.classify()
     }
 }

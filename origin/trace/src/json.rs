@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
+use crate::fields::{Column, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
-use crate::fields::{Fields, Column, log_column, trace_column};
 
 /// More deeply nested objects are ignored.
 const MAX_DEPTH: usize = 3;

@@ -14,18 +14,18 @@
 //! - Memory does not grow with the length of a file, whatever is in it.
 //! - Ambiguous input is rejected with its line, the value and a remedy.
 
-mod log_entry;
 mod clf;
 mod detect;
+mod edge_log;
 pub mod error;
-mod w3c;
 mod fields;
 mod json;
 mod lines;
-mod edge_log;
+mod log_entry;
 pub mod path;
 pub mod reader;
 pub mod row;
 mod table;
 mod time;
 mod values;
+mod w3c;

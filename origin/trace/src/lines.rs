@@ -28,7 +28,8 @@ impl Lines {
     /// Reads the next line; `false` at the end.
     pub(crate) fn advance(&mut self) -> io::Result<bool> {
         self.line.clear();
-        let read = self.input.by_ref().take(MAX_LINE_LEN).read_until(self.terminator, &mut self.line)?;
+        let read =
+            self.input.by_ref().take(MAX_LINE_LEN).read_until(self.terminator, &mut self.line)?;
         if read == 0 {
             return Ok(false);
         }

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::path::parse_target;
 use crate::row::Row;
-use crate::values::{parse_size, normalize_region, parse_integer};
+use crate::values::{normalize_region, parse_integer, parse_size};
 
 /// The result of parsing a line.
 #[derive(Debug, PartialEq)]

@@ -70,6 +70,10 @@ mod tests {
     #[test]
     fn targets_of_logs_may_be_decoded() {
         assert_eq!(parse_target("/my file.jpg").unwrap(), "/my%20file.jpg");
-        assert!(parse_target("*").is_none() && parse_target("-").is_none() && parse_target("").is_none());
+        assert!(
+            parse_target("*").is_none()
+                && parse_target("-").is_none()
+                && parse_target("").is_none()
+        );
     }
 }

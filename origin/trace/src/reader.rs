@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::text::{Input, decode_utf8};
 
-use crate::log_entry::ParsedLine;
 use crate::detect::{Format, detect_format};
 use crate::error::TraceError;
 use crate::lines::Lines;
+use crate::log_entry::ParsedLine;
 use crate::row::Row;
 
 /// Bytes that are read to detect the format.
@@ -98,18 +98,18 @@ impl Reader {
         let is_old_mac = !text.contains('\n');
         let text = if is_old_mac { text.replace('\r', "\n").into() } else { text };
         let is_truncated = head.len() as u64 == PROBE_LEN;
-        let lines = text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
-        let (format, header_lines) = detect_format(lines).map_err(|(line, rule)| TraceError::Row {
-            file: file.into(),
-            line,
-            rule,
-        })?;
+        let lines =
+            text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
+        let (format, header_lines) = detect_format(lines)
+            .map_err(|(line, rule)| TraceError::Row { file: file.into(), line, rule })?;
         let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
         let mut lines = Lines::new(chained, &head);
         for _ in 0..header_lines {
             lines.advance().map_err(to_error)?;
         }
-        let (rows, skipped, first_error) = (0, SkippedLines::default(), None);
+        let rows = 0;
+        let skipped = SkippedLines::default();
+        let first_error = None;
         Ok(Self { lines, format, file: file.into(), rows, skipped, first_error })
     }
 
@@ -155,7 +155,8 @@ impl Reader {
     /// Rejects a file with too many unreadable lines: more than 1 % in a trace for Meridian, or
     /// more than half in a log, which may have been concatenated with others.
     fn check_error_rate(&self) -> Result<(), TraceError> {
-        let (unreadable, readable) = (self.skipped.unreadable, self.rows + self.skipped.ignored);
+        let unreadable = self.skipped.unreadable;
+        let readable = self.rows + self.skipped.ignored;
         let max = if self.format.is_trace() { readable / 100 } else { readable };
         let Some((line, rule)) = self.first_error.as_ref().filter(|_| unreadable > max) else {
             return Ok(());
@@ -165,7 +166,8 @@ impl Reader {
         } else {
             String::new()
         };
-        let (file, line) = (self.file.clone(), *line);
+        let file = self.file.clone();
+        let line = *line;
         Err(TraceError::Row { file, line, rule: format!("{rule}{suffix}") })
     }
 

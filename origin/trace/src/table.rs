@@ -5,8 +5,8 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
+use crate::fields::{Column, Field, Fields};
 use crate::log_entry::ParsedLine;
-use crate::fields::{Field, Fields, Column};
 
 /// Max lines of a row with quoted line breaks: beyond that, a closing quote is assumed to be
 /// missing.
@@ -100,7 +100,11 @@ impl Table {
             return ParsedLine::Empty;
         }
         if !self.splitter.push_line(line) {
-            return if self.splitter.lines < MAX_LINES { ParsedLine::Empty } else { self.unclosed_quote() };
+            return if self.splitter.lines < MAX_LINES {
+                ParsedLine::Empty
+            } else {
+                self.unclosed_quote()
+            };
         }
         if self.splitter.fields().all(str::is_empty) {
             return ParsedLine::Empty;
@@ -120,7 +124,8 @@ impl Table {
                 }
                 Some(Some(name)) => fields.add(*name, value),
                 None if !value.is_empty() => {
-                    let (found, expected) = (self.splitter.fields, self.columns.len());
+                    let found = self.splitter.fields;
+                    let expected = self.columns.len();
                     let rule = format!(
                         "{found} fields where the header has {expected}: put quotes around a value with \
                          a {:?} in it",
@@ -142,6 +147,8 @@ impl Table {
     fn unclosed_quote(&mut self) -> ParsedLine {
         let lines = self.splitter.lines;
         self.splitter.discard_row();
-        ParsedLine::Invalid(format!("a quote (\") that opens in the last {lines} lines is not closed"))
+        ParsedLine::Invalid(format!(
+            "a quote (\") that opens in the last {lines} lines is not closed"
+        ))
     }
 }

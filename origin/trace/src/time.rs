@@ -22,7 +22,9 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<f64> {
 /// `10.10.2000 13:55`. Without a zone it is UTC. `01/02/2024` is ambiguous, and is rejected.
 pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
     let mut date = text.splitn(3, ['/', '-', '.', ' ']);
-    let (first, month, rest) = (date.next()?, date.next()?, date.next()?);
+    let first = date.next()?;
+    let month = date.next()?;
+    let rest = date.next()?;
     let (last, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
     let rest = rest.trim_start_matches([':', 'T', ',', ' ']);
     let month_index = MONTHS.iter().position(|name| *name == month);
@@ -36,12 +38,13 @@ pub(crate) fn parse_datetime(text: &str) -> Option<f64> {
         Some(index) => u32::try_from(index).ok()? + 1,
         None => month.parse().ok()?,
     };
-    let (year, day): (i32, u32) =
-        (year.parse().ok().filter(|year| *year > 999)?, day.parse().ok()?);
+    let year: i32 = year.parse().ok().filter(|year| *year > 999)?;
+    let day: u32 = day.parse().ok()?;
     let (clock, zone) = rest.split_at(rest.find([' ', 'Z', '+', '-']).unwrap_or(rest.len()));
     let mut clock = clock.split(':').map(|number| number.parse::<f64>().ok());
-    let (hours, minutes, seconds) =
-        (clock.next()??, clock.next()??, clock.next().unwrap_or(Some(0.0))?);
+    let hours = clock.next()??;
+    let minutes = clock.next()??;
+    let seconds = clock.next().unwrap_or(Some(0.0))?;
     let is_valid = (1..=12).contains(&month)
         && (1..=31).contains(&day)
         && (0.0..24.0).contains(&hours)
@@ -82,7 +85,7 @@ fn days_since_epoch(year: i32, month: u32, day: u32) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_timestamp, parse_datetime};
+    use super::{parse_datetime, parse_timestamp};
 
     #[test]
     fn reads_times_of_logs() {

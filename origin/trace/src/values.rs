@@ -1,6 +1,6 @@
 //! Parses values that have several common spellings.
 
-use meridian_config::places::{parse_place, find_place};
+use meridian_config::places::{find_place, parse_place};
 
 /// The region code for a name: `fra` for `FRA` and `Frankfurt`.
 pub(crate) fn normalize_region(name: &str) -> String {
@@ -12,7 +12,8 @@ pub(crate) fn normalize_region(name: &str) -> String {
 /// Parses an integer, also as `12.0` or `1.2e3`. Rejects `1.234`, whose dot may separate thousands
 /// or decimals.
 pub(crate) fn parse_integer(text: &str) -> Option<u64> {
-    let is_integer = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_integer =
+        |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let digits = text.strip_suffix(".0").or_else(|| text.strip_suffix(".00")).unwrap_or(text);
     if is_integer(digits) {
         return digits.parse().ok();
@@ -39,7 +40,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{parse_size, parse_integer};
+    use super::{parse_integer, parse_size};
 
     #[test]
     fn commas_in_sizes_separate_thousands() {

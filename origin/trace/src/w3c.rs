@@ -1,8 +1,8 @@
 //! W3C Extended Log Format: a line `#Fields:` names the columns. CloudFront separates them by tabs,
 //! IIS by spaces.
 
+use crate::fields::{Column, Fields, log_column};
 use crate::log_entry::ParsedLine;
-use crate::fields::{Fields, Column, log_column};
 
 /// The line that names the columns.
 const HEADER: &str = "#Fields:";
@@ -29,8 +29,11 @@ impl W3cParser {
         let separator = if line.contains('\t') { '\t' } else { ' ' };
         let values: Vec<&str> = line.trim_end().split(separator).collect();
         if values.len() != self.columns.len() {
-            let (found, expected) = (values.len(), self.columns.len());
-            return ParsedLine::Invalid(format!("{found} fields where `#Fields:` names {expected}"));
+            let found = values.len();
+            let expected = self.columns.len();
+            return ParsedLine::Invalid(format!(
+                "{found} fields where `#Fields:` names {expected}"
+            ));
         }
         let mut fields = Fields::default();
         for (name, value) in self.columns.iter().zip(values) {

@@ -16,7 +16,7 @@ use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, ok};
 use meridian_tests::process::IS_PORTABLE;
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -304,7 +304,9 @@ async fn large_bodies_are_sent_from_disk() {
         for fields in ["", "", "Connection: x-nothing\r\n", ""] {
             let request = format!("GET {path} HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
             client.send(request.as_bytes()).await;
-            let RawEvent::Response(answer) = client.next_event().await else { panic!("{path}: it has ended") };
+            let RawEvent::Response(answer) = client.next_event().await else {
+                panic!("{path}: it has ended")
+            };
             assert!(answer.body == whole, "{path} {fields:?}");
             assert!(answer.header("cache-status").unwrap().ends_with("detail=disk"));
         }

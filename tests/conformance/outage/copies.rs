@@ -277,7 +277,8 @@ async fn copies_and_their_purges_survive_a_crash() {
     for (path, _) in &PAGES[..5] {
         // A request waits only briefly for the disk.
         let reply =
-            eventually(path, WAIT_TIMEOUT, async || Some(edge.get(path).await).filter(is_copy)).await;
+            eventually(path, WAIT_TIMEOUT, async || Some(edge.get(path).await).filter(is_copy))
+                .await;
         assert!(reply.text() == body, "{path}");
     }
     assert!(edge.get("/targeted").await.status.is_server_error());

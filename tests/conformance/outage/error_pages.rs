@@ -13,8 +13,10 @@ use crate::conformance::outage::{
 const RULE: &str = "[[rule]]\nerror_pages = { 5xx = '/sorry' }";
 
 async fn wait_for_page(edge: &EdgeProcess, text: &str) {
-    eventually(text, WAIT_TIMEOUT, async || (edge.get("/broken").await.text() == text).then_some(()))
-        .await;
+    eventually(text, WAIT_TIMEOUT, async || {
+        (edge.get("/broken").await.text() == text).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

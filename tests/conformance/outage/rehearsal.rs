@@ -74,7 +74,8 @@ async fn a_rehearsal_does_not_join_a_fetch() {
         origin.script_default(page("page", &[("cache-control", "max-age=60")]).wait_for(&gate));
         let mark = sign_mark(&edge).await;
         let (reply, ()) = tokio::join!(edge.get("/"), async {
-            eventually("the fetch arrives", WAIT_TIMEOUT, async || origin.all_requests().pop()).await;
+            eventually("the fetch arrives", WAIT_TIMEOUT, async || origin.all_requests().pop())
+                .await;
             assert_eq!(get_with(&edge, "/", &[("meridian-outage", &mark)]).await.status, 502);
             gate.open();
         });

@@ -246,7 +246,8 @@ async fn a_withdrawal_survives_a_restart() {
         origin.script_default(status(500));
         for [by_get, by_head, open] in &paths {
             // A request waits only briefly for the disk.
-            eventually(open, WAIT_TIMEOUT, async || serves_old(&edge, open).await.then_some(())).await;
+            eventually(open, WAIT_TIMEOUT, async || serves_old(&edge, open).await.then_some(()))
+                .await;
             for path in [by_get, by_head] {
                 wrong.compare(format!("{signal:?} {path}"), serves_old(&edge, path).await, false);
             }

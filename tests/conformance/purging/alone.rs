@@ -116,7 +116,10 @@ async fn an_edge_with_a_control_plane_refuses_purges_of_its_own() {
     let home = tempfile::tempdir().unwrap();
     let world = followed(|edge| edge.token = tokens(&home)).await;
     let refused = post(&world.edge, "/v1/purges", r#"{"all":true}"#).await;
-    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (409, "has_control_plane"));
+    assert_eq!(
+        (refused.status.as_u16(), refused.problem_code().as_str()),
+        (409, "has_control_plane")
+    );
     assert!(refused.text().contains("control replica"), "{}", refused.text());
     // `PURGE` goes to the control plane. It does not know the token, so the edge must not report success.
     let relayed = purge(&world.edge, "/a", Some(PURGER)).await;

@@ -80,7 +80,10 @@ async fn conditions_apply_to_misses_and_hits_with_every_fill() {
         let fetches = origin.count("/cached");
         check_conditions(&edge, "/cached").await;
         let several = get_range(&edge, "/cached", "0-9,70000-70009", &FAILING).await;
-        assert_eq!((several.status.as_u16(), &*several.problem_code()), (412, "precondition_failed"));
+        assert_eq!(
+            (several.status.as_u16(), &*several.problem_code()),
+            (412, "precondition_failed")
+        );
         assert_eq!(origin.count("/cached"), fetches, "{fill:?}: the cache decides");
     }
 }

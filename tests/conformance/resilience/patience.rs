@@ -210,7 +210,8 @@ async fn requests_end_when_their_clients_leave() {
         "edge_request_bodies_bytes",
     ];
     for name in names {
-        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == 0.0).then_some(())).await;
+        eventually(name, WAIT_TIMEOUT, async || (edge.metric(name).await == 0.0).then_some(()))
+            .await;
     }
     assert_eq!(edge.metric("edge_fetch_errors_total").await, 0.0, "the origin has not failed");
     gate.open();

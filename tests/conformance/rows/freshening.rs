@@ -4,7 +4,7 @@ use http::Method;
 use meridian_config::edge::Profile;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 
 type Fields = &'static [(&'static str, &'static str)];
 
@@ -78,7 +78,8 @@ async fn unstorable_answers_remove_the_old_response() {
             bodies.push(edge.get("/a").await.text().to_owned());
         }
         assert_eq!(bodies.get(..2), Some(&["first".to_owned(), "second".to_owned()][..]));
-        let from_clients = |seen: &&ReceivedRequest| seen.header("user-agent") != Some("meridian-recheck");
+        let from_clients =
+            |seen: &&ReceivedRequest| seen.header("user-agent") != Some("meridian-recheck");
         let asked = origin.requests("/a").iter().filter(from_clients).count();
         assert_eq!(asked, 3, "the third asks again ({profile:?}): {bodies:?}");
     }

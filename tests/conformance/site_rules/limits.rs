@@ -105,7 +105,10 @@ async fn clients_see_what_is_left() {
         assert!(told.starts_with(&format!("\"all\";a={left};w=")), "{told}");
     }
     let refused = edge.get(PAGE).await;
-    assert_eq!((refused.status.as_u16(), refused.problem_code().as_str()), (429, "too_many_requests"));
+    assert_eq!(
+        (refused.status.as_u16(), refused.problem_code().as_str()),
+        (429, "too_many_requests")
+    );
     let seconds: u64 = refused.header("retry-after").unwrap().parse().unwrap();
     assert!((1..=1_200).contains(&seconds), "{seconds}");
     let told = format!("\"all\";a=0;w={seconds};r=0;t={seconds}");

@@ -350,8 +350,10 @@ async fn blocked_playlist_requests_collapse() {
     let (path, gate) = ("/live.m3u8?_HLS_msn=7&_HLS_part=2", Gate::closed());
     origin.script(path, ok("#EXTM3U").header("cache-control", "max-age=600").wait_for(&gate));
     let next_part = async {
-        eventually("the origin blocks", WAIT_TIMEOUT, async || (origin.count(path) > 0).then_some(()))
-            .await;
+        eventually("the origin blocks", WAIT_TIMEOUT, async || {
+            (origin.count(path) > 0).then_some(())
+        })
+        .await;
         gate.open();
     };
     let (replies, ()) = tokio::join!(join_all((0..20).map(|_| edge.get(path))), next_part);

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use meridian_config::edge::RangeFill;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, Script, ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::mismatches::Mismatches;

@@ -8,7 +8,7 @@ use http::{Method, Request};
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::raw_origin::{RawOrigin, send_and_keep_open, ok_response};
+use meridian_tests::raw_origin::{RawOrigin, ok_response, send_and_keep_open};
 
 const ANONYMOUS: &str = "anonymous";
 

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::encrypted_sites::encrypt_secrets;
+use meridian_control_tls::encryption::Keyring;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -107,7 +107,11 @@ async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
         {"when": long_when("/staff/open"), "passwords": passwords(json!({}))},
         {"networks": {"allow": [], "deny": ["192.0.2.0/24"], "allow_countries": [], "deny_countries": []}},
     ]});
-    encrypt_secrets(&Keyring::read(&cluster.dir().join("encryption-key")).unwrap(), "old", &mut site);
+    encrypt_secrets(
+        &Keyring::read(&cluster.dir().join("encryption-key")).unwrap(),
+        "old",
+        &mut site,
+    );
     let file = cluster.home().join("backup.json");
     let backup =
         json!({"meridian_backup": 1, "at": "", "drained": [], "config": {"site/old": site}});

@@ -3,7 +3,7 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::raw_client::{RawEvent, RawClient};
+use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
 use crate::fail_closed::{edit_node, restart_front};
@@ -13,7 +13,10 @@ const OF_CLIENT: &str = "PROXY TCP4 10.0.0.1 127.0.0.1 4711 80\r\n";
 
 async fn start_origin() -> RawOrigin {
     RawOrigin::start(|request| {
-        ok_response("Cache-Control: no-store\r\n", &request.header_values("x-forwarded-for").concat())
+        ok_response(
+            "Cache-Control: no-store\r\n",
+            &request.header_values("x-forwarded-for").concat(),
+        )
     })
     .await
 }
@@ -34,8 +37,10 @@ async fn assert_header_is_required(url: &str) {
 
 async fn start_edge(origin: &RawOrigin, trusted: &str, mode: &str) -> EdgeProcess {
     let accept = format!("trusted_proxies = ['{trusted}']\nproxy_protocol = '{mode}'");
-    EdgeProcess::in_front_of(&origin.address(), |edge| edge.accept = toml::from_str(&accept).unwrap())
-        .await
+    EdgeProcess::in_front_of(&origin.address(), |edge| {
+        edge.accept = toml::from_str(&accept).unwrap()
+    })
+    .await
 }
 
 #[tokio::test]

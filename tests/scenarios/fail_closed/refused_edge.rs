@@ -6,7 +6,7 @@ use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::fail_closed::{edit_node, reconfigure, run};
@@ -59,7 +59,8 @@ async fn rotate_at_replica(cluster: &Cluster) {
     fs::write(cluster.home().join("accepted"), NEW).unwrap();
     let reloaded = reload(cluster, "control-1").await;
     assert!(reloaded.status.success(), "{reloaded:?}");
-    let removed = Control::for_cluster(cluster).send(Method::DELETE, "/v1/edges/fra-1", &[], "").await;
+    let removed =
+        Control::for_cluster(cluster).send(Method::DELETE, "/v1/edges/fra-1", &[], "").await;
     assert_eq!(removed.unwrap().status, 204);
 }
 

@@ -9,7 +9,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use serde_json::{Value, json};
 
 use crate::fail_closed::{edit_node, reconfigure, run};
@@ -23,7 +23,8 @@ const BLOG_HOST: &str = "blog.shop.example";
 
 async fn start_origin() -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
-    origin.script_default(ok("page").header("cache-control", "max-age=600").header("cache-tag", "t"));
+    origin
+        .script_default(ok("page").header("cache-control", "max-age=600").header("cache-tag", "t"));
     origin
 }
 

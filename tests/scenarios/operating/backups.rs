@@ -6,7 +6,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{ProcessOutput, Process, freeze};
+use meridian_tests::process::{Process, ProcessOutput, freeze};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -69,7 +69,8 @@ async fn lose_control(cluster: &mut Cluster) {
         cluster.file().controls.iter().map(|control| cluster.kill(&control.name)).collect();
     for control in &killed {
         let data = cluster.dir().join("data").join(&control.name);
-        eventually("its data is removed", WAIT_TIMEOUT, async || fs::remove_dir_all(&data).ok()).await;
+        eventually("its data is removed", WAIT_TIMEOUT, async || fs::remove_dir_all(&data).ok())
+            .await;
     }
     drop(up);
     for control in &killed {
@@ -156,7 +157,8 @@ async fn a_running_control_plane_returns_to_the_copy_and_keeps_its_purges() {
 
     done(&cluster, &["restore", file, "--replace"]).await;
     assert_eq!(values(&cluster, "banner").await, [json!(["old"])]);
-    let gone = Client::get(&format!("{}/v1/config/notes", Control::for_cluster(&cluster).url())).await;
+    let gone =
+        Client::get(&format!("{}/v1/config/notes", Control::for_cluster(&cluster).url())).await;
     assert_eq!(gone.status, 404);
     assert!(!cached(&cluster, "/style.css").await.contains("; hit"));
     assert_eq!(Control::for_cluster(&cluster).history().await.len(), 1);

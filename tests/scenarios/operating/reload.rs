@@ -126,7 +126,10 @@ async fn a_broken_file_changes_nothing() {
     for text in [broken.as_str(), &format!("{good}[[si"), ""] {
         fs::write(&file, text).unwrap();
         let refused = reload(&edge).await;
-        assert_eq!((refused.status.as_u16(), refused.problem_code()), (422, "invalid_value".into()));
+        assert_eq!(
+            (refused.status.as_u16(), refused.problem_code()),
+            (422, "invalid_value".into())
+        );
         assert!(!refused.json()["violations"].as_array().unwrap().is_empty(), "{refused:?}");
         assert_eq!(edge.get("/").await.text(), "whole");
     }
@@ -205,7 +208,8 @@ async fn a_service_manager_hears_of_reloads() {
     let manager = UnixDatagram::bind(&socket).unwrap();
     let heard = async || {
         let mut message = [0; 512];
-        let length = timeout(scaled(WAIT_TIMEOUT), manager.recv(&mut message)).await.unwrap().unwrap();
+        let length =
+            timeout(scaled(WAIT_TIMEOUT), manager.recv(&mut message)).await.unwrap().unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap()
     };
     let arguments = ["edge", "--config", file.to_str().unwrap()];

@@ -54,7 +54,10 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     let closed = reserve_port();
     reconfigure(&mut cluster, |node| {
         if node.contains_key("control") {
-            node.insert("admin_url".to_owned(), format!("http://{}", bound_address(&closed)).into());
+            node.insert(
+                "admin_url".to_owned(),
+                format!("http://{}", bound_address(&closed)).into(),
+            );
         }
     })
     .await;
@@ -65,8 +68,9 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     // Through the API, because `config put` checks the origins itself.
     let put_site = async |origin: &str| {
         let body = json!({"value": {"hosts": ["shop.example"], "origins": [origin]}}).to_string();
-        let reply =
-            Control::for_cluster(&cluster).call(Method::PUT, "/v1/config/site/shop", &[], body).await;
+        let reply = Control::for_cluster(&cluster)
+            .call(Method::PUT, "/v1/config/site/shop", &[], body)
+            .await;
         assert!(reply.status.is_success(), "{}", reply.text());
     };
     put_site("nowhere").await;

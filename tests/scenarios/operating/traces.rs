@@ -8,7 +8,7 @@ use meridian_config::shared::traces::ClientTraces;
 use meridian_config::units::{HumanDuration, Ratio};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::collector::{Collector, TRACES_PATH, Span};
+use meridian_tests::collector::{Collector, Span, TRACES_PATH};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
 use meridian_tests::process::{Process, Signal};

@@ -13,7 +13,7 @@ mod service;
 use std::path::Path;
 
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::process::{Signal, wait_for_exits, is_meridian_process, send_signal};
+use meridian_tests::process::{Signal, is_meridian_process, send_signal, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, poll_blocking};
 
 /// An edge that was replaced, perhaps: its process is not a child of this one then.

@@ -8,7 +8,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use serde_json::json;
 use tokio::task::JoinSet;
 

@@ -32,7 +32,8 @@ impl Joined {
         let home = unpack(&released("../00dd6080/joined.tar.gz")).await;
         let dir = home.path().join("meridian");
         let (origin, ports) = (ScriptedOrigin::start().await, [(); 4].map(|()| reserve_port()));
-        let addresses = ports.iter().map(|port| bound_address(port).to_string()).chain([origin.address()]);
+        let addresses =
+            ports.iter().map(|port| bound_address(port).to_string()).chain([origin.address()]);
         let moves: Vec<_> =
             [18480, 18481, 18482, 18443, 18470].into_iter().zip(addresses).collect();
         for file in ["control/control.toml", "control/replicas.json", "edge/edge.toml"] {

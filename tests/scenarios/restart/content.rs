@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use meridian_tests::client::{Client, metric};
 use meridian_tests::origin::ok;
-use meridian_tests::process::{wait_for_exits, freeze};
+use meridian_tests::process::{freeze, wait_for_exits};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use http::Method;
 use meridian_tests::cluster::Node;
 use meridian_tests::origin::{ReceivedRequest, ok, status};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 

@@ -34,7 +34,9 @@ async fn wait_for_purges(cluster: &Cluster) {
 async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
     for consistency in ["cp", "ap"] {
         let origin = ScriptedOrigin::start().await;
-        origin.script_default(ok("page").header("xkey", "home").header("cache-control", "max-age=3600"));
+        origin.script_default(
+            ok("page").header("xkey", "home").header("cache-control", "max-age=3600"),
+        );
         let words = [
             "--preset",
             "wordpress",

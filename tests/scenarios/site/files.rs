@@ -7,7 +7,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];

@@ -8,7 +8,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -81,7 +81,10 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     fs::write(&trace, "\u{feff}path\r\n/\r\n/new\r\n/new\r\n/new\r\n").unwrap();
     let line = format!("outage --trace {} --min 26%", trace.display());
     assert_fails(target, &line, 1, "answers 25.0 %").await;
-    assert_eq!((origin.all_requests().len(), origin.count("/app.js"), origin.count("/")), (requests, 0, 1));
+    assert_eq!(
+        (origin.all_requests().len(), origin.count("/app.js"), origin.count("/")),
+        (requests, 0, 1)
+    );
 }
 
 #[tokio::test]
@@ -101,8 +104,9 @@ async fn counts_the_shield_and_never_passes_without_an_edge() {
 
     // `up` would restart a killed edge, so the description names a closed port instead.
     let (file, closed) = (cluster.dir().join("cluster.json"), reserve_port());
-    let [open, address] = [cluster.edge("fra").admin(), &format!("http://{}", bound_address(&closed))]
-        .map(|url| format!("{url:?}"));
+    let [open, address] =
+        [cluster.edge("fra").admin(), &format!("http://{}", bound_address(&closed))]
+            .map(|url| format!("{url:?}"));
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&open, &address)).unwrap();
     assert_fails(target, "outage --url /", 0, "warning: fra-1").await;
     assert_fails(target, "outage --url / --min 0%", 1, "1 edge gave no answer").await;

@@ -9,7 +9,7 @@ use meridian_config::site_secrets::{SECRETS, replace_secrets};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::origin::{ScriptedOrigin, ReceivedRequest, ok, status};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};

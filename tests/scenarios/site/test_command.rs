@@ -4,7 +4,7 @@ use std::fs;
 
 use meridian_config::preset::Preset;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
-use meridian_tests::process::{ProcessOutput, Process};
+use meridian_tests::process::{Process, ProcessOutput};
 
 async fn start_shop() -> ScriptedOrigin {
     let shop = ScriptedOrigin::start().await;

@@ -8,7 +8,7 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{ProcessOutput, Process, Signal};
+use meridian_tests::process::{Process, ProcessOutput, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -11,15 +11,15 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use tokio_util::sync::CancellationToken;
-use turmoil::Sim;
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Consistency, Engine};
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
 use meridian_control_replication::fault_injection;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio_util::sync::CancellationToken;
+use turmoil::Sim;
 
 use crate::recorder::{Recorder, count};
 
@@ -57,7 +57,8 @@ pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// Sets the number of replicas for `seed`: five in a quarter of the runs with agreement, else
 /// three.
 pub(crate) fn count_replicas(seed: u64, classes: Consistency) {
-    let count = if !classes.uses(Engine::Ap) && seed.is_multiple_of(4) { REPLICAS.len() } else { 3 };
+    let count =
+        if !classes.uses(Engine::Ap) && seed.is_multiple_of(4) { REPLICAS.len() } else { 3 };
     PRESENT.store(count, Ordering::Relaxed);
 }
 

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use rand::RngExt;
-use rand::rngs::StdRng;
-use turmoil::Sim;
 use meridian_config::control::consistency::Consistency;
 use meridian_control_replication::disk::simulated::{crash, fill};
 use meridian_control_replication::fault_injection::jump_clocks;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use turmoil::Sim;
 
 use crate::cluster::{EDGES, TROUBLE, controls};
 use crate::recorder::{Recorder, count};

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use meridian_config::control::consistency::Consistency;
 use meridian_control_replication::disk::simulated::ignore_syncs;
 use meridian_control_replication::fault_injection::inject;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 
-use crate::cluster::{Broken, Folder, PEACE, TROUBLE, controls, count_replicas, has_stalls, hosts, is_forgetful};
+use crate::cluster::{
+    Broken, Folder, PEACE, TROUBLE, controls, count_replicas, has_stalls, hosts, is_forgetful,
+};
 use crate::nemesis::{LATENCY, Nemesis};
 use crate::recorder::Recorder;
 use crate::rollouts::{self, has_rollouts};

@@ -267,7 +267,9 @@ impl Writer {
         let sent = self.recorder.moment(&what);
         let outcome = match became(asking.body(&json!({"value": value})).send(PATIENCE).await) {
             Became::Unknown => WriteOutcome::Unknown,
-            Became::Done(answer) => revision(&answer).map_or(WriteOutcome::Unknown, WriteOutcome::Revision),
+            Became::Done(answer) => {
+                revision(&answer).map_or(WriteOutcome::Unknown, WriteOutcome::Revision)
+            }
             Became::Refused(answer) if answer.status == 412 => WriteOutcome::Conflict,
             Became::Refused(answer) => return self.refused(replica, &answer).await,
         };

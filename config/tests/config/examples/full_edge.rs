@@ -17,7 +17,9 @@ use meridian_config::edge::resilience::{self, Adaptive, Breaker, FirstByte, Retr
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
 use meridian_config::edge::traffic::Traffic;
-use meridian_config::edge::{Accept, Cache, Edge, ControlPlane, Profile, RangeFill, Site, Upstream};
+use meridian_config::edge::{
+    Accept, Cache, ControlPlane, Edge, Profile, RangeFill, Site, Upstream,
+};
 use meridian_config::identity::Identity;
 use meridian_config::network::ProxyProtocol;
 use meridian_config::query::Query;

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use meridian_config::cluster_check::check_cluster;
 use meridian_config::control::Control;
 use meridian_config::edge::Edge;
 use meridian_config::load::{AnyRole, check, load, parse, parse_any};
 use meridian_config::origin::Origin;
-use meridian_config::cluster_check::check_cluster;
 use meridian_config::units::ByteSize;
 
 use crate::violations::control::CONTROL;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, Request, Response};
-use parking_lot::Mutex;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::sys;
+use parking_lot::Mutex;
 
 use crate::client::{ApiClient, CallError, Connection};
 

@@ -95,7 +95,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
             return Poll::Ready(Duration::ZERO);
         };
         let silence = silence.get_or_insert_with(|| {
-            let (liveness, can_fail_over) = (self.liveness.clone(), self.can_fail_over);
+            let liveness = self.liveness.clone();
+            let can_fail_over = self.can_fail_over;
             Box::pin(async move { liveness.wait_until_abandoned(|| can_fail_over).await })
         });
         let limit = ready!(silence.as_mut().poll(context));

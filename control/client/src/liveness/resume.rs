@@ -124,7 +124,8 @@ mod tests {
             (404, "content-length: 9\netag: \"a\"".to_owned(), false),
         ];
         for (status, lines, want) in rows {
-            let remainder = Remainder::from_response(status.try_into().unwrap(), &parse_headers(&lines));
+            let remainder =
+                Remainder::from_response(status.try_into().unwrap(), &parse_headers(&lines));
             assert_eq!(remainder.is_some(), want, "{status} {lines}");
         }
     }
@@ -144,7 +145,8 @@ mod tests {
         ];
         for (status, lines, body, want) in rows {
             let first = parse_headers("content-range: bytes 2-6/9\netag: \"a\"");
-            let mut remainder = Remainder::from_response(StatusCode::PARTIAL_CONTENT, &first).unwrap();
+            let mut remainder =
+                Remainder::from_response(StatusCode::PARTIAL_CONTENT, &first).unwrap();
             remainder.advance(2);
             assert_eq!(remainder.format_range().unwrap(), "bytes=4-6");
             let fits = remainder.continue_with(status.try_into().unwrap(), &parse_headers(lines));

@@ -9,14 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
-use opentelemetry_http::{HttpClient, HttpError};
-use parking_lot::Mutex;
 use meridian_config::shared::traces::Endpoint;
+use meridian_control_node::sys;
 use meridian_control_tls::config::for_origins;
 use meridian_control_tls::connect::Connector;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
-use meridian_control_node::sys;
+use opentelemetry_http::{HttpClient, HttpError};
+use parking_lot::Mutex;
 
 use crate::client::pool::{Pool, Retry};
 use crate::client::{ApiClient, CallError};
@@ -120,7 +120,8 @@ fn is_retryable(status: StatusCode) -> bool {
 
 /// An error with its causes.
 fn format_error_chain(error: &dyn Error) -> String {
-    let (mut text, mut cause) = (error.to_string(), error.source());
+    let mut text = error.to_string();
+    let mut cause = error.source();
     while let Some(error) = cause {
         let message = error.to_string();
         if !text.contains(&message) {
@@ -131,7 +132,8 @@ fn format_error_chain(error: &dyn Error) -> String {
     text
 }
 
-type ResponseFuture<'f> = Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'f>>;
+type ResponseFuture<'f> =
+    Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'f>>;
 
 impl HttpClient for Collector {
     fn send_bytes<'c, 'f>(&'c self, request: Request<Bytes>) -> ResponseFuture<'f>
@@ -142,8 +144,10 @@ impl HttpClient for Collector {
         Box::pin(async move {
             let request = self.build_request(request);
             let deadline = sys::now() + TIMEOUT;
-            let outcome =
-                self.pool.call("collector", &self.client, request, MAX_RESPONSE_SIZE, deadline).await;
+            let outcome = self
+                .pool
+                .call("collector", &self.client, request, MAX_RESPONSE_SIZE, deadline)
+                .await;
             let failure = self.classify_failure(&outcome);
             *self.failure.lock() = failure;
             Ok(outcome?)

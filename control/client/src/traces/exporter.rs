@@ -14,6 +14,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use meridian_control_node::backoff::Backoff;
+use meridian_control_node::sys;
 use opentelemetry_otlp::{
     Protocol, RetryPolicy, SpanExporter, WithExportConfig as _, WithHttpConfig as _,
 };
@@ -23,8 +25,6 @@ use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use meridian_control_node::backoff::Backoff;
-use meridian_control_node::sys;
 
 use crate::traces::collector::{Collector, Failure, LastFailure, TIMEOUT};
 use crate::traces::counts::SpanCounters;
@@ -76,7 +76,8 @@ impl Exporter {
         let runtime = Builder::new_current_thread().enable_all().build().map_err(exporter_error)?;
         let (spans, waiting) = mpsc::channel(QUEUE_SIZE);
         let (alive, ended) = sync_channel(0);
-        let (counts, shutdown) = (Arc::new(SpanCounters::default()), CancellationToken::new());
+        let counts = Arc::new(SpanCounters::default());
+        let shutdown = CancellationToken::new();
         let worker = Worker {
             url: url.clone(),
             exporter,
@@ -211,7 +212,8 @@ impl Worker {
         let other = || Failure { cause: error.to_string(), is_retryable: false, retry_after: None };
         let failure = failure.unwrap_or_else(other);
         if !std::mem::replace(&mut self.is_failing, true) {
-            let (collector, error) = (&self.url, &failure.cause);
+            let collector = &self.url;
+            let error = &failure.cause;
             tracing::warn!(
                 collector,
                 error,

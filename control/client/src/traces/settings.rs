@@ -194,7 +194,8 @@ fn default_headers(endpoint: &Endpoint, process: &ProcessInfo<'_>) -> HeaderMap 
     let default_port = if *is_https { 443 } else { 80 };
     let host = if *port == default_port { host.clone() } else { format!("{host}:{port}") };
     let defaults = [(HOST, host), (USER_AGENT, format!("meridian/{}", process.version))];
-    defaults.into_iter()
+    defaults
+        .into_iter()
         .filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?)))
         .collect()
 }

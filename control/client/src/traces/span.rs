@@ -11,15 +11,15 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use http::{Method, StatusCode, Uri, Version};
+use meridian_config::signed_path::strip_token;
+use meridian_control_node::sys;
+use meridian_control_node::trace_context::TraceContext;
 use opentelemetry::trace::{
     Link, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
 };
 use opentelemetry::{InstrumentationScope, KeyValue, Value};
 use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use tokio::sync::mpsc;
-use meridian_config::signed_path::strip_token;
-use meridian_control_node::sys;
-use meridian_control_node::trace_context::TraceContext;
 
 use crate::traces::counts::SpanCounters;
 
@@ -133,7 +133,13 @@ impl Span {
     }
 
     /// Records the attributes of an incoming request, except its query.
-    pub fn record_request(&mut self, method: &Method, uri: &Uri, version: Version, scheme: &'static str) {
+    pub fn record_request(
+        &mut self,
+        method: &Method,
+        uri: &Uri,
+        version: Version,
+        scheme: &'static str,
+    ) {
         self.record_method(method);
         self.set_attribute("url.path", strip_token(uri.path()).to_owned());
         self.set_attribute("url.scheme", scheme);

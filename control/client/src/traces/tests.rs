@@ -56,7 +56,10 @@ fn continues_traces_by_the_decision_of_their_beginning() {
     assert_eq!((named, named.trace_id()), (span.context(), parent.trace_id()));
     assert_ne!(named.span_id(), parent.span_id());
     assert_eq!(request[TRACESTATE], "a=1");
-    assert!(tracer.start_client_span(named).is_some() && tracer.start_client_span(named.unsampled()).is_none());
+    assert!(
+        tracer.start_client_span(named).is_some()
+            && tracer.start_client_span(named.unsampled()).is_none()
+    );
 
     let mut request = fields(&parent.unsampled().to_string());
     assert!(tracer.start_server_span(&mut request, |_| true).is_none());
@@ -73,10 +76,12 @@ fn limits_what_clients_may_have_recorded() {
     let limited = tracer(address, 0.0, ClientTraces::Continue, 1);
     let traces = |count: usize| {
         let mut requests: Vec<_> = (0..count).map(|_| fields(PARENT)).collect();
-        let spans = requests.iter_mut().filter_map(|fields| limited.start_server_span(fields, |_| false));
+        let spans =
+            requests.iter_mut().filter_map(|fields| limited.start_server_span(fields, |_| false));
         let recorded = spans.count();
-        let sampled =
-            requests.iter().filter(|fields| TraceContext::from_headers(fields).unwrap().is_sampled());
+        let sampled = requests
+            .iter()
+            .filter(|fields| TraceContext::from_headers(fields).unwrap().is_sampled());
         assert_eq!(sampled.count(), recorded, "others must not record them either");
         recorded
     };

@@ -57,7 +57,9 @@ mod system {
 
         /// Receives a datagram into `buffer`, and returns its length and route.
         pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
-            self.socket.async_io(Interest::READABLE, || receive_with_path(&self.socket, buffer)).await
+            self.socket
+                .async_io(Interest::READABLE, || receive_with_path(&self.socket, buffer))
+                .await
         }
 
         /// Sends `bytes` back along `route`.
@@ -67,7 +69,8 @@ mod system {
                 Some(PacketInfo::V6(to)) => Some(ControlMessage::Ipv6PacketInfo(to)),
                 None => None,
             };
-            let (bytes, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(route.from));
+            let bytes = [IoSlice::new(bytes)];
+            let to = SockaddrStorage::from(route.from);
             let send = || {
                 let flags = MsgFlags::empty();
                 sendmsg(self.socket.as_raw_fd(), &bytes, source.as_slice(), flags, Some(&to))?;
@@ -80,7 +83,8 @@ mod system {
     fn receive_with_path(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
         let mut space = cmsg_space!(in_pktinfo, in6_pktinfo);
         let mut buffer = [IoSliceMut::new(buffer)];
-        let (socket, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let socket = socket.as_raw_fd();
+        let flags = MsgFlags::empty();
         let message = recvmsg::<SockaddrStorage>(socket, &mut buffer, Some(&mut space), flags)?;
         // The system chooses the interface for replies.
         let to = message.cmsgs()?.find_map(|reported| match reported {
@@ -95,7 +99,8 @@ mod system {
             }
             _ => None,
         });
-        let from = message.address.as_ref().and_then(to_socket_addr).ok_or(io::ErrorKind::InvalidData)?;
+        let from =
+            message.address.as_ref().and_then(to_socket_addr).ok_or(io::ErrorKind::InvalidData)?;
         Ok((message.bytes, ReplyPath { from, to }))
     }
 

@@ -87,7 +87,8 @@ impl Inherited {
     fn from_fds(sockets: Vec<OwnedFd>) -> io::Result<Self> {
         let describe = |socket: OwnedFd| -> io::Result<Socket> {
             let reference = SockRef::from(&socket);
-            let (kind, address) = (reference.r#type()?, reference.local_addr()?.as_socket());
+            let kind = reference.r#type()?;
+            let address = reference.local_addr()?.as_socket();
             let address = address.ok_or(io::ErrorKind::InvalidInput)?;
             Ok(Socket { address, kind, socket })
         };

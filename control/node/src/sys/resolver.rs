@@ -100,7 +100,8 @@ impl Resolver {
         host: &str,
         limit: Duration,
     ) -> Result<Vec<SocketAddr>, DnsError> {
-        let (now, max_wait) = ((self.clock)(), limit - limit / 10);
+        let now = (self.clock)();
+        let max_wait = limit - limit / 10;
         let (is_cached, is_old) = {
             let mut state = self.state.lock();
             let full = || DnsError::new(host, "too many lookups are in progress");
@@ -164,7 +165,8 @@ impl Resolver {
         }
         if state.threads < MAX_THREADS {
             let resolver = Arc::clone(self);
-            match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.run_worker()) {
+            match thread::Builder::new().name("dns".to_owned()).spawn(move || resolver.run_worker())
+            {
                 Ok(_detached) => state.threads += 1,
                 Err(error) => {
                     state.queue.retain(|queued| queued != host);

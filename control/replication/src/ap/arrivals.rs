@@ -113,7 +113,8 @@ impl Arrivals {
 
     /// The last checkpoint that satisfies the predicate.
     fn find_checkpoint(&self, predicate: impl Fn(u64, &[u64]) -> bool) -> (u64, Counts) {
-        let checkpoints = self.checkpoints.partition_point(|(position, counts)| predicate(*position, counts));
+        let checkpoints =
+            self.checkpoints.partition_point(|(position, counts)| predicate(*position, counts));
         let checkpoint = checkpoints.checked_sub(1).and_then(|last| self.checkpoints.get(last));
         checkpoint.cloned().unwrap_or_else(|| (self.low, self.base.clone()))
     }

@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use meridian_config::hex;
 use meridian_control_wire::cursor::Cursor;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use crate::ap::operation::{Mutation, LogRecord};
+use crate::ap::operation::{LogRecord, Mutation};
 use crate::ap::store::ApStore;
 use crate::ap::vector::{Dot, Vector};
-use crate::store::{ControlStore, OperationError, Entry, EntryChange, is_sent_to_edges};
+use crate::store::{ControlStore, Entry, EntryChange, OperationError, is_sent_to_edges};
 
 /// Max entries forwarded in one batch.
 const PAGE_SIZE: usize = 1_000;
@@ -49,13 +49,10 @@ fn to_record(id: &str, Entry { seq, row }: Entry) -> LogRecord {
 }
 
 /// Forwards the consensus log to the AP store, until `stop`.
-pub async fn forward(
-    consensus: Arc<dyn ControlStore>,
-    ap: Arc<ApStore>,
-    stop: CancellationToken,
-) {
+pub async fn forward(consensus: Arc<dyn ControlStore>, ap: Arc<ApStore>, stop: CancellationToken) {
     let forever = async {
-        let (mut consensus_last, mut ap_last) = (consensus.watch_last(), ap.log.watch_last());
+        let mut consensus_last = consensus.watch_last();
+        let mut ap_last = ap.log.watch_last();
         loop {
             consensus_last.mark_unchanged();
             ap_last.mark_unchanged();
@@ -91,7 +88,8 @@ async fn forward_next(consensus: &dyn ControlStore, ap: &ApStore) -> Result<bool
         return Ok(false);
     }
     let entries = consensus.entries(forwarded, PAGE_SIZE).await?;
-    let lines: Vec<Bytes> = entries.into_iter().map(|entry| to_record(&id, entry).to_line()).collect();
+    let lines: Vec<Bytes> =
+        entries.into_iter().map(|entry| to_record(&id, entry).to_line()).collect();
     if let Err(gap) = ap.exchange.inbox.apply_remote(lines).await? {
         tracing::error!(%gap, "could not forward the Raft log to edges");
         return Err(OperationError::Unreadable);
@@ -121,15 +119,22 @@ mod tests {
     use crate::log_retention::LogSize;
     use crate::machine::engine::Engine;
     use crate::machine::tests::BOUNDS;
-    use crate::store::{Entry, LogRow, EntryChange};
+    use crate::store::{Entry, EntryChange, LogRow};
 
     fn log(id: &str) -> Log {
         let bounds = StateLimits { keep: 100, ..BOUNDS };
         let absent = LogSize { entries: 1, bytes: u64::MAX };
         let limits = Limits { bounds, absent, rules: Arc::default() };
         let belongs = |old: &str| !old.is_empty();
-        Log::open(&MemoryDisk::default(), Engine::ApPurges, id, belongs, limits, Arc::new(Unwatched))
-            .unwrap()
+        Log::open(
+            &MemoryDisk::default(),
+            Engine::ApPurges,
+            id,
+            belongs,
+            limits,
+            Arc::new(Unwatched),
+        )
+        .unwrap()
     }
 
     fn take(log: &Log, lines: Vec<Bytes>) {
@@ -139,7 +144,8 @@ mod tests {
 
     /// Agreed entries, as each replica has them.
     fn lines(range: std::ops::RangeInclusive<u64>) -> Vec<Bytes> {
-        let set = |key: &str, value: Option<Value>| EntryChange::Config { key: key.to_owned(), value };
+        let set =
+            |key: &str, value: Option<Value>| EntryChange::Config { key: key.to_owned(), value };
         let all = [
             set("site/a", Some(json!(1))),
             set("seeds/x", Some(json!("large"))),

@@ -10,22 +10,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::Value;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::{Intent, Registration};
+use serde_json::Value;
 
 use crate::ap::merge::{MergeRules, effective_value};
-use crate::ap::mismatches::{record_mismatches, find_conflicting_purge};
-use crate::ap::operation::{HashChain, Mutation, LogRecord, parse_key_part, keyed_id, plain_id};
-use crate::ap::rows::{LogEntry, EdgeRegistration, ReplicaData, Mismatch, Source};
+use crate::ap::mismatches::{find_conflicting_purge, record_mismatches};
+use crate::ap::operation::{HashChain, LogRecord, Mutation, keyed_id, parse_key_part, plain_id};
+use crate::ap::rows::{EdgeRegistration, LogEntry, Mismatch, ReplicaData, Source};
 use crate::ap::siblings::{Register, Write};
 use crate::ap::vector::{Dot, Vector};
-use crate::command::{AcceptedPurge, StateLimits, PurgeRequest};
+use crate::command::{AcceptedPurge, PurgeRequest, StateLimits};
 use crate::edge_observer::EdgeEvent;
 use crate::log_retention::{LogSize, Retention};
-use crate::machine::tables::{TxnError, KeyRow, WriteTables};
+use crate::machine::tables::{KeyRow, TxnError, WriteTables};
 use crate::store::{EntryChange, is_sent_to_edges};
 use crate::version;
 
@@ -175,13 +175,14 @@ impl Draft {
                 Ok(ChangeResult::Written(register, seq))
             }
             LocalChange::Enrol(registration, secret) => {
-                let (edges, name) = (&self.data.edges, &registration.name);
+                let edges = &self.data.edges;
+                let name = &registration.name;
                 let before = edges.get(name).map(Vec::as_slice).unwrap_or_default();
                 if before.is_empty() && edges.len() >= to_usize(params.bounds.edges) {
                     return Ok(ChangeResult::Rejected(ChangeRejection::EdgesFull));
                 }
-                let (seen, existed) =
-                    (vector_from_dots(before.iter().map(|one| &one.dot)), !before.is_empty());
+                let seen = vector_from_dots(before.iter().map(|one| &one.dot));
+                let existed = !before.is_empty();
                 self.append_local(
                     disk,
                     params,
@@ -212,7 +213,12 @@ impl Draft {
                     return Ok(ChangeResult::Existed(true));
                 }
                 let seen = vector_from_dots(before);
-                self.append_local(disk, params, String::new(), Mutation::Drain { region, drained, seen })?;
+                self.append_local(
+                    disk,
+                    params,
+                    String::new(),
+                    Mutation::Drain { region, drained, seen },
+                )?;
                 Ok(ChangeResult::Existed(false))
             }
         }
@@ -237,7 +243,9 @@ impl Draft {
         if find_conflicting_purge(disk, params.keys_since_ms(), &id)?.is_some() {
             return Ok(ChangeResult::Rejected(ChangeRejection::Mismatch));
         }
-        let (selectors, soft, at_ms) = (order.selectors, order.soft, params.date_ms);
+        let selectors = order.selectors;
+        let soft = order.soft;
+        let at_ms = params.date_ms;
         let operation = Operation { id: id.clone(), selectors, soft, site: order.site, at_ms };
         let seq = self.append_local(disk, params, by, Mutation::Purge(operation))?;
         Ok(ChangeResult::Purged(AcceptedPurge { id, seq, replayed: false }))
@@ -259,7 +267,10 @@ impl Draft {
             WriteCondition::Unchanged if seen.as_ref() != Some(register.seen()) => {
                 return Err(ChangeRejection::Missing);
             }
-            WriteCondition::Any | WriteCondition::Exists | WriteCondition::Absent | WriteCondition::Unchanged => {}
+            WriteCondition::Any
+            | WriteCondition::Exists
+            | WriteCondition::Absent
+            | WriteCondition::Unchanged => {}
         }
         if value.is_none() && !exists {
             return Err(ChangeRejection::Absent);
@@ -349,7 +360,8 @@ impl Draft {
         }
         let seq = self.data.marks.last.saturating_add(1);
         self.data.marks.last = seq;
-        self.data.marks.required_version = self.data.marks.required_version.max(what.required_version());
+        self.data.marks.required_version =
+            self.data.marks.required_version.max(what.required_version());
         let (is_duplicate, reported) = match what {
             Mutation::Purge(operation) => self.apply_purge(disk, params, operation, seq)?,
             Mutation::Write { key, value, seen, rank, fork } => {
@@ -357,8 +369,12 @@ impl Draft {
                 (false, self.apply_write(disk, params, key, Arc::new(write))?)
             }
             Mutation::Enrol { registration, secret, seen } => {
-                let enrolled =
-                    EdgeRegistration { dot: dot.clone(), at_ms, registration: *registration, secret };
+                let enrolled = EdgeRegistration {
+                    dot: dot.clone(),
+                    at_ms,
+                    registration: *registration,
+                    secret,
+                };
                 let edge = enrolled.registration.name.clone();
                 self.apply_registration(disk, edge, Some(enrolled), &seen)?;
                 (false, EntryChange::Other)
@@ -402,7 +418,8 @@ impl Draft {
                 [Mismatch::new([other, id.clone()], params.date_ms)],
             )?;
         }
-        let (fingerprint, at_ms) = (Vec::new(), params.now_ms);
+        let fingerprint = Vec::new();
+        let at_ms = params.now_ms;
         disk.put_key(id.as_bytes(), &KeyRow { fingerprint, seq, at_ms, id: String::new() })?;
         Ok((false, EntryChange::Purge(operation)))
     }
@@ -417,7 +434,11 @@ impl Draft {
         let mut register = self.data.registers.get(&key).cloned().unwrap_or_default();
         Arc::make_mut(&mut register).apply(write);
         disk.put_siblings(&key, &register)?;
-        let value = if is_sent_to_edges(&key) { effective_value(&key, &register, &params.rules) } else { None };
+        let value = if is_sent_to_edges(&key) {
+            effective_value(&key, &register, &params.rules)
+        } else {
+            None
+        };
         self.data.registers.insert(key.clone(), register);
         Ok(EntryChange::Config { key, value })
     }
@@ -503,7 +524,11 @@ impl Draft {
             }
         }
         if self.data.marks != before.marks || has_expired {
-            self.data.marks.advance_clock(params.now_ms, params.date_ms, params.bounds.key_expiry_ms);
+            self.data.marks.advance_clock(
+                params.now_ms,
+                params.date_ms,
+                params.bounds.key_expiry_ms,
+            );
             disk.put_marks(self.data.marks)?;
         }
         Ok(has_expired || self.data.marks != before.marks)
@@ -511,10 +536,15 @@ impl Draft {
 
     /// Folds entries beyond the log's limits: those that every replica has, and the others if there
     /// are too many.
-    fn compact(&mut self, disk: &mut WriteTables<'_>, params: &BatchParams) -> Result<(), TxnError> {
+    fn compact(
+        &mut self,
+        disk: &mut WriteTables<'_>,
+        params: &BatchParams,
+    ) -> Result<(), TxnError> {
         let StateLimits { keep, keep_size, .. } = params.bounds;
         let normal = LogSize { entries: keep.into(), bytes: keep_size };
-        let (keep, before) = (Retention { normal, absent: params.absent }, self.data.marks.low_water);
+        let keep = Retention { normal, absent: params.absent };
+        let before = self.data.marks.low_water;
         if !keep.needs_compaction(self.data.extent()) {
             return Ok(());
         }
@@ -548,7 +578,11 @@ impl Draft {
 
     /// Drops a tombstone that every replica has, once the registers take more than half of their
     /// limit.
-    fn drop_tombstone(&mut self, disk: &mut WriteTables<'_>, params: &BatchParams) -> Result<(), TxnError> {
+    fn drop_tombstone(
+        &mut self,
+        disk: &mut WriteTables<'_>,
+        params: &BatchParams,
+    ) -> Result<(), TxnError> {
         if self.data.registers.len() * 2 <= to_usize(params.bounds.registers) {
             return Ok(());
         }

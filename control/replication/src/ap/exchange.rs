@@ -19,24 +19,24 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::ap::Ap;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
-use crate::error::StoreError;
-use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::ap::log::Log;
-use crate::ap::message::{COPY_PATH, EXCHANGE_PATH, EdgeAck, MessageHeader, Message};
+use crate::ap::message::{COPY_PATH, EXCHANGE_PATH, EdgeAck, Message, MessageHeader};
 use crate::ap::peer_table::PeerTable;
-use crate::ap::vector::{Vector, replica_name, replica_id};
+use crate::ap::vector::{Vector, replica_id, replica_name};
 use crate::ap::writer::WriteQueue;
+use crate::error::StoreError;
 use crate::machine::copy;
+use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::store::OperationError;
 use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
 
@@ -158,7 +158,10 @@ impl Exchange {
     pub(crate) fn member_versions(&self) -> MemberVersions {
         let peer_table = self.peer_table();
         let peers = peer_table.peers().map(|(name, peer)| (name.clone(), peer.max_version));
-        MemberVersions::new(peers.chain([(self.name.clone(), Some(VERSION))]), self.log.versions().0)
+        MemberVersions::new(
+            peers.chain([(self.name.clone(), Some(VERSION))]),
+            self.log.versions().0,
+        )
     }
 
     /// There are new operations, but no client waits: send them soon.
@@ -172,7 +175,11 @@ impl Exchange {
     }
 
     /// Waits until the peer table satisfies the predicate; `false` after the timeout.
-    pub(crate) async fn wait_until(&self, predicate: impl Fn(&PeerTable) -> bool, timeout: Duration) -> bool {
+    pub(crate) async fn wait_until(
+        &self,
+        predicate: impl Fn(&PeerTable) -> bool,
+        timeout: Duration,
+    ) -> bool {
         let mut peers_changed = self.peers_changed.subscribe();
         let satisfied = peers_changed.wait_for(|_| predicate(&self.peer_table()));
         matches!(tokio::time::timeout(timeout, satisfied).await, Ok(Ok(_)))
@@ -180,7 +187,8 @@ impl Exchange {
 
     /// Exchanges with every other replica until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let names: Vec<NodeName> = self.peer_table().peers().map(|(name, _)| name.clone()).collect();
+        let names: Vec<NodeName> =
+            self.peer_table().peers().map(|(name, _)| name.clone()).collect();
         let mut tasks = JoinSet::new();
         for name in names {
             let this = Arc::clone(&self);
@@ -193,7 +201,8 @@ impl Exchange {
     }
 
     async fn run_peer(&self, name: &NodeName) {
-        let (mut urgent, mut new_operations) = (self.urgent.subscribe(), self.new_operations.subscribe());
+        let mut urgent = self.urgent.subscribe();
+        let mut new_operations = self.new_operations.subscribe();
         let mut gossip = GossipState::default();
         loop {
             urgent.mark_unchanged();
@@ -209,7 +218,11 @@ impl Exchange {
             }
             notify(&self.peers_changed);
             let interval = self.limits.interval.get();
-            let pause = sys::jittered(if gossip.is_deferred { interval.min(GOSSIP_INTERVAL) } else { interval });
+            let pause = sys::jittered(if gossip.is_deferred {
+                interval.min(GOSSIP_INTERVAL)
+            } else {
+                interval
+            });
             match result {
                 Ok(false) => {} // there is more to send
                 Ok(true) => {
@@ -244,11 +257,15 @@ impl Exchange {
             gossip.sent_at = Some(started_at);
             message.head.received = acks.collect_updates(&mut gossip.reported);
         }
-        let (sent_all, peer_needs_copy) = (message.head.whole || message.head.far, message.head.far);
+        let sent_all = message.head.whole || message.head.far;
+        let peer_needs_copy = message.head.far;
         let limit = self.limits.rpc_timeout.get();
-        let response = self.send_request(name, EXCHANGE_PATH, message.to_bytes(), self.max_message_size(), limit).await?;
+        let response = self
+            .send_request(name, EXCHANGE_PATH, message.to_bytes(), self.max_message_size(), limit)
+            .await?;
         let Message { head, lines } = Message::parse(&response)?;
-        let (is_complete, needs_copy) = (head.whole, head.far);
+        let is_complete = head.whole;
+        let needs_copy = head.far;
         self.apply_message(head, lines).await?;
         if needs_copy {
             self.fetch_copy(name, peer_needs_copy).await?;
@@ -265,7 +282,8 @@ impl Exchange {
 
     /// Builds the message for a peer with this version vector.
     pub async fn build_message(&self, peer_vector: Vector) -> Result<Message, ExchangeError> {
-        let (log, size) = (Arc::clone(&self.log), self.limits.message_size.to_usize());
+        let log = Arc::clone(&self.log);
+        let size = self.limits.message_size.to_usize();
         // The chains are read before the operations, so that they never claim too much.
         let chains = self.log.chains();
         let missing = if self.log.vector().count_ahead_of(&peer_vector) == 0 {
@@ -289,7 +307,11 @@ impl Exchange {
     }
 
     /// Applies a message of another replica.
-    pub async fn apply_message(&self, head: MessageHeader, lines: Vec<Bytes>) -> Result<(), ExchangeError> {
+    pub async fn apply_message(
+        &self,
+        head: MessageHeader,
+        lines: Vec<Bytes>,
+    ) -> Result<(), ExchangeError> {
         let MessageHeader { name, has: peer_vector, chains, received, reads, holds, .. } = head;
         if holds > VERSION {
             return Err(ExchangeError::Newer { name, found: holds });
@@ -307,7 +329,8 @@ impl Exchange {
             acks.receive(received);
         }
         for (id, n, chain) in self.log.chains() {
-            let other = chains.get(&id).filter(|other| peer_vector.get(&id) == n && **other != chain);
+            let other =
+                chains.get(&id).filter(|other| peer_vector.get(&id) == n && **other != chain);
             if let Some(other) = other {
                 tracing::error!(
                     replica = id, n, chain, other, peer = %name,
@@ -339,7 +362,8 @@ impl Exchange {
             "other replicas have newer operations of this replica than its own files, which are an \
             old copy: it continues under a new incarnation"
         );
-        let (log, id) = (Arc::clone(&self.log), replica_id(&self.name, sys::random_u64()));
+        let log = Arc::clone(&self.log);
+        let id = replica_id(&self.name, sys::random_u64());
         sys::blocking(move || log.set_id(&id)).await??;
         Ok(())
     }
@@ -347,17 +371,25 @@ impl Exchange {
     /// Fetches a copy of the state of `name`, whose log no longer has the missing operations. It
     /// replaces the local state if it includes all of that. Otherwise both are joined, if `peer_needs_copy`
     /// says that the other replica cannot catch up either.
-    async fn fetch_copy(&self, name: &NodeName, peer_needs_copy: bool) -> Result<(), ExchangeError> {
+    async fn fetch_copy(
+        &self,
+        name: &NodeName,
+        peer_needs_copy: bool,
+    ) -> Result<(), ExchangeError> {
         if !peer_needs_copy && !self.peer_table().vector(name).covers(&self.log.vector()) {
             return Ok(()); // send the missing operations first
         }
         tracing::warn!(peer = %name, "log too old for an exchange; fetching a complete copy");
-        let (max_size, limit) = (self.limits.copy_size.to_usize(), self.limits.rpc_timeout.get() * 60);
+        let max_size = self.limits.copy_size.to_usize();
+        let limit = self.limits.rpc_timeout.get() * 60;
         let bytes = self.send_request(name, COPY_PATH, Bytes::new(), max_size, limit).await?;
-        let (log, checked) = (Arc::clone(&self.log), bytes.clone());
+        let log = Arc::clone(&self.log);
+        let checked = bytes.clone();
         let copy_error = |source| ExchangeError::Copy { name: name.clone(), source };
         sys::blocking(move || copy::verify(&checked[..])).await?.map_err(copy_error)?;
-        let apply = move || if peer_needs_copy { log.merge_copy(&bytes[..]) } else { log.install_copy(&bytes[..]) };
+        let apply = move || {
+            if peer_needs_copy { log.merge_copy(&bytes[..]) } else { log.install_copy(&bytes[..]) }
+        };
         sys::blocking(apply).await??;
         Ok(())
     }
@@ -388,7 +420,8 @@ impl Exchange {
     /// Waits until every other replica was contacted once or found unreachable. Only then can this
     /// replica rule out reused numbers as far as possible.
     pub(crate) async fn wait_for_first_contact(&self) {
-        let is_probed = |peer_table: &PeerTable| peer_table.peers().all(|(_, peer)| peer.reachable.is_some());
+        let is_probed =
+            |peer_table: &PeerTable| peer_table.peers().all(|(_, peer)| peer.reachable.is_some());
         if !is_probed(&self.peer_table()) {
             self.wait_until(is_probed, self.limits.rpc_timeout.get()).await;
         }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use redb::ReadTransaction;
 
 use crate::ap::draft::{BatchParams, to_usize};
-use crate::ap::mismatches::{record_mismatches, find_conflicting_purge};
-use crate::ap::operation::{Mutation, LogRecord};
-use crate::ap::rows::{self, LogEntry, ReplicaData, Mismatch};
+use crate::ap::mismatches::{find_conflicting_purge, record_mismatches};
+use crate::ap::operation::{LogRecord, Mutation};
+use crate::ap::rows::{self, LogEntry, Mismatch, ReplicaData};
 use crate::ap::siblings::Register;
 use crate::ap::vector::{Dot, Vector};
 use crate::folded_purges::{FoldEdit, FoldedPurges};
-use crate::machine::tables::{TxnError, KEYS, KeyRow, WriteTables};
+use crate::machine::tables::{KEYS, KeyRow, TxnError, WriteTables};
 
 /// The state in another replica's copy.
 #[derive(Debug)]
@@ -83,7 +83,8 @@ pub(crate) fn merge_states(
         disk.put_source(index, source)?;
     }
     disk.put_base(&local.vector())?;
-    (local.marks.last, local.marks.low_water, local.marks.floor) = (last, last, local.folded.floor());
+    (local.marks.last, local.marks.low_water, local.marks.floor) =
+        (last, last, local.folded.floor());
     local.log_bytes = 0;
     local.marks.clock_ms = params.now_ms.max(remote.marks.clock_ms);
     local.marks.position = local.marks.position.max(remote.marks.position).saturating_add(1);
@@ -125,7 +126,12 @@ struct SideVectors {
 
 /// Merges two lists: keeps items that are on both sides, and those that the other side never
 /// observed.
-fn merge_lists<T: Clone>(local: &[T], remote: &[T], dot: impl Fn(&T) -> &Dot, vectors: &SideVectors) -> Vec<T> {
+fn merge_lists<T: Clone>(
+    local: &[T],
+    remote: &[T],
+    dot: impl Fn(&T) -> &Dot,
+    vectors: &SideVectors,
+) -> Vec<T> {
     let is_in_both = |one: &T| remote.iter().any(|other| dot(other) == dot(one));
     let retained = local.iter().filter(|one| !vectors.remote.contains(dot(one)) || is_in_both(one));
     retained.chain(remote.iter().filter(|one| !vectors.local.contains(dot(one)))).cloned().collect()
@@ -150,7 +156,10 @@ fn join_registers(
     for key in keys {
         let one = registers.get(&key).unwrap_or(&empty);
         let other = remote.registers.get(&key).unwrap_or(&empty);
-        let vectors = SideVectors { local: extend(&vectors.local, one), remote: extend(&vectors.remote, other) };
+        let vectors = SideVectors {
+            local: extend(&vectors.local, one),
+            remote: extend(&vectors.remote, other),
+        };
         let siblings = merge_lists(one.siblings(), other.siblings(), |write| &write.dot, &vectors);
         let register = one.merge(other, siblings);
         disk.put_siblings(&key, &register)?;

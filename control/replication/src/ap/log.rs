@@ -14,36 +14,39 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use meridian_control_node::sys::{self, millis};
+use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition};
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
 use tokio::sync::watch;
-use meridian_control_node::sys::{self, millis};
-use meridian_control_wire::cursor::{CursorPosition, Cursor, CursorData};
 
-use crate::error::StoreError;
 use crate::ap::arrivals::Arrivals;
-use crate::ap::draft::{ChangeResult, Draft, ApplyError, LocalChange, BatchParams};
+use crate::ap::draft::{ApplyError, BatchParams, ChangeResult, Draft, LocalChange};
 use crate::ap::join::{self, RemoteState};
 use crate::ap::merge::{MergeRules, effective_value};
-use crate::ap::operation::{Mutation, LogRecord, parse_key_part, parse_plain_id};
+use crate::ap::operation::{LogRecord, Mutation, parse_key_part, parse_plain_id};
 use crate::ap::registers::Registers;
-use crate::ap::rows::{self, LogEntry, ReplicaData, Mismatch};
+use crate::ap::rows::{self, LogEntry, Mismatch, ReplicaData};
 use crate::ap::siblings::Register;
 use crate::ap::vector::{Dot, Vector, replica_disk_id};
-use crate::command::{StateLimits, EdgeRecord};
+use crate::command::{EdgeRecord, StateLimits};
 use crate::disk::space::DiskSpace;
 use crate::disk::write_error::{WriteEffect, WriteError};
 use crate::disk::{Disk, MemoryDisk};
 use crate::edge_observer::{EdgeEvent, EdgeWatcher};
+use crate::error::StoreError;
 use crate::log_retention::LogSize;
-use crate::machine::{copy, build_frame};
 use crate::machine::engine::Engine;
-use crate::machine::watermarks::Watermarks;
 use crate::machine::frame_cache::FrameCache;
 use crate::machine::tables::Tables;
+use crate::machine::watermarks::Watermarks;
+use crate::machine::{build_frame, copy};
 use crate::steady_clock::SteadyClock;
-use crate::store::{CursorState, OperationError, Entry, RecentFrames, LogRow, Snapshot, StoreState, EntryChange, is_sent_to_edges};
+use crate::store::{
+    CursorState, Entry, EntryChange, LogRow, OperationError, RecentFrames, Snapshot, StoreState,
+    is_sent_to_edges,
+};
 
 /// Byte limit of one read.
 const PAGE_BYTES: usize = 2 << 20;
@@ -111,22 +114,34 @@ impl Log {
         limits: Limits,
         watcher: Arc<dyn EdgeWatcher>,
     ) -> Result<Self, StoreError> {
-        let (tables, space) = (Tables::open(disk, engine)?, DiskSpace::new(disk));
+        let tables = Tables::open(disk, engine)?;
+        let space = DiskSpace::new(disk);
         let (mut data, arrivals) = tables.read(rows::load)?;
         if !is_own_id(&data.id) {
             tables.write(Durability::Immediate, |disk| Ok((disk.put_replica_id(id)?, true)))?;
             data.id = id.to_owned();
         }
         watcher.on_restore(data.edges_snapshot());
-        let (last, recent) = (watch::Sender::new(data.marks.last), FrameCache::default());
+        let last = watch::Sender::new(data.marks.last);
+        let recent = FrameCache::default();
         let common = Some(Vector::default());
         let expiry = limits.bounds.key_expiry_ms;
         let Watermarks { clock_ms, date_ms, .. } = data.marks;
         let clock = SteadyClock::resume(clock_ms, date_ms, expiry, sys::now());
         let state = State { data, arrivals, recent, numbering: 0, common, clock };
         let state = Mutex::new(state);
-        let (writer, is_healthy) = (Mutex::new(()), AtomicBool::new(true));
-        Ok(Self { tables: Arc::new(tables), state, writer, last, is_healthy, watcher, limits, space })
+        let writer = Mutex::new(());
+        let is_healthy = AtomicBool::new(true);
+        Ok(Self {
+            tables: Arc::new(tables),
+            state,
+            writer,
+            last,
+            is_healthy,
+            watcher,
+            limits,
+            space,
+        })
     }
 
     fn lock_state(&self) -> MutexGuard<'_, State> {
@@ -140,7 +155,8 @@ impl Log {
 
     /// The current state, and the parameters for changes.
     fn batch_params(&self) -> (ReplicaData, BatchParams) {
-        let (wall_ms, now) = (millis(sys::wall()), sys::now());
+        let wall_ms = millis(sys::wall());
+        let now = sys::now();
         let mut state = self.lock_state();
         let state_ms = state.data.marks.clock_ms;
         let now_ms = state.clock.read(state_ms, wall_ms, now);
@@ -168,7 +184,9 @@ impl Log {
         let written = self.tables.write(Durability::Immediate, |disk| {
             for work in work {
                 outcomes.push(match work {
-                    Work::LocalChange(change) => Outcome::Applied(draft.apply_local(disk, &params, *change)?),
+                    Work::LocalChange(change) => {
+                        Outcome::Applied(draft.apply_local(disk, &params, *change)?)
+                    }
                     Work::Remote(lines) => {
                         let mut result = Ok(());
                         for line in lines {
@@ -191,7 +209,9 @@ impl Log {
         let now = self.reload_from_disk().ok();
         match WriteEffect::infer(&before.marks, &draft.data.marks, now.as_ref()) {
             WriteEffect::Applied => Ok(outcomes),
-            effect => Err(WriteError { source, is_without_effect: effect == WriteEffect::NotApplied }),
+            effect => {
+                Err(WriteError { source, is_without_effect: effect == WriteEffect::NotApplied })
+            }
         }
     }
 
@@ -206,7 +226,9 @@ impl Log {
         let (id, marks) = self.tables.read(rows::read_id_and_marks)?;
         let is_same = {
             let state = self.lock_state();
-            state.data.id == id && state.data.marks == marks && is_numbering_valid(state.numbering, &state)
+            state.data.id == id
+                && state.data.marks == marks
+                && is_numbering_valid(state.numbering, &state)
         };
         if !is_same {
             self.renumber(|| Ok(()))?;
@@ -230,7 +252,8 @@ impl Log {
 
     fn publish(&self, draft: Draft) {
         let Draft { data, appended, events } = draft;
-        let (last, position) = (data.marks.last, data.marks.position);
+        let last = data.marks.last;
+        let position = data.marks.position;
         {
             let mut state = self.lock_state();
             for (index, source) in data.sources.iter().enumerate() {
@@ -300,7 +323,8 @@ impl Log {
     /// Records states of edges, only in memory: each replica receives heartbeats itself.
     pub(crate) fn record_edge_states(&self, states: Vec<EdgeRecord>) {
         let position = self.lock_state().data.marks.position;
-        let recorded = |one: EdgeRecord| EdgeEvent::StateChanged { name: one.name, state: one.state };
+        let recorded =
+            |one: EdgeRecord| EdgeEvent::StateChanged { name: one.name, state: one.state };
         self.watcher.on_events(states.into_iter().map(recorded).collect(), position);
     }
 
@@ -327,16 +351,23 @@ impl Log {
             let state = self.lock_state();
             let counts: Vec<u64> =
                 state.data.sources.iter().map(|source| peer_vector.get(&source.id)).collect();
-            (state.arrivals.position_for(peer_vector), state.data.marks.last, counts, state.numbering)
+            (
+                state.arrivals.position_for(peer_vector),
+                state.data.marks.last,
+                counts,
+                state.numbering,
+            )
         };
         let Some(position) = position else { return Ok(None) };
         if position == last {
             return Ok(Some((Vec::new(), true)));
         }
         // Operations of a replica that was added meanwhile are treated as missing.
-        let is_missing = |source: u16, n| counts.get(usize::from(source)).is_none_or(|count| *count < n);
-        let (entries, end) =
-            self.tables.read(|rows| rows::read_entries(rows, position, usize::MAX, size, is_missing))?;
+        let is_missing =
+            |source: u16, n| counts.get(usize::from(source)).is_none_or(|count| *count < n);
+        let (entries, end) = self
+            .tables
+            .read(|rows| rows::read_entries(rows, position, usize::MAX, size, is_missing))?;
         // Checked after reading: entries may have been removed meanwhile.
         let state = self.lock_state();
         if position < state.data.marks.low_water || !is_numbering_valid(numbering, &state) {
@@ -408,7 +439,8 @@ impl Log {
             return Err(error);
         }
         let (data, arrivals) = self.tables.read(rows::load)?;
-        let (last, edges) = (data.marks.last, data.edges_snapshot());
+        let last = data.marks.last;
+        let edges = data.edges_snapshot();
         {
             let mut state = self.lock_state();
             (state.data, state.arrivals, state.recent) = (data, arrivals, FrameCache::default());
@@ -440,7 +472,8 @@ impl Log {
     /// The entry of its last change; 0 if that has left the log.
     pub fn revision(&self, register: &Register) -> u64 {
         let state = self.lock_state();
-        let positions = register.siblings().iter().filter_map(|one| state.arrivals.position_of(&one.dot));
+        let positions =
+            register.siblings().iter().filter_map(|one| state.arrivals.position_of(&one.dot));
         positions.max().unwrap_or_default()
     }
 
@@ -464,19 +497,26 @@ impl Log {
     /// The log position of the purge `id`.
     pub(crate) async fn purge_position(&self, id: &str) -> Result<Option<u64>, OperationError> {
         if parse_key_part(id).is_some() {
-            let (tables, id) = (Arc::clone(&self.tables), id.to_owned());
+            let tables = Arc::clone(&self.tables);
+            let id = id.to_owned();
             let read = move || tables.read(|rows| rows::keyed_position(rows, &id));
             return map_read_error(sys::blocking(read).await);
         }
         let Some((n, disk_id)) = parse_plain_id(id) else { return Ok(None) };
         let state = self.lock_state();
-        let source = state.data.sources.iter().find(|source| replica_disk_id(&source.id) == disk_id);
+        let source =
+            state.data.sources.iter().find(|source| replica_disk_id(&source.id) == disk_id);
         Ok(source.and_then(|source| state.arrivals.position_of(&Dot { at: source.id.clone(), n })))
     }
 
     /// At most `max` entries after `after`.
-    pub(crate) async fn entries(&self, after: u64, max: usize) -> Result<Vec<Entry>, OperationError> {
-        let (tables, numbering) = (Arc::clone(&self.tables), self.numbering());
+    pub(crate) async fn entries(
+        &self,
+        after: u64,
+        max: usize,
+    ) -> Result<Vec<Entry>, OperationError> {
+        let tables = Arc::clone(&self.tables);
+        let numbering = self.numbering();
         let read = move || {
             tables.read(|rows| rows::read_entries(rows, after, max, PAGE_BYTES, |_, _| true))
         };
@@ -497,11 +537,14 @@ impl Log {
                 OperationError::Unreadable
             })?;
             let what = match record.what {
-                Mutation::Purge(operation) if !arrival.is_duplicate => EntryChange::Purge(operation),
+                Mutation::Purge(operation) if !arrival.is_duplicate => {
+                    EntryChange::Purge(operation)
+                }
                 Mutation::Write { key, .. } if is_sent_to_edges(&key) => {
                     // The current value: edges do not need earlier ones.
                     let register = registers.get(&key);
-                    let value = register.and_then(|one| effective_value(&key, one, &self.limits.rules));
+                    let value =
+                        register.and_then(|one| effective_value(&key, one, &self.limits.rules));
                     EntryChange::Config { key, value }
                 }
                 _ => EntryChange::Other,
@@ -520,7 +563,8 @@ impl Log {
     /// A snapshot in place of compacted entries, for a reader that has everything up to `after`.
     pub(crate) fn snapshot(&self, after: u64) -> Snapshot {
         let state = self.lock_state();
-        let (at, folded) = (state.data.marks.low_water, Arc::clone(&state.data.folded));
+        let at = state.data.marks.low_water;
+        let folded = Arc::clone(&state.data.folded);
         drop(state);
         Snapshot { at, items: folded.purged_after(after) }
     }
@@ -537,7 +581,8 @@ impl Log {
         let Some(CursorData { at: CursorPosition::Vv(vector), .. }) = cursor.decode() else {
             return CursorState::Foreign;
         };
-        let (vector, state) = (Vector(vector), self.lock_state());
+        let vector = Vector(vector);
+        let state = self.lock_state();
         if !vector.0.is_empty() && !state.arrivals.has_any_replica(&vector) {
             return CursorState::Foreign;
         }
@@ -581,7 +626,9 @@ fn to_cursor(vector: Vector) -> Cursor {
     CursorData { cluster: [0; 16], incarnation: 0, at: CursorPosition::Vv(vector.0) }.encode()
 }
 
-fn map_read_error<T>(read: Result<Result<T, StoreError>, tokio::task::JoinError>) -> Result<T, OperationError> {
+fn map_read_error<T>(
+    read: Result<Result<T, StoreError>, tokio::task::JoinError>,
+) -> Result<T, OperationError> {
     let log_error = |error: &dyn std::fmt::Display| {
         tracing::error!(%error, "cannot read the log");
         OperationError::Unreadable

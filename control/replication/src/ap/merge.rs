@@ -9,10 +9,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value};
 use meridian_config::control::ap::MergeRule;
 use meridian_config::edge::site_json::is_site;
 use meridian_config::units::{ByteSize, HumanDuration};
+use serde_json::{Map, Value};
 
 use crate::ap::siblings::Register;
 
@@ -82,7 +82,8 @@ fn merge_values<'v>(
             for field in fields {
                 let values: Vec<_> = objects.iter().map(|one| one.get(field)).collect();
                 path.push(field);
-                let value = merge_values(&values, before.and_then(|old| old.get(field)), path, rules);
+                let value =
+                    merge_values(&values, before.and_then(|old| old.get(field)), path, rules);
                 path.pop();
                 all.extend(value.map(|value| (field.clone(), value)));
             }

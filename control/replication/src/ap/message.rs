@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use meridian_config::units::NodeName;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::cursor::Cursor;
+use serde::{Deserialize, Serialize};
 
 use crate::ap::vector::Vector;
 use crate::version::FIRST_VERSION;
@@ -87,7 +87,7 @@ impl Message {
 mod tests {
     use bytes::Bytes;
 
-    use super::{MessageHeader, Message};
+    use super::{Message, MessageHeader};
     use crate::ap::vector::Vector;
 
     #[test]
@@ -112,7 +112,8 @@ mod tests {
         }
         assert!(Message::parse(&Bytes::from_static(b"")).is_err());
         let silent = br#"{"name":"control-1","has":{},"chains":{},"whole":true}"#;
-        let MessageHeader { reads, holds, .. } = Message::parse(&Bytes::from_static(silent)).unwrap().head;
+        let MessageHeader { reads, holds, .. } =
+            Message::parse(&Bytes::from_static(silent)).unwrap().head;
         assert_eq!((reads, holds), (1, 1));
     }
 }

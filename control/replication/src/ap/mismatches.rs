@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::ap::operation::parse_key_part;
-use crate::ap::rows::{ReplicaData, Mismatch};
+use crate::ap::rows::{Mismatch, ReplicaData};
 use crate::machine::tables::{TxnError, WriteTables};
 
 /// Max recorded mismatches.
@@ -19,7 +19,9 @@ pub(crate) fn find_conflicting_purge(
 ) -> Result<Option<String>, TxnError> {
     let Some(key) = parse_key_part(id) else { return Ok(None) };
     let prefix = id.split_once(key).map_or(String::new(), |(first, _)| format!("{first}{key}-"));
-    let Some(other) = disk.find_key_by_prefix(&prefix)?.filter(|other| other != id) else { return Ok(None) };
+    let Some(other) = disk.find_key_by_prefix(&prefix)?.filter(|other| other != id) else {
+        return Ok(None);
+    };
     let row = disk.get_key(other.as_bytes())?;
     Ok(row.filter(|row| row.at_ms >= since_ms).map(|_| other))
 }

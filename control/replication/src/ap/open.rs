@@ -7,8 +7,6 @@ use meridian_config::control::consistency::{Consistency, Engine as Choice};
 use meridian_control_node::sys;
 use meridian_control_wire::secret::Secret;
 
-use crate::error::RunError;
-use crate::net::replica_client::ReplicaClient;
 use crate::ap::exchange::{Exchange, is_id_of};
 use crate::ap::log::{Limits, Log};
 use crate::ap::store::ApStore;
@@ -17,8 +15,10 @@ use crate::ap::writer::{Writer, new_writer};
 use crate::command::StateLimits;
 use crate::disk::select::disk_for_dir;
 use crate::edge_observer::EdgeWatcher;
+use crate::error::RunError;
 use crate::log_retention::LogSize;
 use crate::machine::engine::Engine;
+use crate::net::replica_client::ReplicaClient;
 
 /// The engine that owns the replica's file. A replica keeps the data classes that it started with.
 fn select_engine(classes: Consistency) -> Engine {
@@ -41,7 +41,8 @@ pub async fn open(
     secret: Option<Secret>,
     bounds: StateLimits,
 ) -> Result<(Arc<ApStore>, Writer), RunError> {
-    let (name, disk) = (config.name.clone(), disk_for_dir(&config.data, &config.journal));
+    let name = config.name.clone();
+    let disk = disk_for_dir(&config.data, &config.journal);
     let limits = Limits {
         bounds,
         absent: LogSize {
@@ -50,7 +51,8 @@ pub async fn open(
         },
         rules: Arc::new(config.ap.merge_rules()),
     };
-    let (id, engine) = (replica_id(&name, sys::random_u64()), select_engine(config.consistency));
+    let id = replica_id(&name, sys::random_u64());
+    let engine = select_engine(config.consistency);
     let log = sys::blocking(move || {
         Log::open(&disk, engine, &id, |old| is_id_of(old, &name), limits, watcher)
     });

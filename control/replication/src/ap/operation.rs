@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use sha2::{Digest, Sha256};
 use meridian_config::hex;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::Registration;
 use meridian_control_wire::operation::Operation;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::ap::siblings::StableWrite;
 use crate::ap::vector::{Dot, Vector, replica_disk_id};
@@ -123,8 +123,10 @@ const KEYED_PREFIX: char = 'k';
 
 /// The id of a purge with `key`.
 pub(crate) fn keyed_id(key: &IdempotencyKey) -> String {
-    let (name, request) = (key.key.first_chunk::<16>(), key.fingerprint.first_chunk::<8>());
-    let (name, request) = (name.unwrap_or(&[0; 16]), request.unwrap_or(&[0; 8]));
+    let name = key.key.first_chunk::<16>();
+    let request = key.fingerprint.first_chunk::<8>();
+    let name = name.unwrap_or(&[0; 16]);
+    let request = request.unwrap_or(&[0; 8]);
     format!("{KEYED_PREFIX}{}-{}", hex::encode(name), hex::encode(request))
 }
 
@@ -147,11 +149,13 @@ pub(crate) fn parse_plain_id(id: &str) -> Option<(u64, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use meridian_control_wire::operation::{MAX_ID, Operation};
     use meridian_control_wire::selector::Selector;
+    use serde_json::json;
 
-    use super::{HashChain, Mutation, LogRecord, parse_key_part, keyed_id, parse_plain_id, plain_id};
+    use super::{
+        HashChain, LogRecord, Mutation, keyed_id, parse_key_part, parse_plain_id, plain_id,
+    };
     use crate::ap::vector::{Dot, Vector};
     use crate::command::IdempotencyKey;
 
@@ -183,13 +187,17 @@ mod tests {
 
     #[test]
     fn ids_distinguish_keys_requests_and_dots() {
-        let id = |key, order| keyed_id(&IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
+        let id =
+            |key, order| keyed_id(&IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
         assert_eq!(id(1, 2), id(1, 2));
         assert_eq!(parse_key_part(&id(1, 2)), parse_key_part(&id(1, 3)));
         assert_ne!(id(1, 2), id(1, 3));
         assert_ne!(parse_key_part(&id(1, 2)), parse_key_part(&id(2, 2)));
         let plain = plain_id(&dot());
-        assert_eq!((parse_plain_id(&plain), parse_key_part(&plain)), (Some((300, "00000000000000ff")), None));
+        assert_eq!(
+            (parse_plain_id(&plain), parse_key_part(&plain)),
+            (Some((300, "00000000000000ff")), None)
+        );
         assert!(id(1, 2).len() <= MAX_ID && plain.len() <= MAX_ID);
         assert_eq!(parse_plain_id(&id(1, 2)), None);
     }

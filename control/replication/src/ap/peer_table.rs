@@ -102,7 +102,8 @@ impl PeerTable {
 
     /// Number of replicas whose data at `since` is completely here, including this one.
     pub(crate) fn count_synced_since(&self, since: Instant) -> usize {
-        let is_synced = |peer: &&PeerState| peer.synced_at.is_some_and(|synced_at| synced_at >= since);
+        let is_synced =
+            |peer: &&PeerState| peer.synced_at.is_some_and(|synced_at| synced_at >= since);
         1 + self.peers.values().filter(is_synced).count()
     }
 

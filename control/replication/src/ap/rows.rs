@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::{ReadTransaction, ReadableTable, WriteTransaction};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use meridian_config::units::{NodeName, Region};
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::{EdgeState, Intent, Registration};
+use redb::{ReadTransaction, ReadableTable, WriteTransaction};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::ap::arrivals::Arrivals;
 use crate::ap::operation::HashChain;
@@ -24,8 +24,11 @@ use crate::ap::vector::{Dot, Vector};
 use crate::edge_observer::{EdgeRow, EdgesSnapshot};
 use crate::folded_purges::FoldedPurges;
 use crate::log_retention::LogSize;
+use crate::machine::tables::{
+    EDGES, FOLDED, INTENTS, KEYS, LOG, META, NOTES, REGISTERS, TxnError, WriteTables, parse_row,
+    row_size, to_json,
+};
 use crate::machine::watermarks::Watermarks;
-use crate::machine::tables::{EDGES, FOLDED, TxnError, INTENTS, KEYS, LOG, META, NOTES, REGISTERS, WriteTables, to_json, row_size, parse_row};
 
 /// Keys in the notes table: own id, version vector before the log, replicas by index, reused
 /// idempotency keys.
@@ -176,7 +179,8 @@ impl LogEntry {
 pub(crate) fn load(transaction: &ReadTransaction) -> Result<(ReplicaData, Arrivals), TxnError> {
     let marks = Watermarks::read(&transaction.open_table(META)?)?;
     let notes = transaction.open_table(NOTES)?;
-    let note = |name: &str| Ok::<_, TxnError>(notes.get(name)?.map(|value| value.value().to_owned()));
+    let note =
+        |name: &str| Ok::<_, TxnError>(notes.get(name)?.map(|value| value.value().to_owned()));
     let id = note(SELF)?.map(|id| String::from_utf8_lossy(&id).into_owned()).unwrap_or_default();
     let base = match note(BASE)? {
         Some(bytes) => parse_row("notes", &BASE, &bytes)?,
@@ -197,12 +201,16 @@ pub(crate) fn load(transaction: &ReadTransaction) -> Result<(ReplicaData, Arriva
     for row in transaction.open_table(INTENTS)?.iter()? {
         let (region, row) = row?;
         let text = region.value().to_owned();
-        drains.insert(parse_name("intents", &text)?, parse_row("intents", &text, row.value().as_bytes())?);
+        drains.insert(
+            parse_name("intents", &text)?,
+            parse_row("intents", &text, row.value().as_bytes())?,
+        );
     }
     let mut registers = Registers::default();
     for row in transaction.open_table(REGISTERS)?.iter()? {
         let (key, row) = row?;
-        registers.insert(key.value().to_owned(), parse_row("registers", &key.value(), row.value())?);
+        registers
+            .insert(key.value().to_owned(), parse_row("registers", &key.value(), row.value())?);
     }
     let mut data = ReplicaData {
         id,
@@ -221,13 +229,18 @@ pub(crate) fn load(transaction: &ReadTransaction) -> Result<(ReplicaData, Arriva
 }
 
 /// The id of this replica, and its watermarks.
-pub(crate) fn read_id_and_marks(transaction: &ReadTransaction) -> Result<(String, Watermarks), TxnError> {
+pub(crate) fn read_id_and_marks(
+    transaction: &ReadTransaction,
+) -> Result<(String, Watermarks), TxnError> {
     let notes = transaction.open_table(NOTES)?;
     let id = notes.get(SELF)?.map(|id| String::from_utf8_lossy(id.value()).into_owned());
     Ok((id.unwrap_or_default(), Watermarks::read(&transaction.open_table(META)?)?))
 }
 
-fn parse_name<T: std::str::FromStr<Err = String>>(table: &'static str, text: &str) -> Result<T, TxnError> {
+fn parse_name<T: std::str::FromStr<Err = String>>(
+    table: &'static str,
+    text: &str,
+) -> Result<T, TxnError> {
     text.parse().map_err(|why| TxnError::Row { table, row: text.to_owned(), why })
 }
 
@@ -247,12 +260,16 @@ fn read_notes<T: DeserializeOwned>(
     Ok(found)
 }
 
-fn load_arrivals(transaction: &ReadTransaction, data: &mut ReplicaData) -> Result<Arrivals, TxnError> {
+fn load_arrivals(
+    transaction: &ReadTransaction,
+    data: &mut ReplicaData,
+) -> Result<Arrivals, TxnError> {
     let ids = data.sources.iter().map(|source| source.id.clone()).collect();
     let mut arrivals = Arrivals::new(data.marks.low_water, ids, &data.base);
     for row in transaction.open_table(LOG)?.iter()? {
         let (seq, row) = row?;
-        let (source, _) = LogEntry::decode_dot(row.value()).ok_or_else(|| truncated_row(seq.value()))?;
+        let (source, _) =
+            LogEntry::decode_dot(row.value()).ok_or_else(|| truncated_row(seq.value()))?;
         arrivals.push(source);
         data.log_bytes = data.log_bytes.saturating_add(row_size(row.value()));
     }
@@ -272,16 +289,22 @@ pub(crate) fn read_entries(
     size: usize,
     filter: impl Fn(u16, u64) -> bool,
 ) -> Result<(Vec<(u64, LogEntry)>, u64), TxnError> {
-    let (mut found, mut bytes, mut position) = (Vec::new(), 0, after);
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut position = after;
     for row in transaction.open_table(LOG)?.range(after.saturating_add(1)..)? {
         let (seq, row) = row?;
-        let (source, n) = LogEntry::decode_dot(row.value()).ok_or_else(|| truncated_row(seq.value()))?;
+        let (source, n) =
+            LogEntry::decode_dot(row.value()).ok_or_else(|| truncated_row(seq.value()))?;
         if filter(source, n) {
             if found.len() >= max || (bytes > 0 && bytes + row.value().len() > size) {
                 return Ok((found, position));
             }
             bytes += row.value().len();
-            found.push((seq.value(), LogEntry::decode(row.value()).ok_or_else(|| truncated_row(seq.value()))?));
+            found.push((
+                seq.value(),
+                LogEntry::decode(row.value()).ok_or_else(|| truncated_row(seq.value()))?,
+            ));
         }
         position = seq.value();
     }
@@ -289,7 +312,10 @@ pub(crate) fn read_entries(
 }
 
 /// The log position of the purge `id`, which has a key.
-pub(crate) fn keyed_position(transaction: &ReadTransaction, id: &str) -> Result<Option<u64>, TxnError> {
+pub(crate) fn keyed_position(
+    transaction: &ReadTransaction,
+    id: &str,
+) -> Result<Option<u64>, TxnError> {
     let row = transaction.open_table(KEYS)?.get(id.as_bytes())?.map(|row| row.value().1);
     Ok(row)
 }
@@ -304,7 +330,11 @@ pub(crate) fn adopt_copy(transaction: &WriteTransaction, id: &str) -> Result<Vec
 
 impl WriteTables<'_> {
     /// Appends an operation to the log.
-    pub(crate) fn append_operation(&mut self, seq: u64, arrival: &LogEntry) -> Result<(), TxnError> {
+    pub(crate) fn append_operation(
+        &mut self,
+        seq: u64,
+        arrival: &LogEntry,
+    ) -> Result<(), TxnError> {
         self.log.insert(seq, arrival.encode().as_slice())?;
         Ok(())
     }
@@ -331,7 +361,11 @@ impl WriteTables<'_> {
     }
 
     /// Sets the registrations of an edge; an empty list removes it.
-    pub(crate) fn put_registrations(&mut self, name: &str, all: &[EdgeRegistration]) -> Result<(), TxnError> {
+    pub(crate) fn put_registrations(
+        &mut self,
+        name: &str,
+        all: &[EdgeRegistration],
+    ) -> Result<(), TxnError> {
         let mut edges = self.transaction.open_table(EDGES)?;
         if all.is_empty() {
             edges.remove(name)?;
@@ -372,7 +406,8 @@ impl WriteTables<'_> {
         let mut notes = self.transaction.open_table(NOTES)?;
         notes.retain(|name, _| !name.starts_with(MISMATCHES))?;
         for (index, mismatch) in all.iter().enumerate() {
-            notes.insert(format!("{MISMATCHES}{index:05}").as_str(), to_json(mismatch).as_slice())?;
+            notes
+                .insert(format!("{MISMATCHES}{index:05}").as_str(), to_json(mismatch).as_slice())?;
         }
         Ok(())
     }

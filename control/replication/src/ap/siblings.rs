@@ -118,17 +118,22 @@ impl Register {
                 || sibling.seen.contains(&stable.dot)
                 || sibling.fork.as_ref().is_some_and(|fork| fork.rank >= stable.rank)
         };
-        let is_common = |stable: &&Arc<StableWrite>| self.siblings.iter().all(|one| descends_from(one, stable));
+        let is_common =
+            |stable: &&Arc<StableWrite>| self.siblings.iter().all(|one| descends_from(one, stable));
         let forks = self.siblings.iter().filter_map(|sibling| sibling.fork.as_ref());
         forks.filter(is_common).max_by_key(|stable| (stable.rank, &stable.dot))
     }
 
     /// The fork point for the next write. `is_replicated` returns whether all replicas have an
     /// operation.
-    pub(crate) fn next_fork(&self, is_replicated: impl Fn(&Dot) -> bool) -> Option<Arc<StableWrite>> {
+    pub(crate) fn next_fork(
+        &self,
+        is_replicated: impl Fn(&Dot) -> bool,
+    ) -> Option<Arc<StableWrite>> {
         match self.siblings.as_slice() {
             [only] if is_replicated(&only.dot) => {
-                let (dot, value) = (only.dot.clone(), only.value.clone());
+                let dot = only.dot.clone();
+                let value = only.value.clone();
                 Some(Arc::new(StableWrite { dot, rank: only.rank, value }))
             }
             _ => self.fork().cloned(),

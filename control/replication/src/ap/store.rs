@@ -8,20 +8,26 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use tokio::sync::watch;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::Mode;
+use serde_json::Value;
+use tokio::sync::watch;
 
-use crate::ap::draft::{ChangeResult, WriteCondition, LocalChange, ChangeRejection};
+use crate::ap::draft::{ChangeRejection, ChangeResult, LocalChange, WriteCondition};
 use crate::ap::exchange::Exchange;
 use crate::ap::log::Log;
 use crate::ap::siblings::Register;
 use crate::ap::vector::Vector;
-use crate::command::{AcceptedPurge, RegisterChange, Condition, EdgeChange, Outcome, PurgeRequest, CommandRejection, Revision};
-use crate::quorum_status::{ReplicationView, PeerView};
-use crate::store::{Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, LogPosition, StoreFuture, ReadLevel, RecentFrames, Snapshot, StoreState};
+use crate::command::{
+    AcceptedPurge, CommandRejection, Condition, EdgeChange, Outcome, PurgeRequest, RegisterChange,
+    Revision,
+};
+use crate::quorum_status::{PeerView, ReplicationView};
+use crate::store::{
+    Barrier, ControlStore, CursorState, Entry, LeaderLocation, LogPosition, OperationError,
+    ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
+};
 use crate::version::FIRST_VERSION;
 
 /// An edge is removed for missing heartbeats only if this replica synced with all others within
@@ -59,7 +65,9 @@ impl ApStore {
         let result = self.exchange.inbox.submit(local).await?;
         self.exchange.schedule_sync();
         match result {
-            ChangeResult::Rejected(rejection) => Err(OperationError::Rejected(map_rejection(rejection))),
+            ChangeResult::Rejected(rejection) => {
+                Err(OperationError::Rejected(map_rejection(rejection)))
+            }
             result => Ok(result),
         }
     }
@@ -74,14 +82,21 @@ impl ApStore {
         by: String,
     ) -> Result<(Arc<Register>, u64), OperationError> {
         let key = key.to_owned();
-        match self.submit(LocalChange::Write { key, value, seen, condition: precondition, by }).await? {
+        match self
+            .submit(LocalChange::Write { key, value, seen, condition: precondition, by })
+            .await?
+        {
             ChangeResult::Written(register, seq) => Ok((register, seq)),
             other => Err(unexpected_result(&other)),
         }
     }
 
     /// Waits until the entry is on as many disks as `level` requires, or the timeout expires.
-    pub async fn wait_for_replication(&self, position: LogPosition, level: WriteLevel) -> WriteAcks {
+    pub async fn wait_for_replication(
+        &self,
+        position: LogPosition,
+        level: WriteLevel,
+    ) -> WriteAcks {
         let wanted = self.log.vector_at(position.seq);
         // If entries were renumbered, wait for everything known here, which includes it.
         let is_valid = self.log.numbering() == position.numbering;
@@ -95,7 +110,9 @@ impl ApStore {
         if required > 1 {
             self.exchange.sync_now();
             let timeout = self.exchange.limits.quorum_timeout.get();
-            self.exchange.wait_until(|table| table.count_holders(&wanted) >= required, timeout).await;
+            self.exchange
+                .wait_until(|table| table.count_holders(&wanted) >= required, timeout)
+                .await;
         }
         let acked = self.exchange.peer_table().count_holders(&wanted);
         WriteAcks { required, acked, total }
@@ -109,7 +126,8 @@ impl ApStore {
     }
 
     async fn read_barrier(&self, level: ReadLevel) -> Result<Barrier, OperationError> {
-        let (now, total) = (sys::now(), self.exchange.peer_table().replica_count());
+        let now = sys::now();
+        let total = self.exchange.peer_table().replica_count();
         let (since, count, basis) = match level {
             ReadLevel::One | ReadLevel::Local => return Ok(self.barrier_now("this-replica")),
             ReadLevel::Quorum => (now, total / 2 + 1, "quorum"),
@@ -196,7 +214,8 @@ impl ControlStore for ApStore {
                 }
                 EdgeChange::Keep { states, expired } => {
                     self.log.record_edge_states(states);
-                    if self.staleness().is_none_or(|staleness| staleness > MAX_STALENESS_FOR_EXPIRY) {
+                    if self.staleness().is_none_or(|staleness| staleness > MAX_STALENESS_FOR_EXPIRY)
+                    {
                         return Ok(Outcome::Kept(Vec::new())); // other replicas may receive their heartbeats
                     }
                     let mut evicted = Vec::new();
@@ -316,7 +335,9 @@ impl ControlStore for ApStore {
     }
 
     fn replication_view(&self) -> Option<ReplicationView> {
-        let (local, state, now) = (self.log.vector(), self.log.state(), sys::now());
+        let local = self.log.vector();
+        let state = self.log.state();
+        let now = sys::now();
         let table = self.exchange.peer_table();
         if table.replica_count() == 1 {
             return None;

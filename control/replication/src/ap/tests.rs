@@ -4,25 +4,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proptest::prelude::{ProptestConfig, Strategy, proptest};
-use serde_json::json;
-use tokio::runtime::{Builder, Runtime};
 use meridian_config::units::NodeName;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
+use proptest::prelude::{ProptestConfig, Strategy, proptest};
+use serde_json::json;
+use tokio::runtime::{Builder, Runtime};
 
-use crate::ap::draft::{ChangeResult, WriteCondition, LocalChange, ChangeRejection};
+use crate::ap::draft::{ChangeRejection, ChangeResult, LocalChange, WriteCondition};
 use crate::ap::exchange::is_id_of;
 use crate::ap::log::{Limits, Log, Outcome, Work};
 use crate::ap::peer_table::PeerTable;
 use crate::ap::vector::{Vector, replica_id};
-use crate::command::{AcceptedPurge, StateLimits, PurgeRequest, IdempotencyKey};
+use crate::command::{AcceptedPurge, IdempotencyKey, PurgeRequest, StateLimits};
 use crate::disk::faulty::FaultyDisk;
 use crate::edge_observer::Unwatched;
 use crate::log_retention::LogSize;
 use crate::machine::engine::Engine;
-use crate::store::{CursorState, OperationError, EntryChange};
+use crate::store::{CursorState, EntryChange, OperationError};
 
 const REPLICAS: usize = 3;
 
@@ -71,7 +71,8 @@ impl Replica {
 
     fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<AcceptedPurge> {
         let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
-        let key = key.map(|(key, order)| IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
+        let key =
+            key.map(|(key, order)| IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
         match self.submit(LocalChange::Purge(PurgeRequest { order, by: "t".to_owned(), key })) {
             ChangeResult::Purged(accepted) => Some(accepted),
             ChangeResult::Rejected(ChangeRejection::Mismatch) => None,

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
 use meridian_control_node::sys;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::ap::draft::{ChangeResult, ApplyError, LocalChange};
+use crate::ap::draft::{ApplyError, ChangeResult, LocalChange};
 use crate::ap::log::{Log, Outcome, Work};
 use crate::single::CHECKPOINT_DELAY;
 use crate::store::OperationError;
@@ -57,7 +57,10 @@ impl WriteQueue {
     }
 
     /// Applies operations of another replica.
-    pub(crate) async fn apply_remote(&self, lines: Vec<Bytes>) -> Result<Result<(), ApplyError>, OperationError> {
+    pub(crate) async fn apply_remote(
+        &self,
+        lines: Vec<Bytes>,
+    ) -> Result<Result<(), ApplyError>, OperationError> {
         match self.enqueue(Work::Remote(lines)).await? {
             Outcome::Remote(result) => Ok(result),
             Outcome::Applied(_) => Err(OperationError::Unknown),
@@ -76,7 +79,8 @@ impl Writer {
     /// Writes until shutdown, or until all senders are gone.
     pub async fn run(mut self) {
         while let Some(first) = self.next_item().await {
-            let (mut work, mut replies) = (Vec::new(), Vec::new());
+            let mut work = Vec::new();
+            let mut replies = Vec::new();
             let mut next = Some(first);
             while let Some(queued) = next {
                 match queued {
@@ -139,7 +143,9 @@ impl Writer {
                 if !self.log.space.should_retry(&error, sys::now()) {
                     tracing::error!(%error, "could not write operations to disk");
                 }
-                replies.into_iter().for_each(|sender| drop(sender.send(Err(error.to_operation_error()))));
+                replies
+                    .into_iter()
+                    .for_each(|sender| drop(sender.send(Err(error.to_operation_error()))));
             }
             Err(error) => tracing::error!(%error, "write task failed"),
         }

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use redb::{Builder, Database, StorageBackend};
 
-use crate::error::StoreError;
 use crate::disk::write_status::WriteStatus;
 use crate::disk::{Disk, FileMetadata, open_error};
+use crate::error::StoreError;
 
 /// Size of a block, the unit in which a disk allocates space.
 const BLOCK: usize = 4_096;
@@ -102,8 +102,10 @@ impl FaultyDisk {
     pub(crate) fn after_crash(&self, mut seed: u64) -> Self {
         let after = Self::default();
         {
-            let (before, mut after) = (self.faults.lock(), after.faults.lock());
-            (after.ignores_syncs, after.full, after.is_low) = (before.ignores_syncs, before.full, before.is_low);
+            let before = self.faults.lock();
+            let mut after = after.faults.lock();
+            (after.ignores_syncs, after.full, after.is_low) =
+                (before.ignores_syncs, before.full, before.is_low);
         }
         for (name, file) in self.files.lock().iter() {
             let before = file.0.lock();
@@ -114,7 +116,9 @@ impl FaultyDisk {
                 }
                 seed = seed.rotate_right(1);
             }
-            let (visible, blocks, file_id) = (durable.clone(), before.blocks.clone(), before.file_id);
+            let visible = durable.clone();
+            let blocks = before.blocks.clone();
+            let file_id = before.file_id;
             let content = Content { visible, durable, pending: Vec::new(), blocks, file_id };
             let file = SharedFile(Arc::new(Mutex::new(content)));
             after.files.lock().insert(name.clone(), file);

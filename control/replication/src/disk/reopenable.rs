@@ -12,8 +12,8 @@ use redb::{
     Database, ReadTransaction, ReadableDatabase, StorageError, TransactionError, WriteTransaction,
 };
 
-use crate::error::StoreError;
 use crate::disk::{self, Disk};
+use crate::error::StoreError;
 
 #[derive(Debug)]
 pub(crate) struct ReopenableDb {
@@ -58,9 +58,7 @@ impl ReopenableDb {
     pub(crate) fn reopen(&self) -> Result<(), StoreError> {
         let mut database = self.database.write();
         #[cfg(feature = "simulation")]
-        if crate::fault_injection::is_active(
-            crate::fault_injection::InjectedFault::NeverReopened,
-        ) {
+        if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::NeverReopened) {
             return Ok(());
         }
         drop(database.take()); // it holds the lock of the file
@@ -74,7 +72,7 @@ mod tests {
     use redb::TableDefinition;
 
     use super::ReopenableDb;
-    use crate::disk::faulty::{FaultyDisk, FaultState};
+    use crate::disk::faulty::{FaultState, FaultyDisk};
 
     const TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("a");
 

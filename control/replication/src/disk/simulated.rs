@@ -11,10 +11,10 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{Builder, Database, StorageBackend};
 
-use crate::error::StoreError;
 use crate::disk::faulty::FaultyDisk;
 use crate::disk::write_status::WriteStatus;
 use crate::disk::{Disk, FileMetadata};
+use crate::error::StoreError;
 
 static DISKS: Mutex<BTreeMap<PathBuf, Arc<FaultyDisk>>> = Mutex::new(BTreeMap::new());
 

@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use parking_lot::MutexGuard;
 use meridian_control_node::sys;
+use parking_lot::MutexGuard;
 
-use crate::error::StoreError;
 use crate::disk::Disk;
+use crate::error::StoreError;
 
 /// Delay before a write that failed for lack of space is retried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -77,7 +77,9 @@ impl DiskSpace {
     /// Waits until changes are accepted again, or this replica shuts down.
     pub(crate) async fn wait_for_space(&self) {
         tokio::time::sleep(RETRY_DELAY).await;
-        while self.is_full(sys::now()) && !self.0.write_status().is_shutting_down.load(Ordering::Relaxed) {
+        while self.is_full(sys::now())
+            && !self.0.write_status().is_shutting_down.load(Ordering::Relaxed)
+        {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -130,9 +132,9 @@ mod tests {
 
     use meridian_control_node::sys;
 
-    use super::{REJECT_PERIOD, DiskSpace, is_transient, should_reject};
+    use super::{DiskSpace, REJECT_PERIOD, is_transient, should_reject};
+    use crate::disk::faulty::{FaultState, FaultyDisk};
     use crate::error::StoreError;
-    use crate::disk::faulty::{FaultyDisk, FaultState};
 
     #[test]
     fn only_full_disks_are_waited_for() {
@@ -163,7 +165,10 @@ mod tests {
         let (room, full) = (DiskSpace::new(&disk), io::Error::from(io::ErrorKind::StorageFull));
         assert!(!room.is_full(now), "nothing has failed yet");
         assert!(room.should_retry(&full, now) && room.is_write_blocked(now));
-        assert!(!room.is_write_blocked(now + REJECT_PERIOD), "nothing may be left that is repeated");
+        assert!(
+            !room.is_write_blocked(now + REJECT_PERIOD),
+            "nothing may be left that is repeated"
+        );
         assert!(room.is_full(now) && room.is_rejecting());
         assert!(!room.should_retry(&io::Error::other("broken"), now));
         room.record_success();

@@ -1,8 +1,8 @@
 //! The effect of a write that returned an error. An engine without a separate log must know it, as
 //! a change must neither get lost nor happen twice.
 
-use crate::error::StoreError;
 use crate::disk::space::is_transient;
+use crate::error::StoreError;
 use crate::store::OperationError;
 
 /// The effect of a failed write.

@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use etcd_client::{EventType, WatchResponse, WatchStream};
-use tokio::task::{JoinError, JoinSet};
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::etcd::Etcd as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::{self, millis};
+use tokio::task::{JoinError, JoinSet};
+use tokio_util::sync::CancellationToken;
 
-use crate::command::{Batch, StateLimits, Command, Outcome};
-use crate::etcd::entry::{SnapshotRef, Proposal};
+use crate::command::{Batch, Command, Outcome, StateLimits};
+use crate::etcd::entry::{Proposal, SnapshotRef};
 use crate::etcd::history::{History, to_operation_error};
-use crate::etcd::queue::{CommandReceiver, PendingCommand};
 use crate::etcd::log::{AppendResult, EtcdError};
+use crate::etcd::queue::{CommandReceiver, PendingCommand};
 use crate::etcd::snapshot::SnapshotBuilder;
 use crate::single;
 use crate::steady_clock::SteadyClock;
@@ -176,7 +176,11 @@ impl Driver {
     /// Begins an incarnation at the start of a term.
     async fn begin_incarnation(&mut self) -> Result<(), EtcdError> {
         let term = self.history.shared.observer_term(sys::now());
-        if term.is_some() && term != self.incarnation_term { self.propose(Vec::new()).await } else { Ok(()) }
+        if term.is_some() && term != self.incarnation_term {
+            self.propose(Vec::new()).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Appends `batch`, applies it, and sends each command its result.
@@ -236,9 +240,11 @@ impl Driver {
         }
         let wall_ms = millis(sys::wall());
         let at_ms = self.clock.read(self.history.machine.clock_ms(), wall_ms, started_at);
-        let (date_ms, bounds) = (Some(wall_ms), self.bounds);
+        let date_ms = Some(wall_ms);
+        let bounds = self.bounds;
         let batch = Batch { at_ms, date_ms, bounds, orders: commands, agreed: 0 };
-        let (nonce, by) = (sys::random_u64(), self.name.clone());
+        let nonce = sys::random_u64();
+        let by = self.name.clone();
         let bytes = serde_json::to_vec(&Proposal { nonce, by, batch });
         let bytes: Bytes = bytes.map_err(|error| EtcdError::NoEffect(error.to_string()))?.into();
         let mut outcomes = loop {

@@ -1,7 +1,7 @@
 //! Values stored in etcd: log entries, the snapshot reference, and the observer.
 
-use serde::{Deserialize, Serialize};
 use meridian_config::units::NodeName;
+use serde::{Deserialize, Serialize};
 
 use crate::command::Batch;
 

@@ -12,13 +12,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use meridian_control_node::sys;
 use redb::Durability;
 use sha2::{Digest, Sha256};
-use meridian_control_node::sys;
 
 use crate::command::Outcome;
 use crate::etcd::applied::AppliedPosition;
-use crate::etcd::entry::{SnapshotRef, Proposal};
+use crate::etcd::entry::{Proposal, SnapshotRef};
 use crate::etcd::log::{EtcdError, Log, Page};
 use crate::etcd::shared::Shared;
 use crate::etcd::snapshot;
@@ -95,8 +95,11 @@ impl History {
         let Some(base) = self.base.clone().filter(|base| base.index > self.position.index) else {
             return Err(foreign_history(self.position.index, "the next entries are missing"));
         };
-        let (index, from) = (base.index, self.position.index);
-        let Some(position) = snapshot::fetch_and_install(&self.log, &self.machine, &self.dir, &base).await? else {
+        let index = base.index;
+        let from = self.position.index;
+        let Some(position) =
+            snapshot::fetch_and_install(&self.log, &self.machine, &self.dir, &base).await?
+        else {
             return Ok(()); // it was replaced meanwhile
         };
         tracing::info!(from, index, "installed a snapshot from etcd");
@@ -120,7 +123,9 @@ impl History {
         &mut self,
         entries: Vec<(u64, Bytes)>,
     ) -> Result<Vec<Vec<Outcome>>, EtcdError> {
-        let (mut position, mut batches, mut size) = (self.position, Vec::new(), 0);
+        let mut position = self.position;
+        let mut batches = Vec::new();
+        let mut size = 0;
         for (index, bytes) in entries {
             if index <= position.index {
                 continue; // already applied

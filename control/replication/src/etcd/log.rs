@@ -20,12 +20,12 @@ use etcd_client::{
     KeyValue, KvClient, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
     WatchOptions, WatchStream,
 };
-use tokio::sync::OnceCell;
 use meridian_config::control::etcd::Etcd as Limits;
 use meridian_control_node::sys;
 use meridian_control_wire::secret::Secret;
+use tokio::sync::OnceCell;
 
-use crate::etcd::entry::{SnapshotRef, Observer};
+use crate::etcd::entry::{Observer, SnapshotRef};
 
 /// Limit for the bytes of one read.
 const PAGE_BYTES: usize = 16 << 20;
@@ -141,7 +141,9 @@ impl Log {
 
     /// Runs one transaction. It is repeated only if it had no effect.
     async fn run_txn(&self, txn: Txn, limit: Duration) -> Result<TxnResponse, EtcdError> {
-        let request = async { self.kv_client().await?.txn(txn).await.map_err(|error| classify_error(&error)) };
+        let request = async {
+            self.kv_client().await?.txn(txn).await.map_err(|error| classify_error(&error))
+        };
         match tokio::time::timeout(limit, request).await {
             Ok(result) => result,
             Err(_elapsed) => Err(EtcdError::Unknown(format!("no answer within {limit:?}"))),
@@ -191,13 +193,23 @@ impl Log {
         for pair in results.get(2).into_iter().flat_map(GetResponse::kvs) {
             entries.push((self.index_of(pair)?, Bytes::copy_from_slice(pair.value())));
         }
-        Ok(Page { head: parse_head(results.first())?, base: parse_base(results.get(1))?, entries, revision })
+        Ok(Page {
+            head: parse_head(results.first())?,
+            base: parse_base(results.get(1))?,
+            entries,
+            revision,
+        })
     }
 
     /// The bytes of one entry, if it is still in the log.
-    pub(crate) async fn read_entry(&self, index: u64, deadline: Instant) -> Result<Option<Bytes>, EtcdError> {
+    pub(crate) async fn read_entry(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, EtcdError> {
         let response = self.read(vec![TxnOp::get(self.entry_key(index), None)], deadline).await?;
-        Ok(first_pair(get_responses(&response).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
+        Ok(first_pair(get_responses(&response).first())
+            .map(|pair| Bytes::copy_from_slice(pair.value())))
     }
 
     /// The number of an entry that was read or watched.
@@ -214,7 +226,8 @@ impl Log {
         bytes: &Bytes,
         deadline: Instant,
     ) -> Result<AppendResult, EtcdError> {
-        let (head, entry) = (self.key("head"), self.entry_key(index));
+        let head = self.key("head");
+        let entry = self.entry_key(index);
         let last = match index.checked_sub(1) {
             None | Some(0) => Compare::create_revision(head.as_str(), CompareOp::Equal, 0),
             Some(last) => Compare::value(head.as_str(), CompareOp::Equal, last.to_string()),
@@ -268,7 +281,10 @@ impl Log {
         let watch = async {
             let client = self.client().await?.watch_client();
             let mut client = client.max_decoding_message_size(self.max_message_size);
-            client.watch(self.entry_key(0), Some(options)).await.map_err(|error| classify_error(&error))
+            client
+                .watch(self.entry_key(0), Some(options))
+                .await
+                .map_err(|error| classify_error(&error))
         };
         match tokio::time::timeout(self.timeout, watch).await {
             Ok(stream) => stream,
@@ -277,17 +293,27 @@ impl Log {
     }
 
     /// Writes a chunk of a snapshot. Replicas read it only after [`Log::rebase`].
-    pub(crate) async fn put_chunk(&self, base: &SnapshotRef, n: u32, chunk: &[u8]) -> Result<(), EtcdError> {
+    pub(crate) async fn put_chunk(
+        &self,
+        base: &SnapshotRef,
+        n: u32,
+        chunk: &[u8],
+    ) -> Result<(), EtcdError> {
         let put = TxnOp::put(self.chunk_key(&base.name, n), chunk, None);
         self.run_txn(Txn::new().and_then(vec![put]), self.timeout * 4).await.map(drop)
     }
 
     /// Reads a chunk of a snapshot; `None` if another snapshot has replaced it.
-    pub(crate) async fn read_chunk(&self, base: &SnapshotRef, n: u32) -> Result<Option<Bytes>, EtcdError> {
+    pub(crate) async fn read_chunk(
+        &self,
+        base: &SnapshotRef,
+        n: u32,
+    ) -> Result<Option<Bytes>, EtcdError> {
         let deadline = sys::now() + self.timeout * 4;
         let read = vec![TxnOp::get(self.chunk_key(&base.name, n), None)];
         let response = self.read(read, deadline).await?;
-        Ok(first_pair(get_responses(&response).first()).map(|pair| Bytes::copy_from_slice(pair.value())))
+        Ok(first_pair(get_responses(&response).first())
+            .map(|pair| Bytes::copy_from_slice(pair.value())))
     }
 
     fn chunk_key(&self, name: &str, n: u32) -> String {
@@ -365,10 +391,15 @@ impl Log {
         self.with_timeout(request).await
     }
 
-    async fn with_timeout<T>(&self, request: impl Future<Output = Result<T, EtcdError>>) -> Result<T, EtcdError> {
+    async fn with_timeout<T>(
+        &self,
+        request: impl Future<Output = Result<T, EtcdError>>,
+    ) -> Result<T, EtcdError> {
         match tokio::time::timeout(self.timeout, request).await {
             Ok(result) => result,
-            Err(_elapsed) => Err(EtcdError::Unknown(format!("no answer within {:?}", self.timeout))),
+            Err(_elapsed) => {
+                Err(EtcdError::Unknown(format!("no answer within {:?}", self.timeout)))
+            }
         }
     }
 
@@ -397,7 +428,8 @@ impl Log {
             return Ok(ObserverClaim::Won(revision));
         }
         let gone = || EtcdError::NoEffect("the observer has just left".to_owned());
-        let (other, revision) = parse_observer(get_responses(&response).first())?.ok_or_else(gone)?;
+        let (other, revision) =
+            parse_observer(get_responses(&response).first())?.ok_or_else(gone)?;
         Ok(if other == *me {
             ObserverClaim::Won(revision)
         } else {

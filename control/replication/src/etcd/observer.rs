@@ -11,9 +11,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
+use tokio_util::sync::CancellationToken;
 
 use crate::etcd::entry::Observer;
 use crate::etcd::log::{EtcdError, Log, ObserverClaim};
@@ -101,7 +101,9 @@ impl Candidate {
             claim = self.log.claim_observer(me, current.id, Some(*revision)).await?;
         }
         match claim {
-            ObserverClaim::Won(revision) => self.on_elected(revision, started_at + current.ttl.mul_f64(SAFE_LEASE_FRACTION)),
+            ObserverClaim::Won(revision) => {
+                self.on_elected(revision, started_at + current.ttl.mul_f64(SAFE_LEASE_FRACTION))
+            }
             ObserverClaim::HeldBy(other, _) => {
                 self.shared.set_observing(None);
                 self.shared.record_observer(other.name, started_at);

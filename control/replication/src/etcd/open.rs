@@ -2,23 +2,23 @@
 
 use std::sync::Arc;
 
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::Control;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::secret::Secret;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
-use crate::error::RunError;
 use crate::disk::FsDisk;
 use crate::disk::space::DiskSpace;
 use crate::edge_observer::EdgeWatcher;
+use crate::error::RunError;
 use crate::etcd::applied::AppliedPosition;
 use crate::etcd::driver::Driver;
 use crate::etcd::history::History;
-use crate::etcd::queue::command_channel;
 use crate::etcd::log::Log;
 use crate::etcd::observer::Candidate;
+use crate::etcd::queue::command_channel;
 use crate::etcd::shared::Shared;
 use crate::etcd::store::EtcdStore;
 use crate::machine::Machine;
@@ -43,7 +43,8 @@ pub async fn open(
 ) -> Result<(Arc<EtcdStore>, EtcdTasks), RunError> {
     let limits = config.etcd.clone();
     let disk = FsDisk::new(config.data.clone(), &config.journal);
-    let (password, space) = (limits.password.clone(), DiskSpace::new(&disk));
+    let password = limits.password.clone();
+    let space = DiskSpace::new(&disk);
     let opened = sys::blocking(move || {
         let password = password.map(|file| {
             let password_error = |reason| RunError::Password { file: file.clone(), reason };
@@ -59,7 +60,8 @@ pub async fn open(
     let shared = Arc::new(Shared::new(position.index, space.clone()));
     let capacity = usize::try_from(config.journal.max_queue.get()).unwrap_or(usize::MAX);
     let timeout = limits.quorum_timeout.get();
-    let (queue, commands) = command_channel(capacity, limits.request_size.to_usize(), timeout, space);
+    let (queue, commands) =
+        command_channel(capacity, limits.request_size.to_usize(), timeout, space);
     let history = History {
         log: Arc::clone(&log),
         machine: Arc::clone(&machine),
@@ -71,7 +73,8 @@ pub async fn open(
         synced: position.index,
     };
     let bounds = single::state_limits(config);
-    let (state_ms, date_ms) = (machine.clock_ms(), machine.date_ms());
+    let state_ms = machine.clock_ms();
+    let date_ms = machine.date_ms();
     let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
     let driver = Driver {
         name: config.name.clone(),

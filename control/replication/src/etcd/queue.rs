@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, oneshot};
 use meridian_control_node::sys;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::command::{Command, Outcome};
 use crate::disk::space::DiskSpace;
@@ -57,7 +57,10 @@ pub(crate) fn command_channel(
     space: DiskSpace,
 ) -> (CommandQueue, CommandReceiver) {
     let (sender, receiver) = mpsc::channel(capacity);
-    (CommandQueue { sender, timeout, space }, CommandReceiver { receiver, carried_over: None, max_bytes })
+    (
+        CommandQueue { sender, timeout, space },
+        CommandReceiver { receiver, carried_over: None, max_bytes },
+    )
 }
 
 impl CommandQueue {
@@ -97,7 +100,8 @@ impl CommandReceiver {
             Some(carried_over) => carried_over,
             None => self.receiver.recv().await?,
         };
-        let (mut size, mut batch) = (first.size, Vec::new());
+        let mut size = first.size;
+        let mut batch = Vec::new();
         self.claim(first, &mut batch);
         while batch.len() < MAX_BATCH
             && let Ok(next) = self.receiver.try_recv()
@@ -161,7 +165,10 @@ mod tests {
     async fn taken_commands_are_answered_or_unknown() {
         let (inbox, mut outlet) = command_channel(4, 1 << 20, Duration::from_millis(80), room());
         let (reported, batch) = tokio::join!(inbox.submit(order(1)), outlet.next_batch());
-        assert_eq!((reported, batch.map(|batch| batch.len())), (Err(OperationError::Unknown), Some(1)));
+        assert_eq!(
+            (reported, batch.map(|batch| batch.len())),
+            (Err(OperationError::Unknown), Some(1))
+        );
         let answering = async {
             for waiting in outlet.next_batch().await.unwrap() {
                 waiting.reply.send(Ok(Outcome::Begun)).unwrap();

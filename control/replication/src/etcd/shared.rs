@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use meridian_config::units::NodeName;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use meridian_config::units::NodeName;
 
 use crate::disk::space::DiskSpace;
 

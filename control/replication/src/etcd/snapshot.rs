@@ -32,22 +32,29 @@ pub(crate) struct SnapshotBuilder {
 impl SnapshotBuilder {
     /// Replaces the snapshot `old`, and deletes all but the last `keep` entries before it. `None`
     /// if another replica was faster.
-    pub(crate) async fn build(self, old: Option<SnapshotRef>, keep: u64) -> Result<Option<SnapshotRef>, EtcdError> {
-        let (path, machine) = (self.dir.join("sending"), Arc::clone(&self.machine));
+    pub(crate) async fn build(
+        self,
+        old: Option<SnapshotRef>,
+        keep: u64,
+    ) -> Result<Option<SnapshotRef>, EtcdError> {
+        let path = self.dir.join("sending");
+        let machine = Arc::clone(&self.machine);
         let file = path.clone();
         let copied = run_blocking(move || {
             if let Some(dir) = file.parent() {
                 std::fs::create_dir_all(dir)?;
             }
             let notes = machine.write_copy(BufWriter::new(File::create(&file)?))?;
-            let position = AppliedPosition::from_notes(&notes).filter(|position| position.index > 0);
+            let position =
+                AppliedPosition::from_notes(&notes).filter(|position| position.index > 0);
             let position = position.ok_or_else(|| io::Error::other("no entry applied yet"))?;
             Ok((position, File::open(&file)?))
         });
         let (position, file) = copied.await?;
         let name = format!("{:020}-{:016x}", position.index, sys::random_u64());
         let mut base = SnapshotRef { index: position.index, name, pieces: 0 };
-        let (mut file, size) = (Some(file), u64::try_from(self.chunk_size).unwrap_or(u64::MAX));
+        let mut file = Some(file);
+        let size = u64::try_from(self.chunk_size).unwrap_or(u64::MAX);
         while let Some(open) = file.take() {
             let (chunk_size, open) = run_blocking(move || {
                 let mut chunk_size = Vec::new();
@@ -88,7 +95,8 @@ pub(crate) async fn fetch_and_install(
     base: &SnapshotRef,
 ) -> Result<Option<AppliedPosition>, EtcdError> {
     let path = dir.join("receiving");
-    let (file, parent) = (path.clone(), dir.to_owned());
+    let file = path.clone();
+    let parent = dir.to_owned();
     let mut out = run_blocking(move || {
         std::fs::create_dir_all(parent)?;
         File::create(file)
@@ -98,12 +106,15 @@ pub(crate) async fn fetch_and_install(
         let Some(chunk) = log.read_chunk(base, n).await? else { return Ok(None) };
         out = run_blocking(move || out.write_all(&chunk).map(|()| out)).await?;
     }
-    let (machine, index) = (Arc::clone(machine), base.index);
+    let machine = Arc::clone(machine);
+    let index = base.index;
     let installed = run_blocking(move || {
         out.sync_all()?;
         let notes = Machine::verify_copy(BufReader::new(File::open(&path)?))?;
-        let position = AppliedPosition::from_notes(&notes).filter(|position| position.index == index);
-        let position = position.ok_or_else(|| io::Error::other("the snapshot belongs to another entry"))?;
+        let position =
+            AppliedPosition::from_notes(&notes).filter(|position| position.index == index);
+        let position =
+            position.ok_or_else(|| io::Error::other("the snapshot belongs to another entry"))?;
         let install = machine.install_copy(BufReader::new(File::open(&path)?));
         install.map_err(io::Error::other)?;
         std::fs::remove_file(&path)?;
@@ -115,7 +126,8 @@ pub(crate) async fn fetch_and_install(
 async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, EtcdError> {
-    let to_error = |error: &dyn std::fmt::Display| EtcdError::NoEffect(format!("a snapshot: {error}"));
+    let to_error =
+        |error: &dyn std::fmt::Display| EtcdError::NoEffect(format!("a snapshot: {error}"));
     match sys::blocking(work).await {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(error)) => Err(to_error(&error)),

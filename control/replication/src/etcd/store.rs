@@ -10,22 +10,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use tokio::sync::watch;
 use meridian_config::control::etcd::Etcd as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
+use serde_json::Value;
+use tokio::sync::watch;
 
-use crate::command::{AcceptedPurge, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision};
-use crate::etcd::queue::CommandQueue;
+use crate::command::{
+    AcceptedPurge, Command, EdgeChange, Outcome, PurgeRequest, RegisterChange, Revision,
+};
 use crate::etcd::log::Log;
 use crate::etcd::observer::Candidate;
+use crate::etcd::queue::CommandQueue;
 use crate::etcd::shared::Shared;
 use crate::machine::Machine;
-use crate::quorum_status::{ReplicationView, PeerView};
+use crate::quorum_status::{PeerView, ReplicationView};
 use crate::raft::store::{check_cursor_with_retry, unexpected_outcome};
-use crate::store::{Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames, Snapshot, StoreState};
+use crate::store::{
+    AP_LEVELS_ONLY, Barrier, ControlStore, CursorState, Entry, LeaderLocation, OperationError,
+    ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
+};
 
 /// Pause before the observer is looked up again.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -49,7 +54,8 @@ impl EtcdStore {
 
     /// Waits until everything in the log at the time of the call is applied here.
     async fn wait_until_current(&self) -> Result<(), OperationError> {
-        let (started_at, deadline) = (sys::now(), self.deadline());
+        let started_at = sys::now();
+        let deadline = self.deadline();
         if self.shared.is_broken() {
             return Err(OperationError::NoQuorum);
         }
@@ -86,7 +92,9 @@ impl EtcdStore {
             }
             ReadLevel::Local if !self.has_caught_up() => return Err(OperationError::NoQuorum),
             ReadLevel::Local => ("this-replica", self.shared.staleness(sys::now())),
-            ReadLevel::One | ReadLevel::Quorum => return Err(OperationError::Unsupported(AP_LEVELS_ONLY)),
+            ReadLevel::One | ReadLevel::Quorum => {
+                return Err(OperationError::Unsupported(AP_LEVELS_ONLY));
+            }
         };
         let seq = self.machine.state().last;
         Ok(Barrier { seq, basis, term: self.leader_term(), staleness })
@@ -100,12 +108,14 @@ impl EtcdStore {
         if !self.has_caught_up() {
             self.wait_until_current().await?;
         }
-        check_cursor_with_retry(|| self.machine.cursor_state(cursor), || self.wait_until_current()).await
+        check_cursor_with_retry(|| self.machine.cursor_state(cursor), || self.wait_until_current())
+            .await
     }
 
     /// The observer, confirmed by a majority of etcd.
     async fn find_leader(&self) -> Result<LeaderLocation, OperationError> {
-        let (deadline, max_age) = (self.deadline(), Candidate::period(self.limits.lease.get()) * 2);
+        let deadline = self.deadline();
+        let max_age = Candidate::period(self.limits.lease.get()) * 2;
         loop {
             let now = sys::now();
             if self.leader_term().is_some() {
@@ -212,7 +222,8 @@ impl ControlStore for EtcdStore {
 
     fn state(&self) -> StoreState {
         let state = self.machine.state();
-        let is_healthy = state.is_healthy && !self.shared.is_broken() && !self.shared.space.is_rejecting();
+        let is_healthy =
+            state.is_healthy && !self.shared.is_broken() && !self.shared.space.is_rejecting();
         StoreState { is_healthy, ..state }
     }
 

@@ -9,7 +9,10 @@ use std::io::{self, Read, Write};
 use redb::{Key, ReadTransaction, ReadableTable, TableDefinition, Value, WriteTransaction};
 use sha2::{Digest, Sha256};
 
-use crate::machine::tables::{CLUSTER, EDGES, FOLDED, INTENTS, KEY_TIMES, KEYS, INCARNATIONS, LOG, META, NOTES, EngineNotes, REGISTERS};
+use crate::machine::tables::{
+    CLUSTER, EDGES, EngineNotes, FOLDED, INCARNATIONS, INTENTS, KEY_TIMES, KEYS, LOG, META, NOTES,
+    REGISTERS,
+};
 
 /// Start of a stream.
 const MAGIC: &[u8; 8] = b"MRDNSNP1";
@@ -188,7 +191,8 @@ fn read_rows(
         let why = if is_ours { "written by a newer Meridian" } else { "not a snapshot" };
         return Err(io::Error::new(io::ErrorKind::Unsupported, why));
     }
-    let (mut key, mut value) = (Vec::new(), Vec::new());
+    let mut key = Vec::new();
+    let mut value = Vec::new();
     loop {
         let [number] = input.read_array()?;
         if number == END {

@@ -12,16 +12,19 @@ use std::sync::Arc;
 
 use meridian_control_wire::operation::Operation;
 
-use crate::command::{AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Outcome, PurgeRequest, CommandRejection, Revision};
+use crate::command::{
+    AcceptedPurge, Batch, Command, CommandRejection, Outcome, PurgeRequest, RegisterChange,
+    Revision, StateLimits,
+};
 use crate::config_registers::Registers;
 use crate::edge_observer::EdgeEvent;
 use crate::folded_purges::FoldedPurges;
 use crate::incarnations::Incarnations;
 use crate::log_retention::{LogSize, Retention};
 use crate::machine::edges;
+use crate::machine::tables::{KeyRow, TxnError, WriteTables};
 use crate::machine::watermarks::Watermarks;
-use crate::machine::tables::{TxnError, KeyRow, WriteTables};
-use crate::store::{Entry, LogRow, EntryChange};
+use crate::store::{Entry, EntryChange, LogRow};
 
 /// Max keys that one batch expires and entries that it folds, which bounds its duration.
 const MAX_CLEANUP_STEPS: usize = 5_000;
@@ -77,7 +80,9 @@ impl Draft {
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             outcomes.push(match command {
-                Command::Purge { request, nonce } => self.apply_purge(disk, params, request, nonce)?,
+                Command::Purge { request, nonce } => {
+                    self.apply_purge(disk, params, request, nonce)?
+                }
                 Command::Change(change) => self.apply_change(disk, bounds, change)?,
                 Command::Edge(change) => {
                     let (outcome, events) = edges::apply(disk, bounds, params.date_ms, change)?;
@@ -135,11 +140,14 @@ impl Draft {
         }
         let seq = self.marks.last.saturating_add(1);
         let id = purge_id(seq, nonce);
-        let (selectors, soft, at_ms) = (purge.selectors, purge.soft, params.date_ms);
+        let selectors = purge.selectors;
+        let soft = purge.soft;
+        let at_ms = params.date_ms;
         let operation = Operation { id: id.clone(), selectors, soft, site: purge.site, at_ms };
         self.append(disk, by, EntryChange::Purge(operation))?;
         if let Some(key) = key {
-            let (fingerprint, at_ms) = (key.fingerprint.to_vec(), params.now_ms);
+            let fingerprint = key.fingerprint.to_vec();
+            let at_ms = params.now_ms;
             disk.put_key(&key.key, &KeyRow { fingerprint, seq, at_ms, id: id.clone() })?;
         }
         Ok(Outcome::Purged(AcceptedPurge { id, seq, replayed: false }))
@@ -152,10 +160,11 @@ impl Draft {
         change: RegisterChange,
     ) -> Result<Outcome, TxnError> {
         let RegisterChange { key, value, condition, by } = change;
-        let evicted = match self.registers.check_change(&key, &condition, to_usize(bounds.registers)) {
-            Ok(evicted) => evicted,
-            Err(rejection) => return Ok(Outcome::Refused(rejection)),
-        };
+        let evicted =
+            match self.registers.check_change(&key, &condition, to_usize(bounds.registers)) {
+                Ok(evicted) => evicted,
+                Err(rejection) => return Ok(Outcome::Refused(rejection)),
+            };
         if value.is_none() && self.registers.get_live(&key).is_none() {
             return Ok(Outcome::Refused(CommandRejection::Absent));
         }
@@ -171,7 +180,12 @@ impl Draft {
         Ok(Outcome::Changed(revision))
     }
 
-    fn append(&mut self, disk: &mut WriteTables<'_>, by: String, what: EntryChange) -> Result<(), TxnError> {
+    fn append(
+        &mut self,
+        disk: &mut WriteTables<'_>,
+        by: String,
+        what: EntryChange,
+    ) -> Result<(), TxnError> {
         let seq = self.marks.last.saturating_add(1);
         let row = LogRow { by, what };
         self.log_bytes = self.log_bytes.saturating_add(disk.append(seq, &row)?);
@@ -189,7 +203,8 @@ impl Draft {
     /// Removes entries beyond the log's limits, in batches, so that this is rare and short.
     fn compact(&mut self, disk: &mut WriteTables<'_>, bounds: StateLimits) -> Result<(), TxnError> {
         let limit = LogSize { entries: bounds.keep.into(), bytes: bounds.keep_size };
-        let (retention, mut steps) = (Retention::new(limit), MAX_CLEANUP_STEPS);
+        let retention = Retention::new(limit);
+        let mut steps = MAX_CLEANUP_STEPS;
         if !retention.needs_compaction(self.extent()) {
             return Ok(());
         }
@@ -198,7 +213,8 @@ impl Draft {
             let Some((seq, size, row)) = disk.take_oldest()? else { break };
             self.marks.low_water = seq;
             self.log_bytes = self.log_bytes.saturating_sub(size);
-            let (folded, max) = (Arc::make_mut(&mut self.folded), to_usize(bounds.folded));
+            let folded = Arc::make_mut(&mut self.folded);
+            let max = to_usize(bounds.folded);
             match row.map(|row| row.what) {
                 Some(EntryChange::Purge(operation)) => {
                     disk.edit_folded(&folded.fold(&operation, seq, max))?;

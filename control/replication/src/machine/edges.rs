@@ -7,7 +7,7 @@
 
 use meridian_control_wire::{EdgeState, Intent};
 
-use crate::command::{StateLimits, EdgeChange, Outcome, CommandRejection};
+use crate::command::{CommandRejection, EdgeChange, Outcome, StateLimits};
 use crate::edge_observer::{EdgeEvent, EdgeRow};
 use crate::machine::tables::{TxnError, WriteTables};
 

@@ -43,7 +43,8 @@ impl FrameCache {
             return RecentFrames::Older;
         };
         let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
-        let (mut at, mut frames) = (after, Vec::new());
+        let mut at = after;
+        let mut frames = Vec::new();
         for (seq, frame) in self.frames.iter().skip(skipped).take(MAX_PAGE) {
             at = *seq;
             frames.push(frame.clone());

@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use redb::{ReadTransaction, ReadableTable};
 use meridian_config::units::Region;
 use meridian_control_wire::Intent;
+use redb::{ReadTransaction, ReadableTable};
 
 use crate::command::Revision;
 use crate::edge_observer::EdgesSnapshot;
 use crate::folded_purges::PurgeTarget;
 use crate::incarnations::{Incarnation, Incarnations};
+use crate::machine::tables::{
+    CLUSTER, EDGES, FOLDED, INCARNATIONS, INTENTS, LOG, META, REGISTERS, TxnError, invalid_row,
+    parse_row, row_size,
+};
 use crate::machine::watermarks::Watermarks;
-use crate::machine::tables::{CLUSTER, EDGES, FOLDED, TxnError, INTENTS, INCARNATIONS, LOG, META, REGISTERS, row_size, invalid_row, parse_row};
 
 #[derive(Debug)]
 pub(crate) struct SavedState {

@@ -16,24 +16,24 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
+use meridian_config::units::Region;
+use meridian_control_wire::Intent;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     Durability, ReadTransaction, ReadableTable, ReadableTableMetadata, Table, TableDefinition,
     WriteTransaction,
 };
 use serde::de::DeserializeOwned;
-use meridian_config::units::Region;
-use meridian_control_wire::Intent;
 
-use crate::error::StoreError;
 use crate::command::Revision;
 use crate::disk::Disk;
 use crate::disk::reopenable::ReopenableDb;
 use crate::edge_observer::EdgeRow;
+use crate::error::StoreError;
 use crate::folded_purges::FoldEdit;
 use crate::incarnations::Incarnations;
 use crate::machine::engine::Engine;
-use crate::machine::watermarks::{Watermarks, NEEDED};
+use crate::machine::watermarks::{NEEDED, Watermarks};
 use crate::store::{Entry, LogRow};
 use crate::version::VERSION;
 
@@ -106,9 +106,11 @@ impl Tables {
         let database = ReopenableDb::open(disk, FILE)?;
         let file = database.file().to_owned();
         let always_quick_repair = engine.has_own_log();
-        let (needs_checkpoint, broken) = (AtomicBool::new(false), AtomicBool::new(false));
+        let needs_checkpoint = AtomicBool::new(false);
+        let broken = AtomicBool::new(false);
         let pending = Mutex::default();
-        let tables = Self { pending, database, file, always_quick_repair, needs_checkpoint, broken };
+        let tables =
+            Self { pending, database, file, always_quick_repair, needs_checkpoint, broken };
         tables.prepare(engine)?;
         Ok(tables)
     }
@@ -171,7 +173,8 @@ impl Tables {
     pub(crate) fn entries(&self, after: u64, max: usize) -> Result<Vec<Entry>, StoreError> {
         self.read(|transaction| {
             let log = transaction.open_table(LOG)?;
-            let (mut entries, mut size) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut size = 0;
             for row in log.range(after.saturating_add(1)..)?.take(max) {
                 if size > PAGE_BYTES {
                     break;
@@ -248,7 +251,9 @@ impl Tables {
             let (result, changed) = job(&mut WriteTables::new(&transaction)?)?;
             match durability {
                 Durability::None if changed || had_pending => *pending = Some(transaction),
-                _ if changed || had_pending => self.commit(transaction, self.always_quick_repair)?,
+                _ if changed || had_pending => {
+                    self.commit(transaction, self.always_quick_repair)?
+                }
                 _ => transaction.abort()?,
             }
             Ok(result)
@@ -318,7 +323,9 @@ impl Tables {
                     source => StoreError::Database { file, source: Box::new(source) },
                 }
             }
-            TxnError::Row { table, row, why: reason } => StoreError::InvalidRow { file, table, row, reason },
+            TxnError::Row { table, row, why: reason } => {
+                StoreError::InvalidRow { file, table, row, reason }
+            }
         }
     }
 }
@@ -350,7 +357,11 @@ pub(crate) fn parse_row<T: DeserializeOwned>(
     serde_json::from_slice(bytes).map_err(|why| invalid_row(table, row, &why))
 }
 
-pub(crate) fn invalid_row(table: &'static str, row: &impl ToString, why: &impl ToString) -> TxnError {
+pub(crate) fn invalid_row(
+    table: &'static str,
+    row: &impl ToString,
+    why: &impl ToString,
+) -> TxnError {
     TxnError::Row { table, row: row.to_string(), why: why.to_string() }
 }
 
@@ -398,7 +409,8 @@ impl<'t> WriteTables<'t> {
     /// returned as `None`: readers that miss it must not rely on the folded purges.
     pub(crate) fn take_oldest(&mut self) -> Result<Option<(u64, u64, Option<LogRow>)>, TxnError> {
         let Some((seq, row)) = self.log.pop_first()? else { return Ok(None) };
-        let (seq, row) = (seq.value(), row.value());
+        let seq = seq.value();
+        let row = row.value();
         Ok(Some((seq, row_size(row), serde_json::from_slice(row).ok())))
     }
 
@@ -406,7 +418,9 @@ impl<'t> WriteTables<'t> {
         let mut folded = self.transaction.open_table(FOLDED)?;
         for edit in edits {
             match edit {
-                FoldEdit::Put(target, seq) => drop(folded.insert(to_json(&**target).as_slice(), seq)?),
+                FoldEdit::Put(target, seq) => {
+                    drop(folded.insert(to_json(&**target).as_slice(), seq)?)
+                }
                 FoldEdit::Remove(target) => drop(folded.remove(to_json(&**target).as_slice())?),
             }
         }

@@ -4,25 +4,28 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use proptest::prelude::{any, proptest};
-use proptest::strategy::Strategy;
-use proptest::{prop_oneof, test_runner::Config};
-use redb::{Database, DatabaseError, Durability};
 use meridian_config::control::Journal;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::{EdgeState, Intent};
+use proptest::prelude::{any, proptest};
+use proptest::strategy::Strategy;
+use proptest::{prop_oneof, test_runner::Config};
+use redb::{Database, DatabaseError, Durability};
 
 use super::Machine;
-use crate::error::StoreError;
-use crate::command::{AcceptedPurge, Batch, StateLimits, RegisterChange, Command, Condition, EdgeChange, EdgeRecord, Outcome, PurgeRequest, CommandRejection, IdempotencyKey};
+use crate::command::{
+    AcceptedPurge, Batch, Command, CommandRejection, Condition, EdgeChange, EdgeRecord,
+    IdempotencyKey, Outcome, PurgeRequest, RegisterChange, StateLimits,
+};
 use crate::disk::FsDisk;
 use crate::disk::faulty::FaultyDisk;
 use crate::edge_observer::{EdgeEvent, EdgeWatcher, EdgesSnapshot, Unwatched};
+use crate::error::StoreError;
 use crate::machine::engine::Engine;
-use crate::machine::tables::{EDGES, FILE_META, META, EngineNotes};
-use crate::store::{OperationError, EntryChange};
+use crate::machine::tables::{EDGES, EngineNotes, FILE_META, META};
+use crate::store::{EntryChange, OperationError};
 
 pub(crate) const BOUNDS: StateLimits = StateLimits {
     keep: 16,
@@ -447,7 +450,8 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     disk.set_full(true, false);
     assert!(machine.sync().is_err() && machine.is_broken());
     disk.set_full(false, false);
-    let unreadable: io::Result<(Vec<Batch>, EngineNotes)> = Err(io::Error::other("the log is broken"));
+    let unreadable: io::Result<(Vec<Batch>, EngineNotes)> =
+        Err(io::Error::other("the log is broken"));
     assert!(machine.restore(|_, _| Ok([unreadable])).is_err());
     assert!(machine.is_broken(), "it goes on without what it has lost");
     let repeated = machine.restore(|on_disk, last| {

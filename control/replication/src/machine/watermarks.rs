@@ -56,8 +56,17 @@ impl Watermarks {
     }
 
     pub(crate) fn write(self, rows: &mut Table<'_, &'static str, u64>) -> Result<(), StorageError> {
-        let Self { last, low_water, floor, clock_ms, date_ms, date_clock_ms, position, agreed_version, required_version } =
-            self;
+        let Self {
+            last,
+            low_water,
+            floor,
+            clock_ms,
+            date_ms,
+            date_clock_ms,
+            position,
+            agreed_version,
+            required_version,
+        } = self;
         rows.insert("last", last)?;
         rows.insert("low_water", low_water)?;
         rows.insert("floor", floor)?;

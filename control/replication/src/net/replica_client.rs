@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
-use parking_lot::Mutex;
 use meridian_config::shared::Peers as Addresses;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::pool::{Pool, Retry};
@@ -19,6 +18,7 @@ use meridian_control_client::client::{self, ApiClient};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::node_role::NodeRole;
+use parking_lot::Mutex;
 
 /// Max idle connections per replica.
 const MAX_IDLE: usize = 32;

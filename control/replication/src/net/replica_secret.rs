@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use http::HeaderMap;
 use http::header::ORIGIN;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::tokens::{Fingerprint, parse_bearer};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::problem::ErrorCode;
 
 /// Accepts a request with the shared secret of the replicas; without a configured secret, one from

@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Config, SnapshotPolicy};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::members::{Member, MemberChange};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Config, SnapshotPolicy};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use crate::quorum_status::{ReplicationView, PeerView};
+use crate::quorum_status::{PeerView, ReplicationView};
 use crate::raft::listener::RaftListener;
 use crate::raft::log::{EntryReader, RaftLog};
-use crate::raft::{log_limit, recovery};
 use crate::raft::members::{self, MembershipError};
 use crate::raft::network::PeerClient;
 use crate::raft::proposer::Proposer;
 use crate::raft::state::Raft;
 use crate::raft::store::RaftStore;
+use crate::raft::{log_limit, recovery};
 
 /// Limit of entries in a message, in addition to the byte limit.
 const MAX_PAYLOAD_ENTRIES: u64 = 16;
@@ -82,36 +82,39 @@ impl Replication {
     }
 
     /// Runs all tasks besides openraft, until `stop`.
-    pub async fn run(
-        self: Arc<Self>,
-        proposer: Proposer,
-        log: RaftLog,
-        stop: CancellationToken,
-    ) {
+    pub async fn run(self: Arc<Self>, proposer: Proposer, log: RaftLog, stop: CancellationToken) {
         self.raft.run();
         let mut tasks = Tasks::new();
         tasks.spawn(proposer.run(stop.clone()));
-        let (raft, client, stopped) = (self.raft.clone(), Arc::clone(&self.client), stop.clone());
+        let raft = self.raft.clone();
+        let client = Arc::clone(&self.client);
+        let stopped = stop.clone();
         tasks.spawn(async move {
             stopped.run_until_cancelled(recovery::recover(raft, &client, log)).await;
         });
-        let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+        let raft = self.raft.clone();
+        let client = Arc::clone(&self.client);
         tasks.spawn(members::readd_wiped_members(raft, client, stop.clone()));
-        let (raft, client, stopped) = (self.raft.clone(), Arc::clone(&self.client), stop.clone());
+        let raft = self.raft.clone();
+        let client = Arc::clone(&self.client);
+        let stopped = stop.clone();
         tasks.spawn(async move {
             stopped.run_until_cancelled(client.stalls.run(&raft)).await;
         });
         if self.replicas.first() == Some(&self.listener.name) {
-            let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+            let raft = self.raft.clone();
+            let client = Arc::clone(&self.client);
             tasks.spawn(members::bootstrap(raft, client, self.replicas.clone(), stop.clone()));
         }
-        let (raft, entries, limit) =
-            (self.raft.clone(), self.entries.clone(), self.client.limits.log_size.get());
+        let raft = self.raft.clone();
+        let entries = self.entries.clone();
+        let limit = self.client.limits.log_size.get();
         let stopped = stop.clone();
         tasks.spawn(async move {
             stopped.run_until_cancelled(log_limit::enforce_limit(&raft, &entries, limit)).await;
         });
-        let (replication, stopped) = (Arc::clone(&self), stop.clone());
+        let replication = Arc::clone(&self);
+        let stopped = stop.clone();
         tasks.spawn(async move {
             let recovery = replication.raft.wait_for_recovery(None);
             if let Some(Ok(_)) = stopped.run_until_cancelled(recovery).await {
@@ -119,7 +122,8 @@ impl Replication {
                 tracing::info!("caught up with the log from before the restart");
             }
         });
-        let (replication, stopped) = (Arc::clone(&self), stop.clone());
+        let replication = Arc::clone(&self);
+        let stopped = stop.clone();
         tasks.spawn(async move {
             stopped.run_until_cancelled(replication.log_leader_changes()).await;
         });
@@ -133,7 +137,9 @@ impl Replication {
     /// Logs every change of the leader.
     async fn log_leader_changes(&self) {
         let mut changes = self.raft.server_metrics();
-        let (mut term, mut leader, mut was_leaderless) = (0, None, false);
+        let mut term = 0;
+        let mut leader = None;
+        let mut was_leaderless = false;
         loop {
             let view = self.view();
             if view.term > term {
@@ -218,7 +224,8 @@ impl Replication {
         change: MemberChange,
         timeout: Duration,
     ) -> Option<Result<(), MembershipError>> {
-        let (raft, client) = (self.raft.clone(), Arc::clone(&self.client));
+        let raft = self.raft.clone();
+        let client = Arc::clone(&self.client);
         let shutdown = self.listener.shutdown.clone();
         let task = self.tasks.spawn(async move {
             let changing = members::apply_change(&raft, &client, &change);
@@ -231,9 +238,9 @@ impl Replication {
             changed
         });
         match tokio::time::timeout(timeout, task).await {
-            Ok(changed) => {
-                Some(changed.unwrap_or_else(|error| Err(MembershipError::Failed(error.to_string()))))
-            }
+            Ok(changed) => Some(
+                changed.unwrap_or_else(|error| Err(MembershipError::Failed(error.to_string()))),
+            ),
             Err(_elapsed) => None,
         }
     }
@@ -284,12 +291,13 @@ impl Replication {
                 (_, _, Some(beat)) => {
                     Some(beat.is_some_and(|at| openraft::Instant::elapsed(&*at) < timeout))
                 }
-                (_, true, None) => {
-                    Some(self.listener.leader_contact_age(*node, now).is_some_and(|ago| ago < timeout))
-                }
+                (_, true, None) => Some(
+                    self.listener.leader_contact_age(*node, now).is_some_and(|ago| ago < timeout),
+                ),
                 (_, false, None) => None,
             };
-            let replicated = metrics.replication.as_ref().and_then(|replicated| replicated.get(node));
+            let replicated =
+                metrics.replication.as_ref().and_then(|replicated| replicated.get(node));
             let lag = match (me, replicated) {
                 (true, _) => Some(last.saturating_sub(index(&metrics.last_applied))),
                 (false, Some(log)) => Some(last.saturating_sub(index(log))),

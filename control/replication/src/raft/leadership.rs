@@ -19,6 +19,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use meridian_config::control::raft::Raft as Limits;
     use openraft::alias::{EntryOf, SnapshotOf, VoteOf};
     use openraft::entry::RaftEntry;
     use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
@@ -28,7 +29,6 @@ mod tests {
     };
     use openraft::storage::RaftLogStorage;
     use openraft::{Membership, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-    use meridian_config::control::raft::Raft as Limits;
 
     use super::*;
     use crate::disk::MemoryDisk;

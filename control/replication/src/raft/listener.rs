@@ -14,6 +14,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use meridian_config::hex;
+use meridian_config::units::NodeName;
+use meridian_control_node::query::find_params;
+use meridian_control_node::response::{ApiResponse, json};
+use meridian_control_node::sys;
+use meridian_control_node::tokens::Fingerprint;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::problem::ErrorCode;
+use meridian_edge_http::client_body::ClientBody;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
@@ -25,24 +34,18 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
-use meridian_config::hex;
-use meridian_config::units::NodeName;
-use meridian_control_steering::api_error::ApiError;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_control_node::query::find_params;
-use meridian_control_node::response::{ApiResponse, json};
-use meridian_control_node::sys;
-use meridian_control_node::tokens::Fingerprint;
-use meridian_control_wire::problem::ErrorCode;
 
-use crate::net::replica_secret::authenticate_replica;
 use crate::disk::space::DiskSpace;
-use crate::raft::vote_guard::{LogReport, VoteRejection};
-use crate::raft::network::{PeerClient, LeaseOutstanding};
-use crate::raft::rpc::{self, Freshness, Identity, InstallRequest, ReadIndexResponse, ReadIndexRequest, Rpc, parse_node_header};
+use crate::net::replica_secret::authenticate_replica;
+use crate::raft::network::{LeaseOutstanding, PeerClient};
+use crate::raft::rpc::{
+    self, Freshness, Identity, InstallRequest, ReadIndexRequest, ReadIndexResponse, Rpc,
+    parse_node_header,
+};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::state::{Raft, is_initialized, read_raft_state};
 use crate::raft::types::TypeConfig;
+use crate::raft::vote_guard::{LogReport, VoteRejection};
 use crate::version;
 
 /// Messages up to this size are heartbeats, votes and the like, without entries.
@@ -111,14 +114,19 @@ impl RaftListener {
         let body = body
             .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))?
             .to_bytes();
-        if body.len() > MAX_CONTROL_MESSAGE && rpc != Rpc::Transfer && self.space.is_write_blocked(sys::now()) {
+        if body.len() > MAX_CONTROL_MESSAGE
+            && rpc != Rpc::Transfer
+            && self.space.is_write_blocked(sys::now())
+        {
             // openraft would keep it in memory, and the sender retries it.
             return Err(ApiError::new(ErrorCode::DiskFull, "the disk of this replica is full"));
         }
         let result = match rpc {
             Rpc::Append => self.handle_append(sender, &body).await,
             Rpc::Vote => json_response(self.raft.vote(self.parse_vote_request(&body)?).await),
-            Rpc::PreVote => json_response(self.raft.pre_vote(self.parse_vote_request(&body)?).await),
+            Rpc::PreVote => {
+                json_response(self.raft.pre_vote(self.parse_vote_request(&body)?).await)
+            }
             Rpc::Snapshot => self.receive_chunk(&query, body).await,
             Rpc::Install => self.handle_install(parse_body(&body)?).await,
             Rpc::Transfer if self.shutdown.is_cancelled() => {
@@ -130,7 +138,9 @@ impl RaftListener {
             }
             Rpc::Transfer => {
                 let transferred = self.raft.handle_transfer_leader(parse_body(&body)?).await;
-                transferred.map_err(fatal_error).map(|transferred| json(StatusCode::OK, &transferred))
+                transferred
+                    .map_err(fatal_error)
+                    .map(|transferred| json(StatusCode::OK, &transferred))
             }
             Rpc::ReadIndex => self.handle_read_index(&parse_body(&body)?).await,
             Rpc::Identity => self.handle_identity().await,
@@ -160,7 +170,8 @@ impl RaftListener {
             return Err(ApiError::new(ErrorCode::BadRequest, "sender missing"));
         }
         static LOGGED: Once = Once::new(); // the leader repeats its messages
-        let (holds, reads) = (version::parse_header(headers, &version::HOLDS), version::VERSION);
+        let holds = version::parse_header(headers, &version::HOLDS);
+        let reads = version::VERSION;
         if holds > reads {
             let detail = format!(
                 "the cluster has changes of a newer Meridian (version {holds}, this replica reads \
@@ -264,7 +275,8 @@ impl RaftListener {
             forgetful,
         });
         let held = Some(held.await.map_err(fatal_error)?);
-        let (name, node) = (self.name.clone(), self.client.node);
+        let name = self.name.clone();
+        let node = self.client.node;
         let reads = version::VERSION;
         Ok(json(StatusCode::OK, &Identity { name, node, pristine, leader, reads, held }))
     }
@@ -288,7 +300,8 @@ impl RaftListener {
         if offset != current.length {
             return Err(bad("unexpected chunk: start again"));
         }
-        let (file, len) = (current.file.clone(), bytes.len());
+        let file = current.file.clone();
+        let len = bytes.len();
         run_blocking(move || file.write(offset, &bytes)).await?;
         current.length = offset.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
         Ok(json(StatusCode::OK, &()))
@@ -346,7 +359,9 @@ fn parse_body<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
         .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("the body: {error}")))
 }
 
-fn json_response<T: Serialize>(result: Result<T, RaftError<TypeConfig>>) -> Result<ApiResponse, ApiError> {
+fn json_response<T: Serialize>(
+    result: Result<T, RaftError<TypeConfig>>,
+) -> Result<ApiResponse, ApiError> {
     match result {
         Ok(result) => Ok(json(StatusCode::OK, &result)),
         Err(RaftError::Fatal(error)) => Err(fatal_error(error)),

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use meridian_control_node::sys;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -27,18 +28,17 @@ use parking_lot::{Mutex, MutexGuard};
 use redb::WriteTransaction;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
-use meridian_control_node::sys;
 
-use crate::error::StoreError;
 use crate::disk::Disk;
 use crate::disk::reopenable::ReopenableDb;
-use crate::disk::space::{RETRY_DELAY, DiskSpace};
-use crate::raft::log_jobs::{Job, WriteBatch};
-use crate::raft::log_memory::{MemoryState, LOG, META, load_state, create_tables};
-use crate::raft::log_meta::{LogMeta, begin_epoch, db_error, put_marker};
+use crate::disk::space::{DiskSpace, RETRY_DELAY};
+use crate::error::StoreError;
 use crate::raft::copy_marker::CopyMarker;
+use crate::raft::log_jobs::{Job, WriteBatch};
+use crate::raft::log_memory::{LOG, META, MemoryState, create_tables, load_state};
+use crate::raft::log_meta::{LogMeta, begin_epoch, db_error, put_marker};
 use crate::raft::types::TypeConfig;
-use crate::raft::wal::{WalRow, Wal};
+use crate::raft::wal::{Wal, WalRow};
 
 const FILE: &str = "raft.redb";
 const WAL_FILE: &str = "raft.wal";
@@ -122,7 +122,8 @@ impl RaftLog {
         let file_error = |source| StoreError::File { file: file.clone(), source };
         let wal_file = file.with_file_name(WAL_FILE);
         // Made before the first transaction: later it can only be missing if it was removed.
-        let (wal_existed, wal) = (disk.metadata(WAL_FILE).is_some(), disk.open_raw(WAL_FILE)?);
+        let wal_existed = disk.metadata(WAL_FILE).is_some();
+        let wal = disk.open_raw(WAL_FILE)?;
         let meta = LogMeta::read(&database, FORMAT, node, create_tables).map_err(file_error)?;
         let LogMeta { format, node, epoch, marker } = meta;
         if format.unwrap_or(FORMAT) != FORMAT {
@@ -145,10 +146,18 @@ impl RaftLog {
         let shared =
             Arc::new(Shared { database, file: file.clone(), node, is_copy, is_writing, state });
         let (sender, jobs) = mpsc::channel(QUEUE_SIZE);
-        let (writer_shared, space) = (Arc::clone(&shared), DiskSpace::new(disk));
+        let writer_shared = Arc::clone(&shared);
+        let space = DiskSpace::new(disk);
         let created_ns = marker.created_ns;
-        let mut writer =
-            LogWriter { shared: writer_shared, jobs, wal, wal_rows, space, broken: false, marker: created_ns };
+        let mut writer = LogWriter {
+            shared: writer_shared,
+            jobs,
+            wal,
+            wal_rows,
+            space,
+            broken: false,
+            marker: created_ns,
+        };
         if is_copy {
             writer.write(|_| Ok(())).map_err(file_error)?;
         } else {
@@ -332,7 +341,8 @@ impl LogWriter {
 
     /// Adds `rows` to those that the database does not have yet. Returns the offset of the first.
     fn buffer_rows(&mut self, rows: Vec<(u64, Vec<u8>)>) -> usize {
-        let commit_end = self.shared.lock_state().committed.map_or(0, |id| id.index.saturating_add(1));
+        let commit_end =
+            self.shared.lock_state().committed.map_or(0, |id| id.index.saturating_add(1));
         let before = self.wal_rows.len();
         self.wal_rows.extend(rows.into_iter().map(|(index, bytes)| {
             // The committed index must not exceed the entries that survive a crash.
@@ -352,9 +362,7 @@ impl LogWriter {
 
     fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         #[cfg(feature = "simulation")]
-        if crate::fault_injection::is_active(
-            crate::fault_injection::InjectedFault::VoteInMemory,
-        ) {
+        if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::VoteInMemory) {
             self.shared.lock_state().vote = Some(*vote);
             return Ok(());
         }
@@ -411,7 +419,8 @@ impl LogWriter {
             Job::Purge(upto, reply) => return (WriteBatch::Purge(upto, reply), None),
             Job::MarkRecovered(reply) => return (WriteBatch::MarkRecovered(reply), None),
         };
-        let (mut callbacks, mut next) = (vec![flushed], None);
+        let mut callbacks = vec![flushed];
+        let mut next = None;
         while rows.len() < MAX_BATCH {
             match self.jobs.try_recv() {
                 Ok(Job::Append(more, flushed)) => {

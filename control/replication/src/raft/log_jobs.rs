@@ -58,9 +58,10 @@ impl WriteBatch {
                     });
                 }
             }
-            Self::Vote(_, reply) | Self::Truncate(_, reply) | Self::Purge(_, reply) | Self::MarkRecovered(reply) => {
-                drop(reply.send(result))
-            }
+            Self::Vote(_, reply)
+            | Self::Truncate(_, reply)
+            | Self::Purge(_, reply)
+            | Self::MarkRecovered(reply) => drop(reply.send(result)),
         }
     }
 }

@@ -34,17 +34,24 @@ fn next_step(
 
 /// Keeps the log of `raft` within `limit` bytes.
 pub(crate) async fn enforce_limit(raft: &Raft, log: &EntryReader, limit: u64) {
-    let (mut metrics, mut requested) = (raft.metrics(), None);
+    let mut metrics = raft.metrics();
+    let mut requested = None;
     while metrics.changed().await.is_ok() {
         // Half of it stays, for replicas that were down for a short time.
-        let Some(purge_point) = log.purge_point(limit).and_then(|_| log.purge_point(limit / 2)) else {
+        let Some(purge_point) = log.purge_point(limit).and_then(|_| log.purge_point(limit / 2))
+        else {
             requested = None;
             continue;
         };
         let next = {
             let now = metrics.borrow_watched();
             let index = |log: &Option<_>| openraft::LogIdOptionExt::index(log);
-            next_step(Some(purge_point), index(&now.last_applied), index(&now.snapshot), index(&now.purged))
+            next_step(
+                Some(purge_point),
+                index(&now.last_applied),
+                index(&now.snapshot),
+                index(&now.purged),
+            )
         };
         // openraft may take a while, and a snapshot covers more than was requested.
         let is_requested = match (next, requested) {
@@ -81,7 +88,11 @@ mod tests {
             ((Some(5), Some(3), Some(3), Some(3)), None), // nothing else is applied yet
         ];
         for ((surplus, applied, snapshot, purged), want) in rows {
-            assert_eq!(next_step(surplus, applied, snapshot, purged), want, "{surplus:?} {snapshot:?}");
+            assert_eq!(
+                next_step(surplus, applied, snapshot, purged),
+                want,
+                "{surplus:?} {snapshot:?}"
+            );
         }
     }
 }

@@ -42,7 +42,8 @@ impl EntrySizes {
     /// The last entry to remove, so that the rest take at most `bytes`; `None` if the log is
     /// already within that.
     pub(crate) fn purge_point(&self, bytes: u64) -> Option<u64> {
-        let (mut left, mut last) = (self.bytes, None);
+        let mut left = self.bytes;
+        let mut last = None;
         for (index, size) in (self.first..).zip(&self.sizes) {
             if left <= bytes {
                 break;

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_wire::members::{Member, MemberChange};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use meridian_config::units::NodeName;
-use meridian_control_node::sys;
-use meridian_control_wire::members::{Member, MemberChange};
 
 use crate::raft::network::PeerClient;
 use crate::raft::rpc::{Identity, Rpc};
@@ -104,7 +104,11 @@ pub(crate) async fn bootstrap(
 }
 
 /// While this replica leads, restores members that lost their disk.
-pub(crate) async fn readd_wiped_members(raft: Raft, client: Arc<PeerClient>, stop: CancellationToken) {
+pub(crate) async fn readd_wiped_members(
+    raft: Raft,
+    client: Arc<PeerClient>,
+    stop: CancellationToken,
+) {
     let patience = client.limits.snapshot_timeout.get(); // the time in which it gets a snapshot
     let checking = async {
         loop {
@@ -136,7 +140,8 @@ async fn find_wiped_members(raft: &Raft, client: &PeerClient) -> Vec<NodeName> {
     if metrics.current_leader != Some(client.node) {
         return found;
     }
-    let (membership, max_silence) = (&metrics.membership_config, client.limits.election_max.get());
+    let membership = &metrics.membership_config;
+    let max_silence = client.limits.election_max.get();
     for (node, replica) in membership.nodes().filter(|(node, _)| **node != client.node) {
         let beat = metrics.heartbeat.as_ref().and_then(|beats| beats.get(node)?.as_ref());
         if beat.is_some_and(|at| openraft::Instant::elapsed(&**at) < max_silence) {
@@ -219,7 +224,9 @@ pub(crate) async fn apply_change(
                 return Err(MembershipError::AlreadyMember(name.clone()));
             }
             let node = add_learner(raft, client, name).await?;
-            map_result(raft.change_membership(ChangeMembers::AddVoterIds([node].into()), false).await)
+            map_result(
+                raft.change_membership(ChangeMembers::AddVoterIds([node].into()), false).await,
+            )
         }
         MemberChange::Remove(name) => {
             let nodes: BTreeSet<u64> = ids_for(name).into_iter().collect();
@@ -247,12 +254,17 @@ pub(crate) async fn apply_change(
 }
 
 /// Adds `name` without a vote, waits until it has the log, and returns its node ID.
-async fn add_learner(raft: &Raft, client: &PeerClient, name: &NodeName) -> Result<u64, MembershipError> {
+async fn add_learner(
+    raft: &Raft,
+    client: &PeerClient,
+    name: &NodeName,
+) -> Result<u64, MembershipError> {
     if !client.peers.has_address(name) {
         return Err(MembershipError::NoAddress(name.clone()));
     }
-    let identity =
-        fetch_identity(client, name).await.ok_or_else(|| MembershipError::Unreachable(name.clone()))?;
+    let identity = fetch_identity(client, name)
+        .await
+        .ok_or_else(|| MembershipError::Unreachable(name.clone()))?;
     let membership = raft.metrics().borrow_watched().membership_config.clone();
     let member = membership.get_node(&identity.node).is_some();
     if !member && !identity.pristine {
@@ -267,7 +279,11 @@ async fn add_learner(raft: &Raft, client: &PeerClient, name: &NodeName) -> Resul
 }
 
 /// Removes `nodes`, and their votes if they are among `voters`.
-async fn remove_nodes(raft: &Raft, nodes: BTreeSet<u64>, voters: &BTreeSet<u64>) -> Result<(), MembershipError> {
+async fn remove_nodes(
+    raft: &Raft,
+    nodes: BTreeSet<u64>,
+    voters: &BTreeSet<u64>,
+) -> Result<(), MembershipError> {
     let voting: BTreeSet<u64> = nodes.intersection(voters).copied().collect();
     if !voting.is_empty() {
         map_result(raft.change_membership(ChangeMembers::RemoveVoters(voting), false).await)?;
@@ -287,7 +303,9 @@ fn map_result<T>(result: ChangeResult<T>) -> Result<(), MembershipError> {
     use openraft::errors::ChangeMembershipError::InProgress;
     match result {
         Ok(_) => Ok(()),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(MembershipError::NotLeader),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+            Err(MembershipError::NotLeader)
+        }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(InProgress(_)))) => {
             Err(MembershipError::InProgress)
         }

@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::{HeaderValue, Request, Response, StatusCode};
+use meridian_config::control::raft::Raft as Limits;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
 use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
@@ -27,18 +30,15 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use meridian_config::control::raft::Raft as Limits;
-use meridian_config::units::NodeName;
-use meridian_control_node::sys;
 
+use crate::machine::Machine;
 use crate::metrics::RaftMetrics;
 use crate::net::replica_client::{CallError, ReplicaClient};
-use crate::machine::Machine;
-use crate::raft::vote_guard::VoteGuard;
 use crate::raft::rpc::{self, Envelope, InstallRequest, Rpc};
 use crate::raft::snapshot::SnapshotFile;
 use crate::raft::stalls::Stalls;
 use crate::raft::types::{Replica, TypeConfig};
+use crate::raft::vote_guard::VoteGuard;
 use crate::version::{self, PeerVersions};
 
 /// Max size of a response.
@@ -96,9 +96,7 @@ impl PeerClient {
     /// Whether a leader may still hold a lease from before the restart.
     pub(crate) fn has_outstanding_lease(&self) -> bool {
         #[cfg(feature = "simulation")]
-        if crate::fault_injection::is_active(
-            crate::fault_injection::InjectedFault::LeaseIgnored,
-        ) {
+        if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::LeaseIgnored) {
             return false;
         }
         self.lease_until.is_some_and(|until| sys::now() < until)
@@ -139,9 +137,12 @@ impl PeerClient {
             return self.peers.call(name, request, MAX_RESPONSE_SIZE, limit).await;
         }
         let (sender, response) = oneshot::channel();
-        let (peers, peer) = (Arc::clone(&self.peers), name.clone());
+        let peers = Arc::clone(&self.peers);
+        let peer = name.clone();
         self.late_calls.lock().spawn(async move {
-            drop(sender.send(peers.call(&peer, request, MAX_RESPONSE_SIZE, LATE_CALL_TIMEOUT).await));
+            drop(
+                sender.send(peers.call(&peer, request, MAX_RESPONSE_SIZE, LATE_CALL_TIMEOUT).await),
+            );
         });
         match tokio::time::timeout(limit, response).await {
             Ok(Ok(response)) => response,
@@ -166,20 +167,26 @@ impl PeerClient {
         body: Bytes,
         limit: Duration,
     ) -> Result<T, RpcError> {
-        let (from, bearer) = (self.node, self.bearer.as_ref());
+        let from = self.node;
+        let bearer = self.bearer.as_ref();
         let (_, required_version) = self.machine.versions();
-        let envelope = Envelope { to, from, cluster: self.machine.cluster(), required_version, bearer };
+        let envelope =
+            Envelope { to, from, cluster: self.machine.cluster(), required_version, bearer };
         let request = rpc::build_request(rpc, query, envelope, body);
         let response = self.exchange(name, request, limit).await?;
         if response.status() != StatusCode::OK {
-            let (status, what) = (response.status(), String::from_utf8_lossy(response.body()));
-            let (name, what) = (name.clone(), what.chars().take(200).collect());
+            let status = response.status();
+            let what = String::from_utf8_lossy(response.body());
+            let name = name.clone();
+            let what = what.chars().take(200).collect();
             return Err(RpcError::Status { name, status, what });
         }
         if let Some(node) = to {
-            self.peer_versions.record(node, version::parse_header(response.headers(), &version::READS));
+            self.peer_versions
+                .record(node, version::parse_header(response.headers(), &version::READS));
         }
-        rpc::decode_body(response.body()).map_err(|source| RpcError::InvalidResponse { name: name.clone(), source })
+        rpc::decode_body(response.body())
+            .map_err(|source| RpcError::InvalidResponse { name: name.clone(), source })
     }
 }
 
@@ -213,7 +220,8 @@ impl PeerConnection {
         action: RPCTypes,
         limit: Duration,
     ) -> Result<T, RaftRpcError> {
-        let result = self.client.send_rpc(&self.name, Some(self.target), rpc, "", body, limit).await;
+        let result =
+            self.client.send_rpc(&self.name, Some(self.target), rpc, "", body, limit).await;
         result.map_err(|error| self.map_error(error, action))
     }
 
@@ -221,15 +229,16 @@ impl PeerConnection {
     fn map_error(&self, error: RpcError, action: RPCTypes) -> RaftRpcError {
         match error {
             RpcError::Call(CallError::TimedOut { limit, .. }) => {
-                let (id, target) = (self.client.node, self.target);
+                let id = self.client.node;
+                let target = self.target;
                 RPCError::Timeout(Timeout { action, id, target, timeout: limit })
             }
             RpcError::Call(error @ (CallError::NoAddress { .. } | CallError::Connect { .. })) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
-            RpcError::Call(error @ (CallError::ConnectionLost { .. } | CallError::TooLarge { .. })) => {
-                RPCError::Network(NetworkError::new(&error))
-            }
+            RpcError::Call(
+                error @ (CallError::ConnectionLost { .. } | CallError::TooLarge { .. }),
+            ) => RPCError::Network(NetworkError::new(&error)),
             error @ (RpcError::Status { .. } | RpcError::InvalidResponse { .. }) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
@@ -259,7 +268,8 @@ impl PeerConnection {
         snapshot: SnapshotOf<TypeConfig, SnapshotFile>,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let limits = &self.client.limits;
-        let (transfer, chunk_size) = (sys::random_u64(), limits.message_size.to_usize());
+        let transfer = sys::random_u64();
+        let chunk_size = limits.message_size.to_usize();
         let file = snapshot.snapshot;
         let io_error = |error: std::io::Error| StreamingError::Network(NetworkError::new(&error));
         let length = file.len().map_err(io_error)?;

@@ -4,28 +4,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use meridian_config::control::Control;
+use meridian_control_node::sys;
+use meridian_control_node::tokens::{Fingerprint, format_bearer};
+use meridian_control_wire::secret::Secret;
 use openraft::Config;
 use openraft::alias::LogIdOf;
 use openraft::errors::Fatal;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use meridian_config::control::Control;
-use meridian_control_node::sys;
-use meridian_control_node::tokens::{Fingerprint, format_bearer};
-use meridian_control_wire::secret::Secret;
 
-use crate::error::{RunError, StoreError};
-use crate::metrics::RaftMetrics;
-use crate::net::replica_client::ReplicaClient;
 use crate::command::StateLimits;
 use crate::disk::Disk;
 use crate::disk::select::disk_for_dir;
 use crate::disk::space::DiskSpace;
 use crate::edge_observer::EdgeWatcher;
+use crate::error::{RunError, StoreError};
 use crate::machine::Machine;
 use crate::machine::engine::Engine;
-use crate::raft::vote_guard::VoteGuard;
+use crate::metrics::RaftMetrics;
+use crate::net::replica_client::ReplicaClient;
 use crate::raft::engine::{Replication, raft_config};
 use crate::raft::listener::RaftListener;
 use crate::raft::log::{LogWriter, RaftLog};
@@ -35,6 +34,7 @@ use crate::raft::stalls::Stalls;
 use crate::raft::state::{Raft, StateMachine};
 use crate::raft::store::RaftStore;
 use crate::raft::types::TypeConfig;
+use crate::raft::vote_guard::VoteGuard;
 use crate::version::PeerVersions;
 
 /// Directory of snapshots, within `data`.
@@ -64,7 +64,8 @@ pub async fn open(
 ) -> Result<(Arc<Replication>, RaftTasks), RunError> {
     let RaftDependencies { watcher, peers, metrics, secret, bounds } = dependencies;
     let limits = config.raft.clone();
-    let (disk, snapshots) = (disk_for_dir(&config.data, &config.journal), config.data.join(SNAPSHOTS));
+    let disk = disk_for_dir(&config.data, &config.journal);
+    let snapshots = config.data.join(SNAPSHOTS);
     let dir = snapshots.clone();
     let space = DiskSpace::new(&disk);
     let opened = sys::blocking(move || open_files(&disk, watcher, &dir));
@@ -137,7 +138,8 @@ fn open_files(
 ) -> Result<(RaftLog, LogWriter, Arc<Machine>, StateMachine), RunError> {
     let (log, mut writer) = RaftLog::open(disk, sys::random_u64())?;
     let machine = Arc::new(Machine::open(disk, Engine::Raft, watcher)?);
-    let (follower, space) = (Arc::clone(&machine), DiskSpace::new(disk));
+    let follower = Arc::clone(&machine);
+    let space = DiskSpace::new(disk);
     let state = StateMachine::open(follower, log.reader(), space, snapshots);
     let state = state.map_err(|error| RunError::Replication(error.to_string()))?;
     align_log(&log, &mut writer, state.last(), disk.dir())?;
@@ -165,9 +167,14 @@ enum LogAlignment {
 
 /// Compares the last entries of the log and the state machine, each as ID and index. `has_voted`:
 /// the log is not a new one.
-fn compare_ends<Id: Ord>(log: Option<(Id, u64)>, applied: Option<(Id, u64)>, has_voted: bool) -> LogAlignment {
+fn compare_ends<Id: Ord>(
+    log: Option<(Id, u64)>,
+    applied: Option<(Id, u64)>,
+    has_voted: bool,
+) -> LogAlignment {
     let index = |end: &Option<(Id, u64)>| end.as_ref().map(|(_, index)| *index);
-    let (log_index, applied_index) = (index(&log), index(&applied));
+    let log_index = index(&log);
+    let applied_index = index(&applied);
     match applied {
         None => LogAlignment::Consistent,
         Some(_) if !has_voted => LogAlignment::Diverged,
@@ -227,7 +234,11 @@ mod tests {
             (end(2, 5), end(1, 9), true, LogAlignment::Diverged),
         ];
         for (log, applied, has_voted, want) in rows {
-            assert_eq!(compare_ends(log, applied, has_voted), want, "{log:?} {applied:?} {has_voted}");
+            assert_eq!(
+                compare_ends(log, applied, has_voted),
+                want,
+                "{log:?} {applied:?} {has_voted}"
+            );
         }
     }
 }

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys::{self, millis};
 use openraft::ReadPolicy;
 use openraft::alias::CommittedLeaderIdOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -21,9 +22,8 @@ use openraft::impls::ProgressResponder;
 use openraft::{Instant as _, LinearizerOption};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use meridian_control_node::sys::{self, millis};
 
-use crate::command::{Batch, StateLimits, Command, Outcome};
+use crate::command::{Batch, Command, Outcome, StateLimits};
 use crate::disk::space::DiskSpace;
 use crate::raft::leadership::leadership;
 use crate::raft::network::PeerClient;
@@ -82,9 +82,11 @@ pub(crate) fn new_proposer(
 ) -> (CommandQueue, Proposer) {
     let (sender, receiver) = mpsc::channel(capacity);
     let timeout = client.limits.quorum_timeout.get();
-    let (state_ms, date_ms) = (client.machine.clock_ms(), client.machine.date_ms());
+    let state_ms = client.machine.clock_ms();
+    let date_ms = client.machine.date_ms();
     let clock = SteadyClock::resume(state_ms, date_ms, bounds.key_expiry_ms, sys::now());
-    let proposer = Proposer { raft, receiver, client, space, bounds, clock, incarnation_leader: None };
+    let proposer =
+        Proposer { raft, receiver, client, space, bounds, clock, incarnation_leader: None };
     (CommandQueue { sender, timeout }, proposer)
 }
 
@@ -129,7 +131,8 @@ impl Proposer {
         let mut batch = Vec::new();
         loop {
             // Cancel safe: commands stay in the queue until they are taken.
-            let awaits_upgrade = leadership(&self.raft).is_some() && self.agreed_version() < VERSION;
+            let awaits_upgrade =
+                leadership(&self.raft).is_some() && self.agreed_version() < VERSION;
             let first = tokio::select! {
                 () = stop.cancelled() => break,
                 first = self.receiver.recv() => first,
@@ -180,7 +183,8 @@ impl Proposer {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.nodes().map(|(node, replica)| {
             let is_local = *node == self.client.node;
-            let version = if is_local { Some(VERSION) } else { self.client.peer_versions.get(*node) };
+            let version =
+                if is_local { Some(VERSION) } else { self.client.peer_versions.get(*node) };
             (replica.name.clone(), version)
         });
         MemberVersions::new(members, self.agreed_version())
@@ -196,13 +200,14 @@ impl Proposer {
             return batch;
         }
         let versions = self.member_versions();
-        let check = |pending: PendingCommand| match versions.check(pending.command.required_version()) {
-            Ok(()) => Some(pending),
-            Err(error) => {
-                reject_all(vec![pending], &error.into());
-                None
-            }
-        };
+        let check =
+            |pending: PendingCommand| match versions.check(pending.command.required_version()) {
+                Ok(()) => Some(pending),
+                Err(error) => {
+                    reject_all(vec![pending], &error.into());
+                    None
+                }
+            };
         batch.into_iter().filter_map(check).collect()
     }
 
@@ -253,14 +258,16 @@ impl Proposer {
         if is_new_term {
             commands.insert(0, begin_command(self.client.machine.state().incarnation));
         }
-        let (count, incarnation_leader) = (commands.len(), sys::now());
+        let count = commands.len();
+        let incarnation_leader = sys::now();
         let agreed = match self.agreed_version() {
             VERSION.. => 0,
             _ => self.member_versions().newly_agreed().unwrap_or_default(),
         };
         let wall_ms = millis(sys::wall());
         let at_ms = self.clock.read(self.client.machine.clock_ms(), wall_ms, incarnation_leader);
-        let batch = Batch { at_ms, date_ms: Some(wall_ms), bounds: self.bounds, orders: commands, agreed };
+        let batch =
+            Batch { at_ms, date_ms: Some(wall_ms), bounds: self.bounds, orders: commands, agreed };
         let (responder, response) = ProgressResponder::complete_only();
         self.client.metrics.proposals.inc();
         let proposed = self.raft.write(batch).with_leader(leadership).responder(responder).await;
@@ -274,14 +281,18 @@ impl Proposer {
         let response = tokio::time::timeout(timeout, response).await;
         let mut outcomes = match response {
             Ok(Ok(Ok(applied))) => applied.data,
-            Ok(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => return Err(OperationError::NotLeader),
+            Ok(Ok(Err(ClientWriteError::ForwardToLeader(_)))) => {
+                return Err(OperationError::NotLeader);
+            }
             Ok(Ok(Err(error))) => {
                 tracing::warn!(%error, "result of a batch unknown");
                 return Err(OperationError::Unknown);
             }
             Ok(Err(_)) | Err(_) => return Err(OperationError::Unknown),
         };
-        self.client.metrics.record_commit(count, sys::now().saturating_duration_since(incarnation_leader));
+        self.client
+            .metrics
+            .record_commit(count, sys::now().saturating_duration_since(incarnation_leader));
         if is_new_term {
             self.incarnation_leader = Some(leadership);
             outcomes.drain(..1.min(outcomes.len()));
@@ -291,7 +302,11 @@ impl Proposer {
 
     /// Checks that a majority follows this replica. Otherwise a proposal would probably end with an
     /// unknown result.
-    async fn confirm_quorum(&self, acked: Option<Duration>, deadline: Instant) -> Result<(), OperationError> {
+    async fn confirm_quorum(
+        &self,
+        acked: Option<Duration>,
+        deadline: Instant,
+    ) -> Result<(), OperationError> {
         if acked.is_some_and(|ago| ago < self.client.limits.heartbeat.get() / 4) {
             return Ok(());
         }

@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys;
 use openraft::Vote;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::VoteRequest;
-use meridian_config::units::NodeName;
-use meridian_control_node::sys;
 
-use crate::raft::vote_guard::{PeerReports, GuardState, LogIntegrity};
 use crate::raft::log::RaftLog;
 use crate::raft::members::fetch_identity;
 use crate::raft::network::PeerClient;
 use crate::raft::state::{Raft, read_raft_state};
 use crate::raft::types::TypeConfig;
+use crate::raft::vote_guard::{GuardState, LogIntegrity, PeerReports};
 
 /// Delay between two rounds of queries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -44,7 +44,9 @@ async fn check_peers(raft: &Raft, client: &PeerClient) -> Result<(), Fatal<TypeC
     let mut reports = PeerReports::default();
     while client.has_outstanding_lease() && others.iter().any(|name| !reports.contains(name)) {
         collect_reports(client, &others, &mut reports, |reports| {
-            client.vote_guard.set(GuardState { integrity: LogIntegrity::Intact, required: reports.committed });
+            client
+                .vote_guard
+                .set(GuardState { integrity: LogIntegrity::Intact, required: reports.committed });
             false
         })
         .await;
@@ -65,9 +67,13 @@ async fn recover_from_copy(
          have reported their logs"
     );
     let others = other_voters(raft, client).await?;
-    let (mut reports, mut is_reported) = (PeerReports::default(), false);
+    let mut reports = PeerReports::default();
+    let mut is_reported = false;
     while !reports.is_sufficient(others.len()) {
-        collect_reports(client, &others, &mut reports, |reports| reports.is_sufficient(others.len())).await;
+        collect_reports(client, &others, &mut reports, |reports| {
+            reports.is_sufficient(others.len())
+        })
+        .await;
         if !reports.is_sufficient(others.len()) {
             if !std::mem::replace(&mut is_reported, true) {
                 let missing = others.iter().filter(|name| !reports.contains(name));
@@ -88,7 +94,9 @@ async fn recover_from_copy(
             return Err(error);
         }
     }
-    client.vote_guard.set(GuardState { integrity: LogIntegrity::Recovering, required: reports.last });
+    client
+        .vote_guard
+        .set(GuardState { integrity: LogIntegrity::Recovering, required: reports.last });
     if log.last() < reports.last {
         let mut progress = raft.watch_log_progress();
         let has_all = progress.wait_until(move |flushed| {
@@ -100,7 +108,9 @@ async fn recover_from_copy(
     }
     match log.mark_recovered().await {
         Ok(()) => {
-            client.vote_guard.set(GuardState { integrity: LogIntegrity::Intact, required: reports.last });
+            client
+                .vote_guard
+                .set(GuardState { integrity: LogIntegrity::Intact, required: reports.last });
             tracing::info!(target: "event", "recovered all entries that this replica may have acknowledged");
         }
         Err(error) => tracing::error!(%error, "cannot mark the data folder as recovered"),

@@ -7,14 +7,14 @@
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use meridian_config::hex;
+use meridian_config::units::NodeName;
 use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use meridian_config::hex;
-use meridian_config::units::NodeName;
 
-use crate::raft::vote_guard::LogReport;
 use crate::raft::types::TypeConfig;
+use crate::raft::vote_guard::LogReport;
 use crate::version;
 
 /// The recipient.
@@ -106,7 +106,10 @@ pub(crate) fn build_request(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(FROM, HeaderValue::from(envelope.from));
     headers.insert(version::READS, HeaderValue::from(version::VERSION));
-    headers.insert(version::HOLDS, HeaderValue::from(envelope.required_version.max(version::FIRST_VERSION)));
+    headers.insert(
+        version::HOLDS,
+        HeaderValue::from(envelope.required_version.max(version::FIRST_VERSION)),
+    );
     if let Some(to) = envelope.to {
         headers.insert(TO, HeaderValue::from(to));
     }

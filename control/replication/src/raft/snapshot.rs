@@ -59,7 +59,10 @@ impl SnapshotFile {
 
     /// Reads from the beginning.
     pub(crate) fn reader(&self) -> impl Read + use<> {
-        BufReader::with_capacity(256 << 10, FilePosition { file: Arc::clone(&self.file), offset: 0 })
+        BufReader::with_capacity(
+            256 << 10,
+            FilePosition { file: Arc::clone(&self.file), offset: 0 },
+        )
     }
 
     /// Writes from the beginning.

@@ -13,8 +13,8 @@
 
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use meridian_control_node::sys;
+use parking_lot::Mutex;
 
 use crate::raft::leadership::leadership;
 use crate::raft::state::Raft;

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::{FutureExt, Stream, StreamExt};
+use meridian_control_node::sys;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::errors::Fatal;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -23,11 +24,10 @@ use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use meridian_control_node::sys;
 
-use crate::error::StoreError;
 use crate::command::{Batch, Outcome};
 use crate::disk::space::{DiskSpace, is_transient};
+use crate::error::StoreError;
 use crate::machine::Machine;
 use crate::machine::tables::EngineNotes;
 use crate::raft::log::EntryReader;
@@ -158,13 +158,16 @@ impl StateMachine {
         work: impl Fn(&Shared) -> io::Result<T> + Clone + Send + 'static,
     ) -> io::Result<T> {
         loop {
-            let (shared, work) = (Arc::clone(&self.0), work.clone());
+            let shared = Arc::clone(&self.0);
+            let work = work.clone();
             let result = run_blocking(move || {
                 shared.restore()?;
                 work(&shared)
             });
             match result.await {
-                Err(error) if self.0.space.should_retry(&error, sys::now()) => self.0.space.wait_for_space().await,
+                Err(error) if self.0.space.should_retry(&error, sys::now()) => {
+                    self.0.space.wait_for_space().await
+                }
                 result => return result,
             }
         }
@@ -248,7 +251,8 @@ impl Shared {
         let unsynced = self.state().unsynced.saturating_add(entries);
         let synced = unsynced >= SYNC_AFTER && !self.space.is_full(sys::now());
         let durability = if synced { Durability::Immediate } else { Durability::None };
-        let outcomes = self.machine.apply(batches, &after.to_notes()?, durability).map_err(to_io_error)?;
+        let outcomes =
+            self.machine.apply(batches, &after.to_notes()?, durability).map_err(to_io_error)?;
         let mut state = self.state();
         (state.applied, state.unsynced) = (after, if synced { 0 } else { unsynced });
         Ok(outcomes)
@@ -288,12 +292,17 @@ impl Shared {
         self.machine.restore(|on_disk, last| {
             let mut at = parse_applied(on_disk)?.unwrap_or_default();
             let end = parse_applied(last)?.unwrap_or_default().next_index();
-            tracing::info!(from = at.next_index(), end, "applying entries again after a disk error");
+            tracing::info!(
+                from = at.next_index(),
+                end,
+                "applying entries again after a disk error"
+            );
             let firsts = (at.next_index()..end).step_by(MAX_BATCH);
             Ok(firsts.map(move |first| {
                 let max = u64::try_from(MAX_BATCH).unwrap_or(u64::MAX);
                 let contents = self.read_entries(first, first.saturating_add(max).min(end))?;
-                let batches = contents.into_iter().filter_map(|content| at.advance(content)).collect();
+                let batches =
+                    contents.into_iter().filter_map(|content| at.advance(content)).collect();
                 Ok((batches, at.to_notes()?))
             }))
         })
@@ -340,7 +349,8 @@ impl Shared {
         let notes = Machine::verify_copy(file.reader())?;
         let applied = parse_applied(&notes)?.unwrap_or_default();
         // Renamed before installing: after a crash in between, the installation is repeated.
-        let saved = if file.path() == self.path() { file.clone() } else { self.persist_snapshot(file)? };
+        let saved =
+            if file.path() == self.path() { file.clone() } else { self.persist_snapshot(file)? };
         Ok((applied, saved))
     }
 
@@ -393,7 +403,10 @@ fn to_pending(next: EntryResponder<TypeConfig>) -> PendingEntry {
 }
 
 /// Reports the result of each batch.
-fn send_results(responders: Vec<(bool, Option<ApplyResponder<TypeConfig>>)>, outcomes: Vec<Vec<Outcome>>) {
+fn send_results(
+    responders: Vec<(bool, Option<ApplyResponder<TypeConfig>>)>,
+    outcomes: Vec<Vec<Outcome>>,
+) {
     let mut outcomes = outcomes.into_iter();
     for (has_batch, responder) in responders {
         let outcome = if has_batch { outcomes.next().unwrap_or_default() } else { Vec::new() };
@@ -412,14 +425,18 @@ async fn run_blocking<T: Send + 'static>(
 impl StateMachine {
     /// Applies `run` in one transaction, and reports the results.
     async fn apply_run(&self, run: Vec<PendingEntry>) -> io::Result<()> {
-        let (is_quick, entries) = (self.0.can_apply_inline(&run), run.len());
+        let is_quick = self.0.can_apply_inline(&run);
+        let entries = run.len();
         let mut after = self.0.state().applied.clone();
-        let (first, mut batches, mut responders) = (after.next_index(), Vec::new(), Vec::new());
+        let first = after.next_index();
+        let mut batches = Vec::new();
+        let mut responders = Vec::new();
         for (content, responder) in run {
             responders.push((content.batch.is_some(), responder));
             batches.extend(after.advance(content));
         }
-        let (shared, position) = (Arc::clone(&self.0), after.clone());
+        let shared = Arc::clone(&self.0);
+        let position = after.clone();
         let apply = move || shared.apply(batches, entries, position);
         let outcomes = match if is_quick { apply() } else { run_blocking(apply).await } {
             Err(error) if is_transient(&error) => {
@@ -472,7 +489,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, _meta: &Meta, snapshot: SnapshotFile) -> io::Result<()> {
-        let (applied, saved) = self.retry_while_full(move |shared| shared.verify_snapshot(&snapshot)).await?;
+        let (applied, saved) =
+            self.retry_while_full(move |shared| shared.verify_snapshot(&snapshot)).await?;
         self.retry_while_full(move |shared| shared.install(&applied, &saved)).await
     }
 

@@ -11,6 +11,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_config::control::raft::Raft as Limits;
+use meridian_config::units::NodeName;
+use meridian_control_node::sys::{self, millis};
+use meridian_control_wire::cursor::Cursor;
 use openraft::alias::LogIdOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
@@ -18,22 +22,23 @@ use openraft::{Instant as _, ServerState};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
-use meridian_config::control::raft::Raft as Limits;
-use meridian_config::units::NodeName;
-use meridian_control_node::sys::{self, millis};
-use meridian_control_wire::cursor::Cursor;
 
-use crate::command::{AcceptedPurge, RegisterChange, Command, EdgeChange, Outcome, PurgeRequest, Revision};
+use crate::command::{
+    AcceptedPurge, Command, EdgeChange, Outcome, PurgeRequest, RegisterChange, Revision,
+};
 use crate::disk::space::DiskSpace;
 use crate::machine::Machine;
 use crate::raft::leadership::leadership;
 use crate::raft::listener::{RaftListener, linearizer_option};
 use crate::raft::network::PeerClient;
 use crate::raft::proposer::CommandQueue;
-use crate::raft::rpc::{self, Freshness, ReadIndexResponse, ReadIndexRequest, Rpc};
+use crate::raft::rpc::{self, Freshness, ReadIndexRequest, ReadIndexResponse, Rpc};
 use crate::raft::state::Raft;
 use crate::raft::types::TypeConfig;
-use crate::store::{Barrier, ControlStore, CursorState, OperationError, Entry, LeaderLocation, AP_LEVELS_ONLY, StoreFuture, ReadLevel, RecentFrames, Snapshot, StoreState};
+use crate::store::{
+    AP_LEVELS_ONLY, Barrier, ControlStore, CursorState, Entry, LeaderLocation, OperationError,
+    ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
+};
 
 /// Pause before looking for the leader again.
 const PAUSE: Duration = Duration::from_millis(15);
@@ -127,7 +132,8 @@ impl RaftStore {
             if !self.listener.has_recovered() {
                 return Ok(None);
             }
-            return match self.raft.get_read_linearizer(linearizer_option(freshness, timeout)).await {
+            return match self.raft.get_read_linearizer(linearizer_option(freshness, timeout)).await
+            {
                 Ok(confirmed) => Ok(Some(*confirmed.read_log_id().log_id())),
                 Err(RaftError::APIError(_)) => Ok(None),
                 Err(RaftError::Fatal(_)) => Err(OperationError::ShuttingDown),
@@ -143,7 +149,11 @@ impl RaftStore {
     }
 
     /// Waits until everything up to `log` is applied here.
-    async fn wait_for_applied(&self, log: LogIdOf<TypeConfig>, deadline: Instant) -> Result<(), OperationError> {
+    async fn wait_for_applied(
+        &self,
+        log: LogIdOf<TypeConfig>,
+        deadline: Instant,
+    ) -> Result<(), OperationError> {
         let timeout = deadline.saturating_duration_since(sys::now());
         let wait = self.raft.wait(Some(timeout));
         match wait.applied_index_at_least(Some(log.index), "a read").await {
@@ -153,7 +163,8 @@ impl RaftStore {
     }
 
     async fn wait_until_current(&self, freshness: Freshness) -> Result<(), OperationError> {
-        let (started_at, deadline) = (sys::now(), self.deadline());
+        let started_at = sys::now();
+        let deadline = self.deadline();
         let log = self.read_index(freshness, deadline).await?;
         self.wait_for_applied(log, deadline).await?;
         if freshness == Freshness::ReadIndex {
@@ -196,7 +207,11 @@ impl RaftStore {
         if !self.listener.has_recovered() {
             self.wait_until_current(Freshness::ReadIndex).await?;
         }
-        check_cursor_with_retry(|| self.machine.cursor_state(cursor), || self.wait_until_current(Freshness::ReadIndex)).await
+        check_cursor_with_retry(
+            || self.machine.cursor_state(cursor),
+            || self.wait_until_current(Freshness::ReadIndex),
+        )
+        .await
     }
 
     async fn read_barrier(&self, level: ReadLevel) -> Result<Barrier, OperationError> {
@@ -222,7 +237,9 @@ impl RaftStore {
                 return Err(OperationError::NoQuorum);
             }
             ReadLevel::Local => ("this-replica", self.staleness()),
-            ReadLevel::One | ReadLevel::Quorum => return Err(OperationError::Unsupported(AP_LEVELS_ONLY)),
+            ReadLevel::One | ReadLevel::Quorum => {
+                return Err(OperationError::Unsupported(AP_LEVELS_ONLY));
+            }
         };
         let seq = self.machine.state().last;
         Ok(Barrier { seq, basis, term: Some(self.term()), staleness })
@@ -260,7 +277,11 @@ impl RaftStore {
                     let timeout = deadline.saturating_duration_since(sys::now());
                     if timeout.is_zero() {
                         let is_full = self.space.is_rejecting();
-                        return Err(if is_full { OperationError::DiskFull } else { OperationError::NoQuorum });
+                        return Err(if is_full {
+                            OperationError::DiskFull
+                        } else {
+                            OperationError::NoQuorum
+                        });
                     }
                     wait_for_change(timeout.min(PAUSE), leadership.changed()).await?;
                 }
@@ -278,11 +299,7 @@ impl ControlStore for RaftStore {
     #[cfg(feature = "simulation")]
     fn purge(&self, request: PurgeRequest) -> StoreFuture<'_, AcceptedPurge> {
         let command = async |request| self.submit_purge(request).await;
-        Box::pin(crate::fault_injection::purge_with_local_keys(
-            self.client.node,
-            request,
-            command,
-        ))
+        Box::pin(crate::fault_injection::purge_with_local_keys(self.client.node, request, command))
     }
 
     fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
@@ -406,13 +423,20 @@ mod tests {
         // drops all stored responses.
         let hasty = check_cursor_with_retry(|| look(&mine), async || Ok(())).await;
         assert_eq!(hasty, Ok(CursorState::Foreign));
-        let alone = check_cursor_with_retry(|| look(&mine), async || Err(OperationError::NoQuorum)).await;
+        let alone =
+            check_cursor_with_retry(|| look(&mine), async || Err(OperationError::NoQuorum)).await;
         assert_eq!(alone, Err(OperationError::NoQuorum));
         let caught_up = async || {
             last.set(9);
             Ok(())
         };
-        assert_eq!(check_cursor_with_retry(|| look(&mine), caught_up).await, Ok(CursorState::Known(9)));
-        assert_eq!(check_cursor_with_retry(|| look(&other), caught_up).await, Ok(CursorState::Foreign));
+        assert_eq!(
+            check_cursor_with_retry(|| look(&mine), caught_up).await,
+            Ok(CursorState::Known(9))
+        );
+        assert_eq!(
+            check_cursor_with_retry(|| look(&other), caught_up).await,
+            Ok(CursorState::Foreign)
+        );
     }
 }

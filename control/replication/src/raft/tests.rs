@@ -6,25 +6,25 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use futures_util::stream;
+use meridian_config::control::Journal;
+use meridian_control_node::sys;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::TypeConfigExt;
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
 use tempfile::TempDir;
-use meridian_config::control::Journal;
-use meridian_control_node::sys;
 
 use super::log::RaftLog;
 use super::snapshot::SnapshotFile;
 use super::state::StateMachine;
 use super::types::{Replica, TypeConfig};
-use crate::error::StoreError;
 use crate::command::{Batch, Command};
-use crate::disk::faulty::{FaultyDisk, FaultState};
+use crate::disk::faulty::{FaultState, FaultyDisk};
 use crate::disk::space::DiskSpace;
 use crate::disk::{Disk, FsDisk, MemoryDisk};
 use crate::edge_observer::Unwatched;
+use crate::error::StoreError;
 use crate::machine::Machine;
 use crate::machine::engine::Engine;
 use crate::machine::tests::BOUNDS;
@@ -179,8 +179,11 @@ async fn lost(disk: &FaultyDisk, reported: &Acknowledged) -> Option<String> {
 async fn crashes(ignores_syncs: bool) -> Vec<String> {
     let mut losses = Vec::new();
     for syncs in 0..u32::MAX {
-        let disk =
-            FaultyDisk::with(FaultState { syncs_left: Some(syncs.into()), ignores_syncs, ..FaultState::default() });
+        let disk = FaultyDisk::with(FaultState {
+            syncs_left: Some(syncs.into()),
+            ignores_syncs,
+            ..FaultState::default()
+        });
         let (mut reported, mut broke) = (Acknowledged::default(), true);
         if let Some((mut log, writer)) = log_on(&disk) {
             broke = script(&mut log, &mut reported).await;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
 use meridian_config::units::NodeName;
+use serde::{Deserialize, Serialize};
 
 use crate::command::{Batch, Outcome};
 

@@ -15,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
+use meridian_config::units::NodeName;
 use openraft::alias::{LogIdOf, VoteOf};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use meridian_config::units::NodeName;
 
 use crate::raft::types::TypeConfig;
 
@@ -154,7 +154,7 @@ impl VoteGuard {
 
 #[cfg(test)]
 mod tests {
-    use super::{PeerReports, GuardState, LogReport, LogId, LogIntegrity, VoteRejection, Vote};
+    use super::{GuardState, LogId, LogIntegrity, LogReport, PeerReports, Vote, VoteRejection};
 
     fn id(term: u64, index: u64) -> Option<LogId> {
         let leader_id = openraft::impls::leader_id_adv::LeaderId { term, node_id: 1 };
@@ -168,8 +168,8 @@ mod tests {
 
     #[test]
     fn votes_only_for_logs_with_all_that_may_be_acknowledged() {
-        use LogIntegrity::{Recovering, AwaitingReports, Intact};
-        use VoteRejection::{LogBehind, AwaitingReports as Untold};
+        use LogIntegrity::{AwaitingReports, Intact, Recovering};
+        use VoteRejection::{AwaitingReports as Untold, LogBehind};
         let rows = [
             // what it remembers, what a leader must have; the end of a log: the answer
             (Intact, None, None, Ok(())), // the first start of a new cluster

@@ -47,7 +47,10 @@ pub(crate) struct Wal {
 
 impl Wal {
     /// Opens the file. Returns its rows if `epoch` is still valid.
-    pub(crate) fn open(file: Box<dyn StorageBackend>, epoch: u64) -> io::Result<(Self, Vec<WalRow>)> {
+    pub(crate) fn open(
+        file: Box<dyn StorageBackend>,
+        epoch: u64,
+    ) -> io::Result<(Self, Vec<WalRow>)> {
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
         let mut bytes = vec![0; length.min(MAX_BYTES)];
         file.read(0, &mut bytes)?;
@@ -169,7 +172,8 @@ fn decode_row(bytes: &[u8], epoch: u64) -> Option<(WalRow, usize, &[u8])> {
     if u64::from_le_bytes(*row_epoch) != epoch || checksum(covered) != *sum {
         return None;
     }
-    let (index, commit_end) = (u64::from_le_bytes(*index), u64::from_le_bytes(*commit_end));
+    let index = u64::from_le_bytes(*index);
+    let commit_end = u64::from_le_bytes(*commit_end);
     let append_start = usize::try_from(u32::from_le_bytes(*append_start)).ok()?;
     Some((WalRow { index, commit_end, bytes: row.to_vec() }, append_start, rest))
 }
@@ -180,7 +184,7 @@ mod tests {
     use redb::StorageBackend;
     use redb::backends::InMemoryBackend;
 
-    use super::{HEADER_LEN, MAX_BYTES, WalRow, GROWTH_STEP, Wal, encode_row, decode_rows};
+    use super::{GROWTH_STEP, HEADER_LEN, MAX_BYTES, Wal, WalRow, decode_rows, encode_row};
 
     fn row(index: u64, length: usize) -> WalRow {
         WalRow { index, commit_end: index / 2, bytes: vec![b'x'; length] }

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use proptest::prelude::{any, proptest};
-use proptest::strategy::{Just, Strategy};
-use proptest::{prop_oneof, test_runner::Config};
-use serde_json::json;
 use meridian_config::control::Control;
 use meridian_config::load::parse;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
+use proptest::prelude::{any, proptest};
+use proptest::strategy::{Just, Strategy};
+use proptest::{prop_oneof, test_runner::Config};
+use serde_json::json;
 
 use super::{SingleStore, Writer, next_incarnation, open};
-use crate::command::{RegisterChange, Condition, PurgeRequest, CommandRejection, IdempotencyKey};
+use crate::command::{CommandRejection, Condition, IdempotencyKey, PurgeRequest, RegisterChange};
 use crate::edge_observer::Unwatched;
 use crate::machine::tests::needs_repair;
-use crate::store::{ControlStore, OperationError, EntryChange, parse_purge_seq};
+use crate::store::{ControlStore, EntryChange, OperationError, parse_purge_seq};
 
 fn config(data: &Path, keep: u32) -> Control {
     let data = data.display();
@@ -139,7 +139,9 @@ impl Model {
                 assert!(done.replayed && done.seq == seq);
                 return;
             }
-            Some(_) => return assert_eq!(done, Err(OperationError::Rejected(CommandRejection::Mismatch))),
+            Some(_) => {
+                return assert_eq!(done, Err(OperationError::Rejected(CommandRejection::Mismatch)));
+            }
             None => {}
         }
         let done = done.unwrap();

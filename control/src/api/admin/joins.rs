@@ -8,18 +8,21 @@ use http::{HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, from_bytes, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::parse_bearer;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::{Access, Endpoint};
-use meridian_control_wire::join::{InviteRequest, InviteResponse, JoinRequest, JoinRole, JoinResponse, NodeCredentials, RenewalResponse};
+use meridian_control_wire::join::{
+    InviteRequest, InviteResponse, JoinRequest, JoinResponse, JoinRole, NodeCredentials,
+    RenewalResponse,
+};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
 
-use crate::api::input::read_json;
 use crate::api::consistency::store_error;
-use crate::api::route::{ServedBy, Call, RouteData, Handler, Levels, Route};
+use crate::api::input::read_json;
+use crate::api::route::{Call, Handler, Levels, Route, RouteData, ServedBy};
 use crate::context::Context;
 use crate::joins::directory::{generate_secret, hash_hex, read_text};
 use crate::joins::roster::{ExistingNodes, JoinError};
@@ -147,20 +150,24 @@ async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     }
     let joins = require_joins(context)?;
     let params: InviteRequest = read_json(context, request).await?;
-    let (existing, now, role) =
-        (list_existing(context)?, sys::wall().as_secs(), params.role.as_str());
+    let existing = list_existing(context)?;
+    let now = sys::wall().as_secs();
+    let role = params.role.as_str();
     let address = context.peers.address(&context.config.name);
     let address = address.ok_or_else(|| internal_error("this replica is not in its [peers]"))?;
     let fingerprint = hash_hex(joins.authority.certificate.as_bytes());
-    let token =
-        Secret::new(format!("{role}.{}.{fingerprint}", generate_secret())).map_err(internal_error)?;
+    let token = Secret::new(format!("{role}.{}.{fingerprint}", generate_secret()))
+        .map_err(internal_error)?;
     let store = context.store(DataClass::Config);
     let id = joins
         .update(store, &by, |roster| roster.invite(&params, token.expose(), &existing, now))
         .await?;
     tracing::info!(token = by, %id, role, region = %params.region, uses = params.uses.get(), "node invited");
     let expires = format_time(now + u64::from(params.valid_seconds.get()));
-    Ok(json(StatusCode::OK, &InviteResponse { id, url: format!("https://{address}"), token, expires }))
+    Ok(json(
+        StatusCode::OK,
+        &InviteResponse { id, url: format!("https://{address}"), token, expires },
+    ))
 }
 
 async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
@@ -168,7 +175,8 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let token = parse_bearer(request.headers())?.to_owned();
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
     let request: JoinRequest = read_json(context, request).await?;
-    let (existing, now) = (list_existing(context)?, sys::wall().as_secs());
+    let existing = list_existing(context)?;
+    let now = sys::wall().as_secs();
     let joining = joins.update(context.store(DataClass::Config), "join", |roster| {
         let (name, node) = roster.join(&token, &request, &existing, now)?;
         // Before the write, so that an invalid key does not use up the invitation.
@@ -177,7 +185,8 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         Ok((name, node, certificate))
     });
     let (name, node, certificate) = joining.await?;
-    let (joins, role) = (Arc::clone(joins), node.role);
+    let joins = Arc::clone(joins);
+    let role = node.role;
     let files = sys::blocking(move || {
         let file = (role == JoinRole::Control).then(|| read_text(&joins.directory.config(role)));
         Ok::<_, JoinError>((joins.read_secrets(role)?, file.transpose().map_err(internal_error)?))
@@ -186,10 +195,19 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     tracing::info!(target: "event", node = %name, role = role.as_str(), "node joined");
     let networks = context.config.join.iter().flat_map(|join| &join.origin_networks);
     let origin_networks = networks.map(ToString::to_string).collect();
-    let (region, replicas) = (node.region, existing.replicas);
+    let region = node.region;
+    let replicas = existing.replicas;
     Ok(json(
         StatusCode::OK,
-        &JoinResponse { name, region, certificate, replicas, secrets, origin_networks, control_file },
+        &JoinResponse {
+            name,
+            region,
+            certificate,
+            replicas,
+            secrets,
+            origin_networks,
+            control_file,
+        },
     ))
 }
 
@@ -198,7 +216,8 @@ async fn renew(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let by = context.tokens.authorize(request.headers(), Scope::Read)?;
     let joins = require_joins(context)?;
     let credentials: NodeCredentials = read_json(context, request).await?;
-    let (store, now) = (context.store(DataClass::Config), sys::wall().as_secs());
+    let store = context.store(DataClass::Config);
+    let now = sys::wall().as_secs();
     let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
     let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;
     tracing::info!(node = %name, "node certificate renewed");

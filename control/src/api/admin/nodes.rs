@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use http::StatusCode;
-use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::sys;
+use meridian_control_replication::command::{Condition, RegisterChange};
+use meridian_control_replication::raft::engine::Replication;
+use meridian_control_replication::store::{OperationError, ReadLevel};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
 use meridian_control_wire::members::MemberChange;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentRequest};
-use meridian_control_replication::command::{RegisterChange, Condition};
-use meridian_control_replication::raft::engine::Replication;
-use meridian_control_replication::store::{OperationError, ReadLevel};
+use serde_json::Value;
 
 use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
 use crate::api::admin::membership_error;
-use crate::api::input::read_json;
 use crate::api::consistency::store_error;
+use crate::api::input::read_json;
 use crate::api::route::{Call, Route};
 use crate::context::Context;
 use crate::joins::ROSTER;
@@ -138,14 +138,20 @@ async fn write_intent(
     intent: Intent,
     by: &str,
 ) -> Result<bool, ApiError> {
-    let (store, key) = (context.store(DataClass::Config), format!("{DRAINED}{edge}"));
+    let store = context.store(DataClass::Config);
+    let key = format!("{DRAINED}{edge}");
     store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
     let is_drained = store.register(&key).await.map_err(store_error)?.is_some();
     let is_known = is_drained || context.registry.table().member(edge).is_some();
     if is_known && is_drained != (intent == Intent::Drained) {
         let value = (!is_drained).then_some(Value::Bool(true));
         store
-            .change_register(RegisterChange { key, value, condition: Condition::Any, by: by.to_owned() })
+            .change_register(RegisterChange {
+                key,
+                value,
+                condition: Condition::Any,
+                by: by.to_owned(),
+            })
             .await
             .map_err(store_error)?;
     }
@@ -158,8 +164,10 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let joins = require_joins(context)?;
     let name: NodeName = name.parse().map_err(|_rule: String| unknown_node_error(name))?;
     let edge = list_edges(context).into_iter().find(|edge| edge.name == name);
-    let raft =
-        context.raft.as_deref().filter(|raft| raft.members().iter().any(|member| member.name == name));
+    let raft = context
+        .raft
+        .as_deref()
+        .filter(|raft| raft.members().iter().any(|member| member.name == name));
     if let Some(raft) = raft {
         prepare_removal(raft, &name).await?;
     }
@@ -168,14 +176,23 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         .update(context.store(DataClass::Config), &by, |roster| Ok(roster.remove(name.as_str())))
         .await?;
     if let Some(raft) = raft {
-        let changed = raft
-            .change_members(MemberChange::Remove(name.clone()), context.config.limits.call_timeout.get());
-        changed.await.ok_or_else(|| store_error(OperationError::Unknown))?.map_err(|error| membership_error(&error))?;
+        let changed = raft.change_members(
+            MemberChange::Remove(name.clone()),
+            context.config.limits.call_timeout.get(),
+        );
+        changed
+            .await
+            .ok_or_else(|| store_error(OperationError::Unknown))?
+            .map_err(|error| membership_error(&error))?;
     } else if edge.is_some_and(|edge| edge.state == EdgeState::Healthy) {
         // A running edge would register again immediately, so drain it instead.
         write_intent(context, name.as_str(), Intent::Drained, &by).await?;
     } else if write_intent(context, name.as_str(), Intent::Active, &by).await? {
-        context.registry.remove_edge(context.store(DataClass::Health), name.clone()).await.map_err(store_error)?;
+        context
+            .registry
+            .remove_edge(context.store(DataClass::Health), name.clone())
+            .await
+            .map_err(store_error)?;
     } else if !was_listed {
         return Err(unknown_node_error(name.as_str()));
     }

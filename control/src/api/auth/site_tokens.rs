@@ -10,16 +10,16 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use http::HeaderMap;
-use serde::Deserialize;
-use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::edge::site_token::find_forbidden_change;
 use meridian_config::host_pattern::{HostPattern, list_parents};
 use meridian_config::loopback::is_address;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::tokens::{Denied, Grant};
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::purge::PurgeSpec;
-use meridian_control_wire::site_purge::{DEFAULT_HOST, AllowedSite, restrict_purge};
+use meridian_control_wire::site_purge::{AllowedSite, DEFAULT_HOST, restrict_purge};
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::api::consistency::store_error;
 use crate::api::route::Route;
@@ -68,7 +68,8 @@ pub(in crate::api) async fn check_write(
     let name = key.strip_prefix(SITE);
     grant.check_site(name)?;
     let (Some(name), Some(_)) = (name, &grant.sites) else { return Ok(()) };
-    let (new, stored) = (parse_site(context, name, value)?, read_stored(context, key).await?);
+    let new = parse_site(context, name, value)?;
+    let stored = read_stored(context, key).await?;
     if stored.is_empty() {
         return Err(grant.deny("it cannot add a site to the control plane").into());
     }

@@ -4,12 +4,12 @@
 //! # Invariants
 //! - A failure to write the history never fails the change of the site, which may be urgent.
 
-use serde_json::Value;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::timestamp;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::sys;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
+use serde_json::Value;
 
 use crate::api::consistency::store_error;
 use crate::api::site_secrets::read_stored;
@@ -30,7 +30,10 @@ pub(in crate::api) struct SiteRecorder<'c> {
 
 impl<'c> SiteRecorder<'c> {
     /// Reads the history of `site`.
-    pub(in crate::api) async fn open(context: &'c Context, site: &'c str) -> Result<Self, ApiError> {
+    pub(in crate::api) async fn open(
+        context: &'c Context,
+        site: &'c str,
+    ) -> Result<Self, ApiError> {
         if context.ap_store(DataClass::Config).is_none() {
             context.store(DataClass::Config).catch_up().await.map_err(store_error)?;
         }
@@ -96,7 +99,8 @@ impl<'c> SiteRecorder<'c> {
 
     /// Whether two values of the site are equal, however their secrets are encrypted.
     pub(in crate::api) fn is_same(&self, a: Option<&Value>, b: Option<&Value>) -> bool {
-        let decrypt = |value| decrypt_secrets(self.context.keyring.as_deref(), self.site, value).ok();
+        let decrypt =
+            |value| decrypt_secrets(self.context.keyring.as_deref(), self.site, value).ok();
         a == b || a.and_then(decrypt).is_some_and(|a| Some(a) == b.and_then(decrypt))
     }
 

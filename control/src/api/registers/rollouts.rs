@@ -12,26 +12,29 @@ use meridian_config::edge::Site;
 use meridian_config::timestamp;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{HumanDuration, Region};
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::sys;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::rollout::{AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts, RolloutRequest, RolloutRegion, RolloutState, RolloutStatus, StoredRollout};
+use meridian_control_wire::rollout::{
+    AbortRequest, MAX_ROLLOUTS, PromoteRequest, REST_STAGE, ROLLOUT_PREFIX, Rollout, RolloutCounts,
+    RolloutRegion, RolloutRequest, RolloutState, RolloutStatus, StoredRollout,
+};
 
 use crate::api::auth::site_tokens::check_write;
-use crate::api::validation::check_code_exists;
 use crate::api::config::site_recorder::SiteRecorder;
-use crate::api::input::read_json;
 use crate::api::consistency::store_error;
+use crate::api::input::read_json;
 use crate::api::registers::rollouts::driver::{RolloutDriver, list_running};
 use crate::api::registers::sites::{CONFIG, authorize, diff_sites};
-use crate::api::route::{ServedBy, Call, RouteData, Levels, Route};
+use crate::api::route::{Call, Levels, Route, RouteData, ServedBy};
 use crate::api::site_secrets::{ValidatedValue, parse_site};
+use crate::api::validation::check_code_exists;
 use crate::context::Context;
-use crate::rollout_plan::{Decision, find_report};
 use crate::reencryption::SITE;
+use crate::rollout_plan::{Decision, find_report};
 
 pub(in crate::api) const STATUS: Route = Route {
     endpoint: Endpoint::get(
@@ -101,7 +104,8 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let grant = authorize(&call)?;
     let Call { context, name, request, .. } = call;
     check_engine(context)?;
-    let (params, key) = (read_json::<RolloutRequest>(context, request).await?, format!("{SITE}{name}"));
+    let params = read_json::<RolloutRequest>(context, request).await?;
+    let key = format!("{SITE}{name}");
     let mut recorder = SiteRecorder::open(context, name).await?;
     let rollout = plan_rollout(context, &params, &grant.name)?;
     let ValidatedValue { value, .. } = ValidatedValue::new(context, &key, params.value).await?;
@@ -125,10 +129,8 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     }
     let current = context.store(DataClass::Config).register(&key).await.map_err(store_error)?;
     let old = current.as_ref().and_then(|site| site.value.as_ref());
-    let (old, new) = (
-        old.map(|old| parse_site(context, name, old)).transpose()?,
-        parse_site(context, name, &value)?,
-    );
+    let old = old.map(|old| parse_site(context, name, old)).transpose()?;
+    let new = parse_site(context, name, &value)?;
     check_stageable(old.as_ref(), &new)?;
     check_code_exists(context, &new).await?;
     let base = current.map(|site| site.seq);
@@ -139,7 +141,8 @@ async fn start_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         uses_shields: false,
         is_finishing: false,
     };
-    let mut driver = RolloutDriver { context, site: name, stored, seq: last.and_then(|last| last.seq) };
+    let mut driver =
+        RolloutDriver { context, site: name, stored, seq: last.and_then(|last| last.seq) };
     if old == Some(new) {
         driver.end(RolloutState::Done, "the site is unchanged".to_owned()).await?;
     } else {
@@ -158,8 +161,8 @@ fn check_engine(context: &Context) -> Result<(), ApiError> {
         return Ok(()); // Raft checks versions itself
     }
     // An old replica would not send the end of a rollout to its edges.
-    let (reported, old) =
-        (context.registry.table().reported_problems(sys::now()), NodeProblem::for_old_version());
+    let reported = context.registry.table().reported_problems(sys::now());
+    let old = NodeProblem::for_old_version();
     let found = reported
         .iter()
         .find(|(node, problems)| context.config.replicas.contains(node) && problems.contains(&old));
@@ -189,7 +192,12 @@ fn plan_rollout(context: &Context, params: &RolloutRequest, by: &str) -> Result<
             "stages: {stage} is repeated or has no edge; use {region_list}, and {REST_STAGE} at the end"
         ));
     }
-    stages.extend(REST_STAGE.parse::<Region>().ok().filter(|_| !remaining.is_empty() || region_list.is_empty()));
+    stages.extend(
+        REST_STAGE
+            .parse::<Region>()
+            .ok()
+            .filter(|_| !remaining.is_empty() || region_list.is_empty()),
+    );
     Ok(Rollout {
         id: context.store(DataClass::Config).state().last.saturating_add(1),
         state: RolloutState::Running,
@@ -265,7 +273,10 @@ async fn promote_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         ));
     };
     if params.stage.is_some_and(|expected| expected != *stage) {
-        return Err(ApiError::new(ErrorCode::RevConflict, "the rollout is in another stage by now"));
+        return Err(ApiError::new(
+            ErrorCode::RevConflict,
+            "the rollout is in another stage by now",
+        ));
     }
     check_write(context, &grant, &format!("{SITE}{name}"), value).await?;
     driver.advance(&mut recorder, params.all).await?;
@@ -289,8 +300,9 @@ async fn abort_rollout(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 
 async fn format_status(driver: RolloutDriver<'_>) -> Result<ApiResponse, ApiError> {
     let RolloutDriver { context, site, .. } = driver;
-    let (mut rollout, mut diff, mut regions) =
-        (driver.stored.rollout.clone(), String::new(), BTreeMap::new());
+    let mut rollout = driver.stored.rollout.clone();
+    let mut diff = String::new();
+    let mut regions = BTreeMap::new();
     if driver.is_running() {
         let old = driver.read_site().await?.and_then(|old| old.value.clone());
         diff = diff_sites(context, site, old, driver.stored.value.clone())?;

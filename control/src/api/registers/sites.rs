@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 
 use http::StatusCode;
-use serde_json::{Value, json};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::diff::format_diff;
 use meridian_config::edge::Site;
@@ -17,9 +16,13 @@ use meridian_config::edge::site_json::{format_site_file, without_defaults};
 use meridian_config::shared::Scope;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
-use meridian_control_steering::api_error::ApiError;
 use meridian_control_node::response::{ApiResponse, json};
 use meridian_control_node::tokens::Grant;
+use meridian_control_replication::command::{
+    CommandRejection, Condition, PurgeRequest, RegisterChange,
+};
+use meridian_control_replication::store::OperationError;
+use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::endpoint::{Access, Endpoint, Parameter};
@@ -28,21 +31,22 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::register::{NewValue, SingleValue};
 use meridian_control_wire::rollout::RolloutState;
 use meridian_control_wire::selector::Selector;
-use meridian_control_wire::site_history::{RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision};
+use meridian_control_wire::site_history::{
+    RollbackReceipt, RollbackRequest, SiteDiff, SiteHistory, SiteRevision,
+};
 use meridian_control_wire::site_purge::pick_host;
-use meridian_control_replication::command::{RegisterChange, Condition, PurgeRequest, CommandRejection};
-use meridian_control_replication::store::OperationError;
+use serde_json::{Value, json};
 
 use crate::api::auth::site_tokens::check_write;
-use crate::api::validation::check_code_exists;
 use crate::api::config::change_register;
 use crate::api::config::site_recorder::SiteRecorder;
-use crate::api::input::{read_json, check_params, query_param};
 use crate::api::consistency::store_error;
+use crate::api::input::{check_params, query_param, read_json};
 use crate::api::purges::{self, PurgeOptions};
 use crate::api::registers::rollouts::driver::RolloutDriver;
-use crate::api::route::{ServedBy, Call, RouteData, Levels, Route};
-use crate::api::site_secrets::{SecretsMode, parse_site, client_value};
+use crate::api::route::{Call, Levels, Route, RouteData, ServedBy};
+use crate::api::site_secrets::{SecretsMode, client_value, parse_site};
+use crate::api::validation::check_code_exists;
 use crate::context::Context;
 use crate::reencryption::SITE;
 use crate::site_history::History;
@@ -118,13 +122,15 @@ fn find_record(revisions: &Revisions, number: u64) -> Result<&Record, ApiError> 
 async fn list_revisions(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     authorize(&call)?;
     let Call { context, name, .. } = call;
-    let (all, key) = (read_revisions(context, name).await?, format!("{SITE}{name}"));
+    let all = read_revisions(context, name).await?;
+    let key = format!("{SITE}{name}");
     // A running rollout is the last change, although it has no revision yet.
     let is_staged = RolloutDriver::read_running(context, name).await?.is_some();
     let previous = if is_staged { Some(all.newest) } else { all.find_previous() };
     let revisions = all.records.into_iter().rev().map(|record| {
-        let value =
-            record.parse_value().map(|value| client_value(context, &key, value, SecretsMode::Redacted));
+        let value = record
+            .parse_value()
+            .map(|value| client_value(context, &key, value, SecretsMode::Redacted));
         let Record { revision, at, by, restores, .. } = record;
         SiteRevision { revision, at, by, restores, value }
     });
@@ -184,7 +190,8 @@ fn format_revision(
 }
 
 async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
-    let (grant, options) = (authorize(&call)?, PurgeOptions::parse(&call)?);
+    let grant = authorize(&call)?;
+    let options = PurgeOptions::parse(&call)?;
     let Call { context, name, request, .. } = call;
     let params: RollbackRequest = read_json(context, request).await?;
     if context.config.consistency.is_ap_with_cp_purges(DataClass::Config) {
@@ -204,8 +211,12 @@ async fn roll_back(call: Call<'_>) -> Result<ApiResponse, ApiError> {
             ApiError::new(ErrorCode::OutcomeUnknown, detail)
         })?);
     }
-    let value =
-        client_value(context, &format!("{SITE}{name}"), without_defaults(&site), SecretsMode::Redacted);
+    let value = client_value(
+        context,
+        &format!("{SITE}{name}"),
+        without_defaults(&site),
+        SecretsMode::Redacted,
+    );
     Ok(json(StatusCode::OK, &RollbackReceipt { revision, value, purge }))
 }
 
@@ -216,7 +227,9 @@ async fn restore_revision(
     grant: &Grant,
     params: &RollbackRequest,
 ) -> Result<(Site, u64), ApiError> {
-    let (key, store, to) = (format!("{SITE}{name}"), context.store(DataClass::Config), params.to);
+    let key = format!("{SITE}{name}");
+    let store = context.store(DataClass::Config);
+    let to = params.to;
     let mut recorder = SiteRecorder::open(context, name).await?;
     if let Some(mut rollout) = RolloutDriver::read_running(context, name).await? {
         rollout.reconcile(&mut recorder).await?;
@@ -227,8 +240,8 @@ async fn restore_revision(
         let detail = format!("{key} has conflicting values: use `meridian config resolve` first");
         return Err(ApiError::new(ErrorCode::RevConflict, detail));
     }
-    let (revisions, current_value) =
-        (&recorder.history.revisions, current.as_ref().and_then(|revision| revision.value.as_ref()));
+    let revisions = &recorder.history.revisions;
+    let current_value = current.as_ref().and_then(|revision| revision.value.as_ref());
     let newest = revisions.newest;
     // The rollback itself may have displaced the revision that a repeated request names.
     let repeated = revisions.records.last().filter(|last| last.restores == Some(to));
@@ -252,17 +265,22 @@ async fn restore_revision(
     }
     check_write(context, grant, &key, &value).await?;
     check_code_exists(context, &site).await?;
-    let condition = current.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision.seq]));
+    let condition =
+        current.map_or(Condition::Absent, |revision| Condition::Revisions(vec![revision.seq]));
     let stored = Some(client_value(context, &key, value.clone(), SecretsMode::Stored));
     let change = RegisterChange { key, value: stored, condition, by: grant.name.clone() };
-    let plaintext = decrypt_secrets(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
+    let plaintext =
+        decrypt_secrets(context.keyring.as_deref(), name, &value).ok().map(Cow::into_owned);
     change_register(context, change, plaintext).await?;
     tracing::info!(token = grant.name, site = name, to, "site rolled back");
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
 }
 
 /// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.
-pub(in crate::api) async fn import_history(call: Call<'_>, site: &str) -> Result<ApiResponse, ApiError> {
+pub(in crate::api) async fn import_history(
+    call: Call<'_>,
+    site: &str,
+) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Config)?;
     let NewValue { value } = read_json(context, request).await?;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
+use meridian_control_replication::quorum_status::ReplicationView;
 use meridian_control_wire::node_problem::{NodeProblem, Problems};
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{EdgeState, Intent};
-use meridian_control_replication::quorum_status::ReplicationView;
 
 use crate::context::Context;
 use crate::disk_histories::PREFIX as DISKS;
@@ -50,7 +50,8 @@ pub(crate) fn list_all(
     context: &Context,
     certificates: &[CertificateStatus],
 ) -> (Vec<NodeProblem>, BTreeMap<NodeName, Vec<NodeProblem>>) {
-    let (mut problems, now) = (list_local(context), sys::now());
+    let mut problems = list_local(context);
+    let now = sys::now();
     let (edges, mut reported) = {
         let mut table = context.registry.table();
         (table.edges(now), table.reported_problems(now))
@@ -91,7 +92,8 @@ fn find_silent_replicas(context: &Context) -> Vec<NodeName> {
         return Vec::new();
     }
     let replicas = context.registry.replicas.borrow().clone();
-    let (table, now) = (context.registry.table(), sys::now());
+    let table = context.registry.table();
+    let now = sys::now();
     let others = replicas.iter().filter(|name| **name != context.config.name);
     others.filter(|name| !table.has_report_from(name, now)).cloned().collect()
 }
@@ -105,7 +107,9 @@ fn check_replication(view: &ReplicationView, silent: &[NodeName], problems: &mut
     let lacks_quorum = match view.role {
         "peer" => false, // AP mode needs none
         "leader" => unreachable().count() * 2 >= voters().count().max(1),
-        _ => view.leader.as_ref().is_none_or(|leader| unreachable().any(|peer| peer.name == *leader)),
+        _ => {
+            view.leader.as_ref().is_none_or(|leader| unreachable().any(|peer| peer.name == *leader))
+        }
     };
     if lacks_quorum {
         let message = "it reaches no leader with a majority, and refuses changes";
@@ -135,9 +139,9 @@ fn check_certificates(certificates: &[CertificateStatus], problems: &mut Problem
 
 #[cfg(test)]
 mod tests {
+    use meridian_control_replication::quorum_status::{PeerView, ReplicationView};
     use meridian_control_wire::node_problem::Problems;
     use meridian_control_wire::replica_status::CertificateStatus;
-    use meridian_control_replication::quorum_status::{ReplicationView, PeerView};
 
     use super::{check_certificates, check_replication};
 

@@ -10,7 +10,7 @@ use meridian_config::edge::acme::EdgeAcme;
 use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::site_tls::{StandaloneEdge, SiteCertificate};
+use meridian_control_tls::site_tls::{SiteCertificate, StandaloneEdge};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -37,7 +37,8 @@ impl World {
     pub(super) fn status(&self) -> CertificateStatus {
         let [sites, tls] =
             ["site/", "tls/"].map(|prefix| super::AcmeStore::registers(&self.board, prefix));
-        let (name, site) = read_sites(&self.seals, DIRECTORY, "", &sites, &tls).pop_first().unwrap();
+        let (name, site) =
+            read_sites(&self.seals, DIRECTORY, "", &sites, &tls).pop_first().unwrap();
         build_status(name, site, self.leader(&self.seals).ca.validation())
     }
 

@@ -8,7 +8,7 @@ use meridian_control_wire::EdgeState::{self, Healthy, Unhealthy};
 use meridian_control_wire::observation::{Observation, Observations, Observers};
 use meridian_control_wire::{Intent, Ping, RegionState, Registration};
 
-use super::{EdgeAuthError, Member, EdgeTable, EdgeSignal};
+use super::{EdgeAuthError, EdgeSignal, EdgeTable, Member};
 use crate::edges::health::HealthRules;
 
 const SECRET: &str = "0123456789abcdef";
@@ -36,7 +36,13 @@ fn restored(name: &str, recorded: EdgeState, unheard: Duration, now: Instant) ->
 }
 
 fn beat(register: &mut EdgeTable, sequence: u64, now: Instant) -> Result<bool, EdgeAuthError> {
-    register.record_signal("a", SECRET, EdgeSignal::Heartbeat, Ping { sequence, ..Ping::default() }, now)
+    register.record_signal(
+        "a",
+        SECRET,
+        EdgeSignal::Heartbeat,
+        Ping { sequence, ..Ping::default() },
+        now,
+    )
 }
 
 fn state(register: &mut EdgeTable, now: Instant) -> (EdgeState, Option<u64>) {
@@ -50,7 +56,10 @@ fn unknown_states_after_a_restart_are_neither_reported_nor_stored() {
     let mut register = register(10);
     register.insert(restored("a", Healthy, ms(5_000), t));
     assert_eq!(state(&mut register, t + ms(1_000)), (Unhealthy, None));
-    assert!(register.unpersisted_changes(t + ms(1_000)).is_empty(), "a second restart knows no less");
+    assert!(
+        register.unpersisted_changes(t + ms(1_000)).is_empty(),
+        "a second restart knows no less"
+    );
     // Silent for a lapse: now the state is known.
     let later = t + ms(1_001);
     assert_eq!(state(&mut register, later), (Unhealthy, Some(1_001)));
@@ -208,7 +217,8 @@ fn regions_need_an_edge_or_an_intent() {
     );
 
     register.remove(&"c".parse().unwrap());
-    let known = |register: &mut EdgeTable| register.regions(t).iter().any(|view| view.region == lab);
+    let known =
+        |register: &mut EdgeTable| register.regions(t).iter().any(|view| view.region == lab);
     assert!(known(&mut register), "the intent stays when the edge is gone");
     assert_eq!(register.region(&lab).location, None);
     register.set_intent("lab".parse().unwrap(), Intent::Active);

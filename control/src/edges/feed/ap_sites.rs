@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 
-use serde_json::Value;
-use tokio::sync::watch;
 use meridian_control_replication::ap::registers::Registers;
 use meridian_control_replication::ap::siblings::Register;
 use meridian_control_replication::ap::store::ApStore;
 use meridian_control_replication::store::is_sent_to_edges;
+use serde_json::Value;
+use tokio::sync::watch;
 
 /// Sites by key; `None` for a removed one.
 pub(crate) type Sites = BTreeMap<String, Option<Value>>;
@@ -76,9 +76,9 @@ fn find_changes(
 mod tests {
     use std::cell::Cell;
 
-    use serde_json::json;
     use meridian_control_replication::ap::siblings::Write;
     use meridian_control_replication::ap::vector::{Dot, Vector};
+    use serde_json::json;
 
     use super::*;
 

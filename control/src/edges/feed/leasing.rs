@@ -44,9 +44,11 @@ impl Broadcaster {
     /// How far the purge of the entry `seq` was applied.
     pub(crate) fn delivery(&self, seq: u64, members: &[Member]) -> Delivery {
         let progress = self.progress();
-        let (logged_at, mut delivery) = (progress.logged_at(seq), progress.delivery(seq, members));
+        let logged_at = progress.logged_at(seq);
+        let mut delivery = progress.delivery(seq, members);
         drop(progress);
-        let (leases, now) = (self.leases(), sys::now());
+        let leases = self.leases();
+        let now = sys::now();
         let pending = std::mem::take(&mut delivery.pending);
         (delivery.lapsed, delivery.pending) =
             pending.into_iter().partition(|edge| leases.has_expired(edge, logged_at, now));
@@ -66,7 +68,12 @@ impl Broadcaster {
     /// Waits until the lease of the next pending edge in `wait` has expired.
     ///
     /// Cancel safe.
-    pub(crate) async fn wait_for_lease_expiry(&self, wait: &PurgeWait, seq: u64, members: &[Member]) {
+    pub(crate) async fn wait_for_lease_expiry(
+        &self,
+        wait: &PurgeWait,
+        seq: u64,
+        members: &[Member],
+    ) {
         if *wait != PurgeWait::Effective {
             return pending().await;
         }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 use meridian_config::control::{Control, Stream};
 use meridian_config::load::parse;
 use meridian_config::units::HumanDuration;
-use meridian_control_wire::frame::{Frame, FrameDecoder};
-use meridian_control_wire::purge::PurgeSpec;
-use meridian_control_wire::selector::Selector;
 use meridian_control_replication::command::PurgeRequest;
 use meridian_control_replication::edge_observer::Unwatched;
 use meridian_control_replication::single;
 use meridian_control_replication::store::{ControlStore, LogPosition};
+use meridian_control_wire::frame::{Frame, FrameDecoder};
+use meridian_control_wire::purge::PurgeSpec;
+use meridian_control_wire::selector::Selector;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{Broadcaster, StreamStart};
 use crate::metrics::ControlMetrics;
@@ -60,8 +60,10 @@ async fn catches_up_with_100000_purges() {
         Duration::from_secs(3),
         metrics,
     );
-    let mut body =
-        hub.open_stream("fra-1".parse().unwrap(), StreamStart::After(LogPosition { numbering: 0, seq: 0 }));
+    let mut body = hub.open_stream(
+        "fra-1".parse().unwrap(),
+        StreamStart::After(LogPosition { numbering: 0, seq: 0 }),
+    );
     let (mut decoder, mut seen) = (FrameDecoder::default(), 0);
     let catching_up = async {
         while seen < PURGES {
@@ -101,9 +103,18 @@ async fn many_changes_are_sent_together() {
         ..Stream::default()
     };
     let metrics = Arc::new(ControlMetrics::new(&[]));
-    let hub = Broadcaster::new(shared, None, "c".parse().unwrap(), limits, Duration::from_secs(3), metrics);
-    let mut body =
-        hub.open_stream("fra-1".parse().unwrap(), StreamStart::After(LogPosition { numbering: 0, seq: 0 }));
+    let hub = Broadcaster::new(
+        shared,
+        None,
+        "c".parse().unwrap(),
+        limits,
+        Duration::from_secs(3),
+        metrics,
+    );
+    let mut body = hub.open_stream(
+        "fra-1".parse().unwrap(),
+        StreamStart::After(LogPosition { numbering: 0, seq: 0 }),
+    );
     let mut decoder = FrameDecoder::default();
     let mut operations = Vec::new(); // each with any number of operations
     while operations.iter().sum::<usize>() < 4 {

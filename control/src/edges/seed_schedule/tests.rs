@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use meridian_config::units::NodeName;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::seed::{
-    Digest, Timestamp, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl,
+    Digest, SeedOrder, SeedOutcome, SeedResult, SeedState, SeedTask, SeedUrl, Timestamp,
 };
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
-use super::{SeedScheduler, SeedJob, MAX_BACKOFF, Worker};
+use super::{MAX_BACKOFF, SeedJob, SeedScheduler, Worker};
 
 const TRIES: u32 = 3;
 
@@ -27,7 +27,13 @@ fn job(id: &str, urls: usize, regions: &[&str]) -> Arc<SeedJob> {
         regions: regions.iter().map(|region| region.parse().unwrap()).collect(),
         pin_until: Some(Timestamp { ms: 5_000 }),
     };
-    Arc::new(SeedJob { id: id.to_owned(), revision: 1, order, by: "ci".into(), at: Timestamp { ms: 0 } })
+    Arc::new(SeedJob {
+        id: id.to_owned(),
+        revision: 1,
+        order,
+        by: "ci".into(),
+        at: Timestamp { ms: 0 },
+    })
 }
 
 fn edge(name: &str) -> NodeName {
@@ -49,7 +55,12 @@ fn failed(task: &SeedTask, again: bool) -> SeedResult {
     SeedResult { seed: task.seed.clone(), number: task.number, outcome }
 }
 
-fn exchange(desk: &mut SeedScheduler, name: &str, reported: &[SeedResult], now: Instant) -> Vec<SeedTask> {
+fn exchange(
+    desk: &mut SeedScheduler,
+    name: &str,
+    reported: &[SeedResult],
+    now: Instant,
+) -> Vec<SeedTask> {
     desk.exchange_tasks(&edge(name), reported, TRIES, now, Duration::from_secs(1))
 }
 

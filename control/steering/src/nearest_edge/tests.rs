@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proptest::prelude::{ProptestConfig, Strategy, any, prop_assert, prop_assert_eq, proptest};
-use proptest::sample::select;
 use meridian_config::shared::Location;
 use meridian_control_node::sys;
-use meridian_control_wire::EdgeState::{Healthy, Unhealthy, self};
-use meridian_control_wire::Intent::{Active, Drained, self};
+use meridian_control_wire::EdgeState::{self, Healthy, Unhealthy};
 use meridian_control_wire::EdgeView;
+use meridian_control_wire::Intent::{self, Active, Drained};
+use proptest::prelude::{ProptestConfig, Strategy, any, prop_assert, prop_assert_eq, proptest};
+use proptest::sample::select;
 
-use super::{LocalHealth, EdgeLoads, EdgeMap, rendezvous_score};
+use super::{EdgeLoads, EdgeMap, LocalHealth, rendezvous_score};
 use crate::client_location::ClientLocation;
 
 fn edge(name: &str, region: &str, at: (f64, f64), state: EdgeState, intent: Intent) -> EdgeView {
@@ -361,7 +361,8 @@ proptest! {
 
 #[test]
 fn a_signature_in_the_path_does_not_change_the_edge() {
-    let map = EdgeMap::of(&["a", "b", "c"].map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)));
+    let map =
+        EdgeMap::of(&["a", "b", "c"].map(|name| edge(name, "fra", (50.0, 8.5), Healthy, Active)));
     for viewer in 0..20 {
         let link = format!("/_signed/ZXhwaXJlcz{viewer}/film/1.ts");
         assert_eq!(chosen(&map, &at("fra"), &link), chosen(&map, &at("fra"), "/film/1.ts"));

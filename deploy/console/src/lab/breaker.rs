@@ -100,7 +100,11 @@ impl Experiment for Breaker {
     fn participants(&self) -> Vec<Participant> {
         let edge = self.traffic.edge.name.as_str();
         let origin = self.traffic.origin.name.as_str();
-        vec![Participant::new("client", "Clients"), Participant::new("edge", edge), Participant::new("origin", origin)]
+        vec![
+            Participant::new("client", "Clients"),
+            Participant::new("edge", edge),
+            Participant::new("origin", origin),
+        ]
     }
 
     fn steps(&self) -> Vec<Step> {

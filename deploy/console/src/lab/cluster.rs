@@ -18,10 +18,10 @@ use meridian_lab::workdir::Workdir;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::node_client::NodeClient;
 use crate::cluster::{DescribeClusterAt, LAB_DIR_PREFIX, Node, Role};
 use crate::lab::record::format_duration;
-use crate::nodes::{Topology, Nodes};
+use crate::node_client::NodeClient;
+use crate::nodes::{Nodes, Topology};
 
 const START_TIMEOUT: Duration = Duration::from_secs(80);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -127,8 +127,8 @@ impl LabCluster {
             let detail = format!("a cluster for this experiment cannot be started: {reason}");
             Problem::new(Code::Conflict, detail)
         };
-        let workdir =
-            Workdir::create(&env::temp_dir(), LAB_DIR_PREFIX).map_err(|error| to_problem(&error))?;
+        let workdir = Workdir::create(&env::temp_dir(), LAB_DIR_PREFIX)
+            .map_err(|error| to_problem(&error))?;
         let args = prepare(workdir.path()).map_err(|error| to_problem(&error))?;
         let mut private = PrivateCluster::spawn(&launcher.program, workdir, |up| {
             up.args(["--regions", "iad,fra,nrt", "--disk", "off"]).args(args)
@@ -198,12 +198,16 @@ impl LabCluster {
     ) -> NodeResponse {
         let Ok(request) = build_request(head, body) else { return NodeResponse::default() };
         if !self.is_private() {
-            let visited = self.nodes.fetch_as_client(node, request, MAX_RESPONSE_BYTES, timeout).await;
+            let visited =
+                self.nodes.fetch_as_client(node, request, MAX_RESPONSE_BYTES, timeout).await;
             return NodeResponse::new(visited.response.ok(), visited.elapsed);
         }
         let started = sys::now();
-        let response =
-            self.nodes.client.send(node.role, &node.url, request, MAX_RESPONSE_BYTES, timeout).await;
+        let response = self
+            .nodes
+            .client
+            .send(node.role, &node.url, request, MAX_RESPONSE_BYTES, timeout)
+            .await;
         NodeResponse::new(response.ok(), sys::now().saturating_duration_since(started))
     }
 

@@ -17,7 +17,9 @@ use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{Arrow, Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
+use crate::lab::record::{
+    Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step, format_duration,
+};
 use crate::lab::undo::UndoAction;
 
 const ORDERS: &str = "/v1/orders";
@@ -149,8 +151,11 @@ impl Idempotency {
         let title = format!("{new} new orders instead of one");
         let kind = if new == 1 { Outcome::Done } else { Outcome::Old };
         self.add_row(record, "book", Row::new(kind, title, ""));
-        let cell =
-            if new == 1 { Cell::success("1 order") } else { Cell::warning(format!("{new} orders")) };
+        let cell = if new == 1 {
+            Cell::success("1 order")
+        } else {
+            Cell::warning(format!("{new} orders"))
+        };
         record.set_note("Without a key, reply lost", cell);
         Ok(())
     }
@@ -162,7 +167,11 @@ impl Idempotency {
         let is_rejected = response.status == 422 && new == 0;
         let suffix = if is_rejected { " is refused" } else { "" };
         let title = format!("another order with this key{suffix}");
-        self.add_row(record, "client", order_row(Outcome::Refused, title, describe_order(&response)));
+        self.add_row(
+            record,
+            "client",
+            order_row(Outcome::Refused, title, describe_order(&response)),
+        );
         if is_rejected || response.is_success() {
             let cell = Cell::verdict(is_rejected, "refused", "accepted");
             record.set_note("The same key, another order", cell);
@@ -212,8 +221,11 @@ impl Idempotency {
     }
 
     fn add_row(&self, record: &Record, on: &str, row: Row) {
-        let head =
-            |value: String, note: &str| ParticipantState { value, note: note.to_owned(), ..ParticipantState::default() };
+        let head = |value: String, note: &str| ParticipantState {
+            value,
+            note: note.to_owned(),
+            ..ParticipantState::default()
+        };
         let heads = vec![
             head(self.intended.to_string(), "wishes"),
             head(String::new(), "retries requests with a key"),
@@ -252,7 +264,8 @@ impl Experiment for Idempotency {
         _cluster: &'a LabCluster,
         record: &'a Record,
     ) -> StepFuture<'a> {
-        let row = Row::new(Outcome::Done, "the order book is open", "orders are counted from now on");
+        let row =
+            Row::new(Outcome::Done, "the order book is open", "orders are counted from now on");
         self.add_row(record, "book", row);
         Box::pin(std::future::ready(Ok(())))
     }

@@ -19,14 +19,16 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::cluster::{Node, Role};
-use crate::partitions;
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::partition::versions::{
     format_staleness, format_versions, has_expected, parse_versions,
 };
-use crate::lab::record::{Arrow, Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
+use crate::lab::record::{
+    Arrow, Cell, Outcome, Participant, ParticipantState, Record, Row, Step, format_duration,
+};
 use crate::lab::undo::UndoAction;
+use crate::partitions;
 use crate::view::ActiveFault;
 
 /// The register that is written. Edges ignore it.
@@ -156,7 +158,8 @@ impl Partition {
         self.is_cut = true; // before the call: if only its response is lost, the cut must be undone
         self.was_cut = true;
         partitions::change_links(&cluster.nodes, &cut).await?;
-        let row = Row { on: "wall".to_owned(), ..Row::new(Outcome::Done, "Cut", "all links are cut") };
+        let row =
+            Row { on: "wall".to_owned(), ..Row::new(Outcome::Done, "Cut", "all links are cut") };
         self.add_row(cluster, record, &far, row).await;
         Ok(())
     }
@@ -225,7 +228,8 @@ impl Partition {
         } else {
             self.rejections += 1;
             self.is_rejecting = self.is_cut;
-            let row = Row::new(Outcome::Refused, "read refused", response.describe_error_with_time());
+            let row =
+                Row::new(Outcome::Refused, "read refused", response.describe_error_with_time());
             (row, Some(Cell::failure("refused")))
         };
         if let Some(cell) = cell.filter(|_| self.is_cut) {
@@ -247,7 +251,8 @@ impl Partition {
                 (Row::new(Outcome::Done, "healed", "not every replica answers"), Cell::default())
             }
             Convergence::Missing => {
-                let row = Row::new(Outcome::Done, "healed", format!("not every replica has {value}"));
+                let row =
+                    Row::new(Outcome::Done, "healed", format!("not every replica has {value}"));
                 (row, Cell::failure("a value is missing"))
             }
             Convergence::Complete if self.near.len() > 1 => {
@@ -505,7 +510,12 @@ impl Experiment for Partition {
                 HEAL => self.heal(cluster, record).await?,
                 _ => {
                     let version = step.strip_prefix("choose-").and_then(|text| text.parse().ok());
-                    self.choose_version(cluster, record, version.ok_or_else(|| unknown_step(step))?).await;
+                    self.choose_version(
+                        cluster,
+                        record,
+                        version.ok_or_else(|| unknown_step(step))?,
+                    )
+                    .await;
                 }
             }
             Ok(())

@@ -45,7 +45,8 @@ pub(crate) struct LabView {
 
 /// A participant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "Line")] pub(crate) struct Participant {
+#[schemars(rename = "Line")]
+pub(crate) struct Participant {
     pub(crate) id: String,
     pub(crate) name: String,
 }
@@ -70,7 +71,8 @@ pub(crate) struct Row {
 /// How it went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[schemars(rename = "Kind")] pub(crate) enum Outcome {
+#[schemars(rename = "Kind")]
+pub(crate) enum Outcome {
     #[default]
     Done,
     Refused,
@@ -88,7 +90,8 @@ pub(crate) struct Arrow {
 
 /// What is shown above a line.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, JsonSchema)]
-#[schemars(rename = "Head")] pub(crate) struct ParticipantState {
+#[schemars(rename = "Head")]
+pub(crate) struct ParticipantState {
     pub(crate) value: String,
     pub(crate) note: String,
     pub(crate) refuses: bool,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use http::Request;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys;
-use meridian_control_wire::purge::{PurgeSpec, PurgeReceipt};
+use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
 use meridian_control_wire::selector::Selector;
 use meridian_lab::poll_until;
 use serde_json::json;
@@ -22,7 +22,9 @@ use crate::cluster::{Node, Role};
 use crate::lab::cluster::{LabCluster, NodeResponse, city};
 use crate::lab::experiment::{Experiment, StepFuture, unknown_step};
 use crate::lab::faults::Faults;
-use crate::lab::record::{Cell, ParticipantState, Outcome, Participant, Record, Row, Step, format_duration};
+use crate::lab::record::{
+    Cell, Outcome, Participant, ParticipantState, Record, Row, Step, format_duration,
+};
 
 /// The site's directory within the work directory.
 const SITE: &str = "site";
@@ -162,7 +164,8 @@ impl StalePages {
         let to_problem = |error: io::Error| {
             Problem::new(Code::Conflict, format!("the page cannot be written: {error}"))
         };
-        let workdir = cluster.workdir().ok_or_else(|| to_problem(io::ErrorKind::NotFound.into()))?;
+        let workdir =
+            cluster.workdir().ok_or_else(|| to_problem(io::ErrorKind::NotFound.into()))?;
         write_page(&workdir, &self.name, self.newest + 1).map_err(to_problem)?;
         self.newest += 1;
         Ok(())

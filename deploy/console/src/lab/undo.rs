@@ -11,9 +11,9 @@ use meridian_links::change::LinkChange;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::partitions;
 use crate::lab::cluster::build_request;
 use crate::nodes::Nodes;
+use crate::partitions;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,9 @@ pub(crate) enum UndoAction {
 impl UndoAction {
     pub(crate) async fn apply(&self, nodes: &Nodes) -> Result<(), Problem> {
         let (name, path, body) = match self {
-            Self::Links(change) => return partitions::change_links(nodes, change).await.map(|_changed| ()),
+            Self::Links(change) => {
+                return partitions::change_links(nodes, change).await.map(|_changed| ());
+            }
             Self::Put { node, path, body } => (node, path, body),
         };
         let not_found = || Problem::new(Code::NotFound, format!("no node {name}"));

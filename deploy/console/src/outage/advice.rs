@@ -112,7 +112,8 @@ fn quote_word(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte)) {
         return word.to_owned();
     }
-    let escape =
-        |character: char| if "'\\".contains(character) { format!("'\\{character}'") } else { character.into() };
+    let escape = |character: char| {
+        if "'\\".contains(character) { format!("'\\{character}'") } else { character.into() }
+    };
     format!("'{}'", word.chars().map(escape).collect::<String>())
 }

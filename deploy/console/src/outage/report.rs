@@ -45,7 +45,8 @@ pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Re
 }
 
 fn summarize_findings(findings: Findings, options: &Options) -> Report {
-    let (after, mut urls) = (options.after_seconds, Vec::new());
+    let after = options.after_seconds;
+    let mut urls = Vec::new();
     let mut regions = BTreeMap::<&str, Counts>::new();
     let mut groups = BTreeMap::<Cause<'_>, Group<'_>>::new();
     for edge in &findings.edges {
@@ -111,12 +112,19 @@ fn find_cause(verdict: &Verdict, seconds: u64) -> Cause<'_> {
 }
 
 fn count_urls(edges: &[EdgeFindings]) -> usize {
-    edges.iter().flat_map(|edge| &edge.list.urls).map(|entry| &entry.url).collect::<BTreeSet<_>>().len()
+    edges
+        .iter()
+        .flat_map(|edge| &edge.list.urls)
+        .map(|entry| &entry.url)
+        .collect::<BTreeSet<_>>()
+        .len()
 }
 
 fn build_row(edge: &EdgeFindings, verdict: &Verdict, survives: bool, seconds: u64) -> UrlRow {
     let reason = if survives { &verdict.reason } else { find_cause(verdict, seconds).reason };
-    let (url, region, edge) = (verdict.url.clone(), edge.region.clone(), edge.name.clone());
+    let url = verdict.url.clone();
+    let region = edge.region.clone();
+    let edge = edge.name.clone();
     UrlRow { url, region, edge, survives, reason: reason.to_owned() }
 }
 

@@ -53,7 +53,8 @@ struct Survey<'e, A> {
 
 pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Options) -> Findings {
     let mut survey = Survey { edges, errors: BTreeMap::new(), unchecked_shields: BTreeSet::new() };
-    let (site, headers) = (options.site.clone(), options.headers.clone());
+    let site = options.site.clone();
+    let headers = options.headers.clone();
     let any_query = options.urls.is_none();
     let query = OutageQuery { site, headers, any_query, ..OutageQuery::default() };
     // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
@@ -66,15 +67,19 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     let pages = survey.judge_urls(urls, &OutageQuery { assets: true, ..query.clone() }).await;
     let assets = survey.judge_urls(split_assets(edges, &pages), &query).await;
 
-    let mut findings = Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
+    let mut findings =
+        Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
     let results = lists.into_iter().zip(verdicts).zip(pages.into_iter().zip(assets));
     for ((index, edge), ((list, verdicts), (pages, assets))) in
         edges.iter().enumerate().zip(results)
     {
-        let (name, region) = (edge.name.clone(), edge.region.clone());
+        let name = edge.name.clone();
+        let region = edge.region.clone();
         match survey.errors.remove(&index) {
             Some(error) => findings.unreachable.push(Unreachable { edge: name, error }),
-            None => findings.edges.push(EdgeFindings { name, region, list, verdicts, pages, assets }),
+            None => {
+                findings.edges.push(EdgeFindings { name, region, list, verdicts, pages, assets })
+            }
         }
     }
     findings
@@ -109,7 +114,8 @@ impl<A: EdgeApi> Survey<'_, A> {
             site.map(|site| format!("&site={}", utf8_percent_encode(site, NON_ALPHANUMERIC)));
         let target = format!("/v1/traffic?top={rows}&minutes=0{}", site.unwrap_or_default());
         let calls = self.edges.iter().map(|edge| {
-            let (api, target) = (edge.api.clone(), target.clone());
+            let api = edge.api.clone();
+            let target = target.clone();
             async move { Ok(read_top_list(&api.get_traffic(&target).await?)) }
         });
         self.run_calls(calls.collect()).await
@@ -139,18 +145,23 @@ impl<A: EdgeApi> Survey<'_, A> {
             }
         }
         // A shield is usually an edge too, and has already reported on many of these URLs.
-        let (mut known, mut urls) = (Vec::<Vec<Verdict>>::new(), Vec::new());
+        let mut known = Vec::<Vec<Verdict>>::new();
+        let mut urls = Vec::new();
         for (edge, own) in self.edges.iter().zip(&verdicts) {
             let mut rest = by_shield.remove(edge.name.as_str()).unwrap_or_default();
-            known.push(own.iter().filter(|entry| rest.remove(entry.url.as_str())).cloned().collect());
+            known.push(
+                own.iter().filter(|entry| rest.remove(entry.url.as_str())).cloned().collect(),
+            );
             urls.push(rest.into_iter().map(str::to_owned).collect());
         }
         self.unchecked_shields.extend(by_shield.into_keys().map(str::to_owned));
         let more = self.query_edges(urls, query).await;
         let mut shields = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
         for (edge, (known, more)) in self.edges.iter().zip(known.iter().zip(&more)) {
-            shields
-                .insert(&edge.name, known.iter().chain(more).map(|entry| (&*entry.url, entry)).collect());
+            shields.insert(
+                &edge.name,
+                known.iter().chain(more).map(|entry| (&*entry.url, entry)).collect(),
+            );
         }
         for verdict in verdicts.iter_mut().flatten() {
             let shield = verdict.shield.as_deref().and_then(|name| shields.get(name));
@@ -168,7 +179,9 @@ async fn query_edge(
     urls: Vec<String>,
     mut query: OutageQuery,
 ) -> Result<Vec<Verdict>, String> {
-    let (mut verdicts, mut bytes, count) = (Vec::new(), 0, urls.len());
+    let mut verdicts = Vec::new();
+    let mut bytes = 0;
+    let count = urls.len();
     for (url, number) in urls.into_iter().zip(1..) {
         bytes += url.len();
         query.urls.push(url);
@@ -219,6 +232,7 @@ fn apply_shield(own: &mut Verdict, shield: &Verdict) {
 }
 
 fn list_pages(verdicts: &[Verdict], after_seconds: u64) -> Vec<String> {
-    let pages = verdicts.iter().filter(|entry| entry.is_page && entry.survives_after(after_seconds));
+    let pages =
+        verdicts.iter().filter(|entry| entry.is_page && entry.survives_after(after_seconds));
     pages.take(MAX_PAGES).map(|page| page.url.clone()).collect()
 }

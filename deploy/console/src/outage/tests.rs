@@ -111,7 +111,8 @@ async fn splits_long_lists_and_names_an_edge_that_omits_verdicts() {
 #[tokio::test]
 async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
     fn judge_url(url: &str, edge: &str, other: &str) -> Verdict {
-        let survives = url != "/lost.js" && rendezvous_score(edge, url) > rendezvous_score(other, url);
+        let survives =
+            url != "/lost.js" && rendezvous_score(edge, url) > rendezvous_score(other, url);
         let assets = ["/site.css", "/lost.js"].map(str::to_owned).into();
         Verdict { survives, is_page: survives, assets, ..survive_for(1) }
     }

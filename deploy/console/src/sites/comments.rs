@@ -50,7 +50,8 @@ impl CommentHistory {
     /// The comments saved with `site`, or else the newest.
     pub(super) fn find_comments(&self, site: &Value) -> Comments {
         let hash = hash_settings(site);
-        let found = self.versions.iter().find(|(saved, _)| *saved == hash).or(self.versions.first());
+        let found =
+            self.versions.iter().find(|(saved, _)| *saved == hash).or(self.versions.first());
         found.map(|(_, comments)| comments.clone()).unwrap_or_default()
     }
 
@@ -72,16 +73,21 @@ pub(super) fn generate_name(index: usize) -> String {
 
 impl Comments {
     pub(super) fn parse(text: &str) -> Self {
-        let (mut positions, mut root, mut start) = (Positions::default(), Self::default(), 0);
+        let mut positions = Positions::default();
+        let mut root = Self::default();
+        let mut start = 0;
         positions.add_table(DeTable::parse_recoverable(text).0.get_ref(), &[]);
         for line in text.split_inclusive('\n') {
             let mut hashes = line.match_indices('#').map(|(index, _)| index);
             if let Some(index) = hashes.find(|index| !positions.is_quoted(start + index)) {
                 let (code, comment) = line.split_at(index);
                 let comment = comment.get(1..).unwrap_or_default().trim_end().to_owned();
-                let (paths, is_alone) = (&positions.paths, code.trim().is_empty());
-                let next =
-                    paths.range(start..).next().filter(|(offset, _)| is_alone || **offset < start + index);
+                let paths = &positions.paths;
+                let is_alone = code.trim().is_empty();
+                let next = paths
+                    .range(start..)
+                    .next()
+                    .filter(|(offset, _)| is_alone || **offset < start + index);
                 let owner = next.or_else(|| paths.range(..start).next_back().filter(|_| !is_alone));
                 let path = owner.into_iter().flat_map(|(_, path)| path);
                 let node =

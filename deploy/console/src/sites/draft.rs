@@ -62,13 +62,16 @@ impl OriginalSite {
     }
 
     pub(super) fn parse_edit(&self, text: &str) -> Result<Draft, Vec<Finding>> {
-        let (text, secrets) = (text.trim_start_matches('\u{feff}'), &self.secrets);
-        let describe =
-            |found: Vec<Violation>| Vec::from_iter(found.into_iter().map(|violation| self.describe(violation)));
+        let text = text.trim_start_matches('\u{feff}');
+        let secrets = &self.secrets;
+        let describe = |found: Vec<Violation>| {
+            Vec::from_iter(found.into_iter().map(|violation| self.describe(violation)))
+        };
         let (site, warnings) =
             parse_remote_site(&self.name, &secrets.insert_dummies(text.to_owned()))
                 .map_err(describe)?;
-        let (masked, comments) = (without_defaults(&site), Comments::parse(text));
+        let masked = without_defaults(&site);
+        let comments = Comments::parse(text);
         let value = secrets.restore(&masked).map_err(|marker| {
             let lines = (1..).zip(text.lines()).filter(|(_, line)| line.contains(&marker));
             let message =

@@ -27,7 +27,8 @@ const MAX_DETAILS: usize = 20;
 /// Whether an edge uses the current version of a site.
 #[derive(Serialize, JsonSchema)]
 #[serde(tag = "state", content = "detail", rename_all = "snake_case")]
-#[schemars(rename = "EdgeUse")] pub(super) enum EdgeSiteState {
+#[schemars(rename = "EdgeUse")]
+pub(super) enum EdgeSiteState {
     /// It does, as far as that is visible without the secrets.
     Current,
     /// It has another version, or none.
@@ -92,7 +93,8 @@ pub(super) async fn compare_site(
 ) -> BTreeMap<String, EdgeSiteState> {
     let expected = Arc::new(remove_secrets(site));
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
-        let (name, expected) = (name.to_string(), Arc::clone(&expected));
+        let name = name.to_string();
+        let expected = Arc::clone(&expected);
         async move {
             let status = edge.get_status().await?;
             let mut problems = status.problems.into_iter().flatten();
@@ -115,7 +117,8 @@ pub(super) async fn compare_site(
 
 pub(super) async fn start_trial(nodes: &Nodes, name: &SiteName, request: Value) -> Trial {
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
-        let (head, body) = (Request::put(format!("/v1/trials/{name}")), request.to_string());
+        let head = Request::put(format!("/v1/trials/{name}"));
+        let body = request.to_string();
         async move { edge.call(head, body.into()).await }
     });
     collect_reports(responses.await)
@@ -130,7 +133,8 @@ pub(crate) async fn poll_trial(
 ) -> Result<Trial, Problem> {
     let id = parse_query(query, &["id"])?.remove("id").unwrap_or_default();
     let responses = call_edges(nodes, TIMEOUT, |_, edge| {
-        let (path, id) = (format!("/v1/trials/{name}"), id.clone());
+        let path = format!("/v1/trials/{name}");
+        let id = id.clone();
         async move {
             match edge.get::<TrialReport>(&path).await? {
                 report if report.id != id => Err("it runs another trial of this site".to_owned()),

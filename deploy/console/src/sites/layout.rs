@@ -12,7 +12,8 @@ const MAX_WIDTH: usize = 80;
 
 /// The comments of a key that `site` does not have move to its parent. Those of an absent rule are left out.
 pub(super) fn format_file(mut site: Table, comments: &Comments) -> String {
-    let (mut text, mut comments) = (String::new(), comments.clone());
+    let mut text = String::new();
+    let mut comments = comments.clone();
     let sections = SECTIONS.map(|key| (key, site.remove(key), take_inner(&mut comments, key)));
     let end = std::mem::take(&mut comments.above);
     write_block(&mut text, None, &site.into(), comments);
@@ -50,7 +51,9 @@ struct Entry<'v> {
 /// Takes the comments of the entries out of `comments`.
 fn list_entries<'v>(value: &'v Value, comments: &mut Comments) -> Vec<Entry<'v>> {
     let mut keys: Vec<_> = value.as_table().into_iter().flatten().collect();
-    keys.sort_by_key(|(key, _)| FIRST_KEYS.iter().position(|first| first == key).unwrap_or(FIRST_KEYS.len()));
+    keys.sort_by_key(|(key, _)| {
+        FIRST_KEYS.iter().position(|first| first == key).unwrap_or(FIRST_KEYS.len())
+    });
     let keys = keys.into_iter().map(|(key, value)| (key.clone(), format_key(key) + " = ", value));
     let elements = value.as_array().into_iter().flatten().enumerate();
     let all = keys.chain(elements.map(|(index, value)| (index.to_string(), String::new(), value)));
@@ -71,8 +74,8 @@ fn write_block(text: &mut String, header: Option<&str>, table: &Value, mut comme
 
 fn write_entry(text: &mut String, indent: &str, entry: Entry<'_>) {
     let Entry { prefix, value, mut comments } = entry;
-    let (entries, comma) =
-        (list_entries(value, &mut comments), if indent.is_empty() { "" } else { "," });
+    let entries = list_entries(value, &mut comments);
+    let comma = if indent.is_empty() { "" } else { "," };
     let line = format!("{prefix}{}{comma}", format_value(value));
     let fits = indent.len() + line.len() <= MAX_WIDTH;
     if entries.iter().all(|entry| fits && entry.comments == Comments::default()) {
@@ -92,8 +95,8 @@ fn write_commented(text: &mut String, indent: &str, code: &str, mut comments: Co
 
 fn write_line(text: &mut String, indent: &str, code: &str, comment: Option<&String>) {
     // A stored comment with a line break would add a setting.
-    let comment =
-        comment.map(|comment| comment.replace(|letter: char| letter.is_control() && letter != '\t', " "));
+    let comment = comment
+        .map(|comment| comment.replace(|letter: char| letter.is_control() && letter != '\t', " "));
     match comment {
         Some(comment) if code.is_empty() => text.extend([indent, "#", &comment, "\n"]),
         Some(comment) => text.extend([indent, code, " #", &comment, "\n"]),

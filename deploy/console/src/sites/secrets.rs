@@ -37,7 +37,8 @@ pub(super) fn compute_id(value: impl Hash) -> String {
 
 /// [`replace_secrets`] for a change that cannot fail.
 fn map_secrets(site: &mut Value, mut change: impl FnMut(&str, &str) -> Option<String>) {
-    let Ok(()) = replace_secrets::<Infallible>(site, &mut |key_path, text| Ok(change(key_path, text)));
+    let Ok(()) =
+        replace_secrets::<Infallible>(site, &mut |key_path, text| Ok(change(key_path, text)));
 }
 
 /// For comparisons: nodes show the same secret in different forms.
@@ -49,7 +50,9 @@ pub(super) fn remove_secrets(mut site: Value) -> Value {
 impl Secrets {
     /// Replaces the secrets of `site` by dummies.
     pub(super) fn extract(site: &mut Value) -> Self {
-        let (mut public, mut ids, mut all) = (site.clone(), Vec::new(), Vec::new());
+        let mut public = site.clone();
+        let mut ids = Vec::new();
+        let mut all = Vec::new();
         redact(&mut public);
         map_secrets(&mut public, |key_path, text| {
             ids.push(compute_id((key_path, text)));
@@ -65,8 +68,14 @@ impl Secrets {
                 _ => format!("{DUMMY}{id}"),
             };
             let space = if key_path.starts_with("rule.request_set.") { " " } else { "" };
-            let (shown, marker) = (format!("{space}{dummy}"), format!("{MARKER}{id})"));
-            all.push(Secret { key_path: key_path.to_owned(), marker, dummy, stored: text.to_owned() });
+            let shown = format!("{space}{dummy}");
+            let marker = format!("{MARKER}{id})");
+            all.push(Secret {
+                key_path: key_path.to_owned(),
+                marker,
+                dummy,
+                stored: text.to_owned(),
+            });
             Some(shown)
         });
         Self(all)
@@ -82,12 +91,16 @@ impl Secrets {
 
     /// `site` with the stored texts in place of dummies, or else the marker that is unknown or misplaced.
     pub(super) fn restore(&self, site: &Value) -> Result<Value, String> {
-        let (mut site, mut unknown) = (site.clone(), None);
+        let mut site = site.clone();
+        let mut unknown = None;
         map_secrets(&mut site, |key_path, text| {
             let marker =
                 text.find(MARKER).and_then(|at| text.get(at..)?.split_inclusive(')').next());
             unknown = unknown.take().or(marker.map(str::to_owned));
-            let found = self.0.iter().find(|secret| secret.key_path == key_path && secret.dummy == text.trim());
+            let found = self
+                .0
+                .iter()
+                .find(|secret| secret.key_path == key_path && secret.dummy == text.trim());
             found.map(|secret| secret.stored.clone())
         });
         let rest = site.to_string();

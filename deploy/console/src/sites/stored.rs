@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::nodes::Nodes;
-use crate::sites::edge_queries;
 use crate::sites::comments::{CommentHistory, Comments};
 use crate::sites::draft::Draft;
+use crate::sites::edge_queries;
 use crate::sites::secrets::compute_id;
 
 const SITE_PREFIX: &str = "site/";
@@ -124,7 +124,8 @@ impl StoredSite {
     }
 
     pub(super) async fn write_site(&mut self, nodes: &Nodes, site: &Value) -> Result<(), Problem> {
-        write_register(nodes, &format!("{SITE_PREFIX}{}", self.name), site, &mut self.site_etag).await
+        write_register(nodes, &format!("{SITE_PREFIX}{}", self.name), site, &mut self.site_etag)
+            .await
     }
 
     pub(super) async fn write_comments(
@@ -135,7 +136,8 @@ impl StoredSite {
         if self.comments_etag.is_none() && draft.comments == Comments::default() {
             return Ok(());
         }
-        let (key, archive) = (format!("{COMMENTS_PREFIX}{}", self.name), &mut self.comments);
+        let key = format!("{COMMENTS_PREFIX}{}", self.name);
+        let archive = &mut self.comments;
         archive.add_version(&self.site, archive.find_comments(&self.site));
         archive.add_version(&draft.value, draft.comments.clone());
         write_register(nodes, &key, &json!(archive), &mut self.comments_etag).await
@@ -168,7 +170,8 @@ pub(super) async fn call_control(
     let node = nodes
         .find("control")
         .ok_or_else(|| Problem::new(Code::NotReady, "the cluster is not known yet"))?;
-    let (is_read, body) = (body.is_none(), body.map(|body| body.to_string()).unwrap_or_default());
+    let is_read = body.is_none();
+    let body = body.map(|body| body.to_string()).unwrap_or_default();
     let request = head.header(CONTENT_TYPE, "application/json").body(body.into());
     let request = request.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
     let response = nodes.send(&node, request, TIMEOUT).await?;
@@ -186,7 +189,8 @@ pub(super) async fn call_control(
     };
     let detail = body.get("detail").and_then(Value::as_str);
     let mut detail = detail.map_or_else(|| response.status().to_string(), str::to_owned);
-    let violations = body.get("violations").and_then(|all| Vec::<RuleViolation>::deserialize(all).ok());
+    let violations =
+        body.get("violations").and_then(|all| Vec::<RuleViolation>::deserialize(all).ok());
     detail.extend(violations.iter().flatten().map(|item| format!("\n{}: {}", item.key, item.rule)));
     Err(Problem::new(code, detail))
 }
@@ -197,7 +201,8 @@ pub(crate) async fn list_sites(nodes: &Nodes) -> Result<SiteList, Problem> {
         let settings = keys.filter_map(|key| Some((key.to_owned(), site.get(key)?.clone())));
         ListedSite { source, settings: settings.collect() }
     };
-    let (mut sites, mut after) = (BTreeMap::new(), Some(SITE_PREFIX.to_owned()));
+    let mut sites = BTreeMap::new();
+    let mut after = Some(SITE_PREFIX.to_owned());
     while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
         let response =
             call_control(nodes, Request::get(format!("/v1/config?after={key}")), None).await?;

@@ -202,7 +202,10 @@ impl<'t> Advisor<'t> {
 }
 
 /// Judges one input on its own.
-fn judge_evidence<'t>(evidence: &'t Evidence, rows: &[Detail]) -> Result<IgnorableInput<'t>, String> {
+fn judge_evidence<'t>(
+    evidence: &'t Evidence,
+    rows: &[Detail],
+) -> Result<IgnorableInput<'t>, String> {
     let input = evidence.input.as_str();
     let header = input.strip_prefix(HEADER).unwrap_or_default();
     if CREDENTIALS.iter().any(|name| name.eq_ignore_ascii_case(header)) {

@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
 use std::time::Duration;
 
 use meridian_config::shared::{Scope, Token};
-use meridian_links::selector::Node;
-use meridian_links::net::{LinkSpec, Net, NetSpec};
 use meridian_links::change::{Action, LinkChange};
-use meridian_links::shape::{Shape, PerDirection};
+use meridian_links::net::{LinkSpec, Net, NetSpec};
+use meridian_links::selector::Node;
+use meridian_links::shape::{PerDirection, Shape};
 use meridian_links::view::{LinkView, Links};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt;

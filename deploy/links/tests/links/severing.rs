@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_config::units::HumanDuration;
 use meridian_links::change::{Action, LinkChange};
-use meridian_links::shape::{Shape, PerDirection};
+use meridian_links::shape::{PerDirection, Shape};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

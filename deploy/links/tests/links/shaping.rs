@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_links::change::{Action, LinkChange};
-use meridian_links::shape::{Shape, PerDirection};
+use meridian_links::shape::{PerDirection, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{ArrivalOptions, run_open_loop, run_burst, unique_paths};
+use super::{ArrivalOptions, run_burst, run_open_loop, unique_paths};
+use crate::client_stats::{ClientStats, SharedStats};
 use crate::endpoint::Endpoint;
-use crate::client_stats::{SharedStats, ClientStats};
 
 /// A timeout that only ends a hung test.
 const LONG: Duration = Duration::from_secs(120);
@@ -86,7 +86,8 @@ async fn keeps_the_rate_and_the_shares() {
 async fn silent_servers_do_not_delay_the_schedule() {
     let (endpoint, _server) = server("").await;
     let half_a_second = sleep(Duration::from_millis(500));
-    let seen = send_until(&arrivals(endpoint), async move |_: &SharedStats| half_a_second.await).await;
+    let seen =
+        send_until(&arrivals(endpoint), async move |_: &SharedStats| half_a_second.await).await;
     let all = seen.total();
     assert!((100..=101).contains(&(all.requests + seen.unsent)), "{seen:?}");
     assert_eq!(all.incomplete, all.requests, "{seen:?}");

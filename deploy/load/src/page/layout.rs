@@ -51,7 +51,8 @@ pub(crate) fn truncate_text(text: &str, max_width: f64) -> String {
     if text_width(text) <= max_width {
         return text.to_owned();
     }
-    let (mut short, available) = (String::new(), max_width - text_width("…"));
+    let mut short = String::new();
+    let available = max_width - text_width("…");
     for letter in text.chars() {
         short.push(letter);
         if text_width(&short) > available {
@@ -65,7 +66,8 @@ pub(crate) fn truncate_text(text: &str, max_width: f64) -> String {
 impl Label {
     /// The left and the right end, if there are `inner` pixels between the margins.
     pub(crate) fn span(&self, inner: f64) -> (f64, f64) {
-        let (x, width) = (self.share * inner + self.shift, text_width(&self.text));
+        let x = self.share * inner + self.shift;
+        let width = text_width(&self.text);
         match self.anchor {
             Anchor::Start => (x, x + width),
             Anchor::Middle => (x - width / 2.0, x + width / 2.0),
@@ -75,7 +77,8 @@ impl Label {
 
     /// Whether two labels overlap or are too close.
     pub(crate) fn overlaps(&self, other: &Self, inner: f64) -> bool {
-        let ((from, to), (start, end)) = (self.span(inner), other.span(inner));
+        let (from, to) = self.span(inner);
+        let (start, end) = other.span(inner);
         (self.y - other.y).abs() < LINE_HEIGHT - EPSILON && from < end + GAP && start < to + GAP
     }
 
@@ -131,8 +134,13 @@ pub(crate) fn stack_marks(marks: &[(f64, String)], inner: f64) -> Vec<Label> {
     let mut labels: Vec<Label> = Vec::new();
     for (share, name) in marks {
         let text = truncate_text(name, inner - SHIFT);
-        let mut label =
-            Label { text, share: *share, shift: SHIFT, anchor: Anchor::Start, y: LINE_HEIGHT - DESCENT };
+        let mut label = Label {
+            text,
+            share: *share,
+            shift: SHIFT,
+            anchor: Anchor::Start,
+            y: LINE_HEIGHT - DESCENT,
+        };
         if label.span(inner).1 > inner {
             (label.share, label.shift, label.anchor) = (1.0, 0.0, Anchor::End); // no room to the right
         }

@@ -5,9 +5,12 @@
 //!
 //! [`layout`]: crate::page::layout
 
-use crate::page::layout::{Anchor, LINE_HEIGHT, Label, MIN_WIDTH, truncate_text, stack_marks, spread_labels, thin_labels, text_width};
-use crate::page::scale::Scale;
 use crate::page::escape_html;
+use crate::page::layout::{
+    Anchor, LINE_HEIGHT, Label, MIN_WIDTH, spread_labels, stack_marks, text_width, thin_labels,
+    truncate_text,
+};
+use crate::page::scale::Scale;
 
 /// Min height of the plot area.
 const MIN_HEIGHT: f64 = 150.0;
@@ -101,7 +104,8 @@ impl Plot<'_> {
     /// The plot as markup.
     fn render(&self) -> String {
         let layout = self.compute_layout();
-        let (title, height) = (escape_html(self.title), layout.base + BOTTOM_MARGIN);
+        let title = escape_html(self.title);
+        let height = layout.base + BOTTOM_MARGIN;
         let (left, right) = layout.margins;
         let mut svg = self.render_grid(&layout);
         let lines: String = self.lines.iter().map(|line| self.render_line(line, &layout)).collect();
@@ -110,7 +114,8 @@ impl Plot<'_> {
              preserveAspectRatio=\"none\">{lines}</svg>"
         );
         for (end, colour, name) in &layout.names {
-            let (from, to) = (end, name.y - BASELINE);
+            let from = end;
+            let to = name.y - BASELINE;
             let Colour(colour) = colour;
             svg += &format!(
                 "<svg x=\"100%\"><path class=\"lead\" d=\"M1 {from:.1}L{:.0} {to:.1}\"/></svg>\
@@ -120,7 +125,8 @@ impl Plot<'_> {
             );
         }
         if let Some(((x, y), _)) = &self.dot {
-            let (x, y) = (self.x_axis.0.position(*x) * 100.0, self.y(*y, &layout));
+            let x = self.x_axis.0.position(*x) * 100.0;
+            let y = self.y(*y, &layout);
             svg += &format!("<circle cx=\"{x:.2}%\" cy=\"{y:.1}\" r=\"5\"/>");
         }
         let texts = layout.ticks.iter().chain(&layout.marks).chain(&layout.dot);
@@ -138,18 +144,22 @@ impl Plot<'_> {
     }
 
     fn compute_layout(&self) -> PlotLayout {
-        let widest = |texts: &[String]| texts.iter().map(|text| text_width(text)).fold(0.0, f64::max);
+        let widest =
+            |texts: &[String]| texts.iter().map(|text| text_width(text)).fold(0.0, f64::max);
         let (scale, format) = self.y_axis;
         let ticks: Vec<String> = scale.ticks().into_iter().map(format).collect();
-        let names: Vec<String> = self.named_lines().map(|line| truncate_text(&line.name, MAX_NAME_WIDTH)).collect();
+        let names: Vec<String> =
+            self.named_lines().map(|line| truncate_text(&line.name, MAX_NAME_WIDTH)).collect();
         let right = if names.is_empty() { RIGHT_MARGIN } else { LEADER_LENGTH + widest(&names) };
         let margins = (AXIS_GAP + widest(&ticks), right);
         let inner = MIN_WIDTH - margins.0 - margins.1;
-        let share = |(position, name): &(f64, String)| (self.x_axis.0.position(*position), name.clone());
+        let share =
+            |(position, name): &(f64, String)| (self.x_axis.0.position(*position), name.clone());
         let marks = stack_marks(&self.marks.iter().map(share).collect::<Vec<_>>(), inner);
         let top = marks.iter().map(|mark| mark.y).fold(0.0, f64::max) + LINE_HEIGHT;
         let base = top + MIN_HEIGHT.max(names.len() as f64 * LINE_HEIGHT);
-        let (ticks, dot) = (Vec::new(), None);
+        let ticks = Vec::new();
+        let dot = None;
         let mut layout = PlotLayout { margins, top, base, ticks, marks, names: Vec::new(), dot };
         layout.ticks = self.tick_labels(&layout, inner);
         layout.names = self.line_labels(&layout);
@@ -167,7 +177,8 @@ impl Plot<'_> {
     fn tick_labels(&self, layout: &PlotLayout, inner: f64) -> Vec<Label> {
         let (scale, format) = self.y_axis;
         let y_ticks = |value: f64| {
-            let (text, y) = (format(value), self.y(value, layout) + BASELINE);
+            let text = format(value);
+            let y = self.y(value, layout) + BASELINE;
             Label { text, share: 0.0, shift: -AXIS_GAP, anchor: Anchor::End, y }
         };
         let y_ticks = thin_labels(scale.ticks().into_iter().map(y_ticks).collect(), inner);
@@ -175,10 +186,17 @@ impl Plot<'_> {
         let x_ticks = |value: f64| {
             let share = scale.position(value);
             let anchor = if share <= 0.0 { Anchor::Start } else { Anchor::Middle };
-            Label { text: format(value), share, shift: 0.0, anchor, y: layout.base + LINE_HEIGHT + BASELINE }
+            Label {
+                text: format(value),
+                share,
+                shift: 0.0,
+                anchor,
+                y: layout.base + LINE_HEIGHT + BASELINE,
+            }
         };
         let x_ticks = scale.ticks().into_iter().map(x_ticks);
-        let fits = |label: &Label| label.is_within(inner, layout.margins, layout.base + BOTTOM_MARGIN);
+        let fits =
+            |label: &Label| label.is_within(inner, layout.margins, layout.base + BOTTOM_MARGIN);
         y_ticks.into_iter().chain(thin_labels(x_ticks.filter(fits).collect(), inner)).collect()
     }
 
@@ -198,8 +216,13 @@ impl Plot<'_> {
         let positions = spread_labels(&ends, layout.top, layout.base);
         let label = |((line, end), y): ((&Curve, &f64), f64)| {
             let text = truncate_text(&line.name, MAX_NAME_WIDTH);
-            let label =
-                Label { text, share: 1.0, shift: LEADER_LENGTH, anchor: Anchor::Start, y: y + BASELINE };
+            let label = Label {
+                text,
+                share: 1.0,
+                shift: LEADER_LENGTH,
+                anchor: Anchor::Start,
+                y: y + BASELINE,
+            };
             (*end, line.colour, label)
         };
         self.named_lines().zip(&ends).zip(positions).map(label).collect()
@@ -214,7 +237,8 @@ impl Plot<'_> {
         let ticks = layout.ticks.iter().filter(|tick| tick.shift < 0.0);
         let vertical = |((position, _), name): (&(f64, String), &Label)| {
             let x = self.x_axis.0.position(*position) * 100.0;
-            let (from, to) = (name.y - 2.0 * BASELINE, layout.base);
+            let from = name.y - 2.0 * BASELINE;
+            let to = layout.base;
             format!(
                 "<line class=\"mark\" x1=\"{x:.2}%\" x2=\"{x:.2}%\" y1=\"{from:.0}\" y2=\"{to:.0}\"/>"
             )
@@ -250,7 +274,8 @@ fn render_label(label: &Label) -> String {
         Anchor::Middle => " text-anchor=\"middle\"",
         Anchor::End => " text-anchor=\"end\"",
     };
-    let (x, content) = (share * 100.0, escape_html(content));
+    let x = share * 100.0;
+    let content = escape_html(content);
     format!("<text x=\"{x:.2}%\" dx=\"{shift:.0}\" y=\"{y:.1}\"{anchor}>{content}</text>")
 }
 

@@ -28,7 +28,8 @@ impl Scale {
         let exponents = values.filter(|value| *value > 0.0).map(|value| value.log(4.0));
         let (from, to) = exponents
             .fold((f64::MAX, 1.0_f64), |(from, to), value| (from.min(value), to.max(value)));
-        let (from, to) = (from.min(to), to);
+        let from = from.min(to);
+        let to = to;
         if to.floor() > from.ceil() {
             return Self::Log4(from, to);
         }
@@ -60,7 +61,10 @@ impl Scale {
             Self::Log10(from, to) => (from..=to).map(|power| 10_f64.powi(power)).collect(),
             Self::Log4(from, to) => {
                 let powers = (0_u8..32).map(f64::from);
-                powers.filter(|tick| (from..=to).contains(tick)).map(|tick| 4_f64.powf(tick)).collect()
+                powers
+                    .filter(|tick| (from..=to).contains(tick))
+                    .map(|tick| 4_f64.powf(tick))
+                    .collect()
             }
         }
     }
@@ -75,14 +79,14 @@ pub fn format_number(value: f64) -> String {
 #[expect(clippy::cast_possible_truncation, reason = "logarithms are far within an i32")]
 fn exponent_range(values: impl Iterator<Item = f64>) -> (i32, i32) {
     let values = values.filter(|value| *value > 0.0);
-    let (min, max) =
-        values.fold((1.0, 10.0), |(min, max), value| (value.min(min), value.max(max)));
+    let (min, max) = values.fold((1.0, 10.0), |(min, max), value| (value.min(min), value.max(max)));
     (f64::log10(min).floor() as i32, f64::log10(max).ceil() as i32)
 }
 
 /// A round step that fits two to five times into `top`; an integer unless `top` is below 1.
 fn tick_step(top: f64) -> f64 {
-    let (min, unit) = (top / 5.0, 10_f64.powf((top / 5.0).log10().floor()));
+    let min = top / 5.0;
+    let unit = 10_f64.powf((top / 5.0).log10().floor());
     let round = [1.0, 2.0, 5.0].map(|digit| digit * unit);
     let step = round.into_iter().find(|step| *step >= min).unwrap_or(unit * 10.0);
     if top >= 1.0 { step.max(1.0) } else { step }
@@ -136,7 +140,8 @@ mod tests {
             (0.6, "0 0.2 0.4 0.6"),
         ];
         for (top, want) in rows {
-            let numbers: Vec<String> = Scale::Linear(top).ticks().into_iter().map(format_number).collect();
+            let numbers: Vec<String> =
+                Scale::Linear(top).ticks().into_iter().map(format_number).collect();
             assert_eq!(numbers.join(" "), want);
         }
     }

@@ -159,7 +159,8 @@ impl TraceClock {
     }
 
     pub(super) fn describe_gaps(&self) -> Option<String> {
-        let (count, first) = (self.untimed, self.first_untimed.as_ref()?);
+        let count = self.untimed;
+        let first = self.first_untimed.as_ref()?;
         let text = "requests without a time, given that of the request before";
         self.has_times().then(|| format!("{text}: {count}; the first: {first}"))
     }

@@ -1,12 +1,12 @@
 //! The main result of a plan: the hit ratio of one cache, the causes of its misses, and the gain
 //! from a longer TTL or more memory.
 
-use crate::simulated_cache::SimulatedCache;
 use crate::expiry::{CacheOutcome, Freshness};
-use crate::plan::results::{Forecast, Misses, Point, HitRatios, TtlCurve, TtlPoint};
+use crate::plan::results::{Forecast, HitRatios, Misses, Point, TtlCurve, TtlPoint};
 use crate::plan::simulation::{Simulation, parallel_map};
 use crate::policies::Policy;
 use crate::requests::Traffic;
+use crate::simulated_cache::SimulatedCache;
 
 /// The TTLs to try, in seconds: from a minute to a week.
 const TTLS: [u64; 5] = [60, 600, 3_600, 86_400, 604_800];
@@ -62,8 +62,10 @@ impl Forecaster<'_> {
     /// Raises shorter TTLs to `ttl_seconds`, or gives it to all objects if no TTL is known.
     fn simulate_ttl(&self, ttl_seconds: u64) -> (TtlPoint, TtlCurve) {
         let ttl = ttl_seconds as f64;
-        let change =
-            |own: &Freshness| Freshness { ttl: if self.has_ttls { own.ttl.max(ttl) } else { ttl }, ..*own };
+        let change = |own: &Freshness| Freshness {
+            ttl: if self.has_ttls { own.ttl.max(ttl) } else { ttl },
+            ..*own
+        };
         let reuse: Vec<Freshness> = self.simulation.requests.reuse.iter().map(change).collect();
         let point =
             |memory: &u64| Point { memory: *memory, ratios: self.simulate(*memory, &reuse) };

@@ -3,11 +3,11 @@
 
 use crate::page::plot::{Colour, Curve, Plot, render_plots};
 use crate::page::scale::{Scale, format_number};
-use crate::page::{render_document, render_paragraphs, render_section, render_table, escape_html};
-use crate::plan::results::{RequiredMemory, SimulationResult, Plan, HitRatios, Unit};
+use crate::page::{escape_html, render_document, render_paragraphs, render_section, render_table};
+use crate::plan::results::{HitRatios, Plan, RequiredMemory, SimulationResult, Unit};
 use crate::plan::text::{
-    DISK_TITLE, shield_title, describe_forecast, disk_rows, list_ttl_rows, name_ttl_table, format_required, list_policy_rows,
-    shield_rows, summarize_plan,
+    DISK_TITLE, describe_forecast, disk_rows, format_required, list_policy_rows, list_ttl_rows,
+    name_ttl_table, shield_rows, shield_title, summarize_plan,
 };
 use crate::policies::Policy;
 use crate::table::format_bytes;
@@ -25,25 +25,36 @@ pub fn render_page(plan: &Plan) -> String {
     let mut body = render_paragraphs(&describe_forecast(plan));
     body += &(render_paragraphs(&summarize_plan(plan)) + &render_paragraphs(&notes));
     body += &render_section("Assumptions", &render_paragraphs(&plan.assumptions));
-    body +=
-        &render_section(&format!("Predicted {}", name_ttl_table(plan)), &render_table(1, &list_ttl_rows(plan)));
-    let title = format!("Memory of each cache for {} of the requests", format_percent(plan.goal.hit_ratio));
+    body += &render_section(
+        &format!("Predicted {}", name_ttl_table(plan)),
+        &render_table(1, &list_ttl_rows(plan)),
+    );
+    let title =
+        format!("Memory of each cache for {} of the requests", format_percent(plan.goal.hit_ratio));
     body += &render_section(&title, &render_required_memory(plan));
     let policies = plan.total.curves.iter().map(|curve| curve.policy.as_str());
     let policies: Vec<&str> = policies.filter(|policy| *policy != BOUND).collect();
     let all = policies.iter().map(|policy| plot_hit_ratio(plan.unit, &plan.total, policy, policy));
-    let all = render_paragraphs(&[BOUND_LEGEND.to_owned()]) + &render_plots(&all.collect::<Vec<_>>());
-    body += &render_section("Hit ratio by the memory of each cache", &(all + &render_tables(plan, &plan.total)));
+    let all =
+        render_paragraphs(&[BOUND_LEGEND.to_owned()]) + &render_plots(&all.collect::<Vec<_>>());
+    body += &render_section(
+        "Hit ratio by the memory of each cache",
+        &(all + &render_tables(plan, &plan.total)),
+    );
     if !plan.regions.is_empty() {
         body += &render_regions(plan, &policies);
     }
     if let Some(shield) = &plan.shield {
         let title = shield_title(plan, shield);
-        body += &render_section(&format!("Hit ratio {title}"), &render_table(2, &shield_rows(plan, shield)));
+        body += &render_section(
+            &format!("Hit ratio {title}"),
+            &render_table(2, &shield_rows(plan, shield)),
+        );
     }
     if !plan.disk.is_empty() {
         let rows = disk_rows(plan, |ratios| Some(ratios.hit_ratio));
-        body += &render_section(&format!("Request hit ratio {DISK_TITLE}"), &render_table(1, &rows));
+        body +=
+            &render_section(&format!("Request hit ratio {DISK_TITLE}"), &render_table(1, &rows));
     }
     render_document(&format!("meridian load plan {}", plan.trace), &body)
 }
@@ -59,7 +70,8 @@ fn render_required_memory(plan: &Plan) -> String {
     needs.sort_by_key(|need| need.memory.unwrap_or(u64::MAX));
     let max = needs.iter().filter_map(|need| need.memory).max().unwrap_or(1).max(1);
     let row = |need: &&RequiredMemory| {
-        let (policy, memory) = (escape_html(&need.policy), escape_html(&format_required(plan.unit, need)));
+        let policy = escape_html(&need.policy);
+        let memory = escape_html(&format_required(plan.unit, need));
         let part = need.memory.map_or(0.0, |memory| memory as f64 / max as f64 * 100.0);
         let bar = format!("<i class=\"bar\" style=\"width:{part:.1}%\"></i>");
         format!("<tr><td class=\"words\">{policy}</td><td>{memory}</td><td>{bar}</td></tr>\n")
@@ -111,7 +123,10 @@ pub(crate) fn plot_hit_ratio<'a>(
 /// All ratios as tables.
 pub(crate) fn render_tables(plan: &Plan, result: &SimulationResult) -> String {
     let table = |title: &str, ratios: fn(&HitRatios) -> Option<f64>| {
-        format!("<h3>{title}</h3>\n{}", render_table(1, &list_policy_rows(plan.unit, result, ratios)))
+        format!(
+            "<h3>{title}</h3>\n{}",
+            render_table(1, &list_policy_rows(plan.unit, result, ratios))
+        )
     };
     let mut text = table("Requests", |ratios| Some(ratios.hit_ratio));
     if plan.unit == Unit::Bytes {

@@ -6,12 +6,13 @@ use std::thread;
 
 use parking_lot::Mutex;
 
-use crate::simulated_cache::{Strategy, SimulatedCache};
 use crate::plan::results::{
-    Curve, DiskResult, Goal, RequiredMemory, SimulationResult, Point, HitRatios, ShieldCurve, ShieldResult, ShieldPoint,
+    Curve, DiskResult, Goal, HitRatios, Point, RequiredMemory, ShieldCurve, ShieldPoint,
+    ShieldResult, SimulationResult,
 };
 use crate::policies::Policy;
-use crate::requests::{Traffic, SampledTrace};
+use crate::requests::{SampledTrace, Traffic};
+use crate::simulated_cache::{SimulatedCache, Strategy};
 use crate::tiers::simulate_tiers;
 
 /// The simulations to run.
@@ -84,7 +85,8 @@ impl Simulation<'_> {
                 let hits = self.caches.iter().map(|cache| cache.hits(**strategy, memory));
                 Traffic::sum(hits).requests >= target
             };
-            let is_short = |hits: &Vec<Traffic>| Traffic::sum(hits.iter().copied()).requests < target;
+            let is_short =
+                |hits: &Vec<Traffic>| Traffic::sum(hits.iter().copied()).requests < target;
             // The hit ratio may fall with more memory, so search after the last size that is too
             // small.
             let short = hits.iter().rposition(is_short);
@@ -101,8 +103,10 @@ impl Simulation<'_> {
             }
             Some(high)
         });
-        let need =
-            |(strategy, memory): (&Strategy, Option<u64>)| RequiredMemory { policy: strategy.to_string(), memory };
+        let need = |(strategy, memory): (&Strategy, Option<u64>)| RequiredMemory {
+            policy: strategy.to_string(),
+            memory,
+        };
         Goal { hit_ratio: goal, needs: self.strategies.iter().zip(memory).map(need).collect() }
     }
 
@@ -134,7 +138,8 @@ impl Simulation<'_> {
         if sizes.is_empty() {
             return Vec::new();
         }
-        let (policy, total) = (Policy::Meridian, self.requests.total());
+        let policy = Policy::Meridian;
+        let total = self.requests.total();
         let disks: Vec<u64> = [0].into_iter().chain(sizes.iter().copied()).collect();
         let jobs: Vec<(u64, u64)> = disks
             .iter()
@@ -142,7 +147,11 @@ impl Simulation<'_> {
             .collect();
         let points = parallel_map(&jobs, |(disk, memory)| {
             let disk = Some(*disk).filter(|size| *size > 0);
-            let caches = self.requests.caches.iter().map(|stream| SimulatedCache::new(self.requests, stream));
+            let caches = self
+                .requests
+                .caches
+                .iter()
+                .map(|stream| SimulatedCache::new(self.requests, stream));
             let caches = caches.map(|cache| cache.with_disk(policy, disk));
             let hits = caches.map(|cache| cache.hits(Strategy::Policy(policy), *memory));
             Point { memory: *memory, ratios: self.ratios(Traffic::sum(hits), total) }
@@ -158,11 +167,9 @@ fn round_count(requests: f64) -> u64 {
 }
 
 /// Runs all jobs on all processors, and returns the results in order.
-pub(super) fn parallel_map<T: Sync, R: Send>(
-    jobs: &[T],
-    work: impl Fn(&T) -> R + Sync,
-) -> Vec<R> {
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::with_capacity(jobs.len())));
+pub(super) fn parallel_map<T: Sync, R: Send>(jobs: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new(Vec::with_capacity(jobs.len()));
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     thread::scope(|scope| {
         for _ in 0..processors.min(jobs.len()) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use proptest::prelude::{ProptestConfig, prop_assert, proptest};
 
-use super::{MAX_REQUESTS, MemorySize, MemoryList, Options, plan_capacity};
-use crate::plan::results::{Plan, Unit};
+use super::{MAX_REQUESTS, MemoryList, MemorySize, Options, plan_capacity};
 use crate::plan::page::render_page;
+use crate::plan::results::{Plan, Unit};
 use crate::plan::text::{render, render_forecast};
 use crate::region_shares::RegionShares;
 

@@ -4,9 +4,10 @@
 use meridian_config::units::HumanDuration;
 
 use crate::plan::results::{
-    DiskResult, Goal, Misses, RequiredMemory, SimulationResult, Plan, Point, HitRatios, ShieldResult, TtlPoint, Unit,
+    DiskResult, Goal, HitRatios, Misses, Plan, Point, RequiredMemory, ShieldResult,
+    SimulationResult, TtlPoint, Unit,
 };
-use crate::table::{placeholder, align_rows, format_bytes, format_ratio};
+use crate::table::{align_rows, format_bytes, format_ratio, placeholder};
 
 /// The plan for the policy of its forecast, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
@@ -55,7 +56,9 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
         "You will get a hit ratio of {}{}{} with {}{}{}.",
         if forecast.models_expiry { "" } else { "at most " },
         percent(&forecast.ratios),
-        by_bytes.map(|share| format!(" ({} of the bytes)", format_ratio(Some(share)))).unwrap_or_default(),
+        by_bytes
+            .map(|share| format!(" ({} of the bytes)", format_ratio(Some(share))))
+            .unwrap_or_default(),
         size(forecast.memory),
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
@@ -117,20 +120,27 @@ pub(super) fn name_ttl_table(plan: &Plan) -> String {
 
 /// A row for each cache size: the ratios as assumed, and the request hit ratios with other TTLs.
 pub(super) fn list_ttl_rows(plan: &Plan) -> Vec<Vec<String>> {
-    let (forecast, is_sized) = (&plan.forecast, plan.unit == Unit::Bytes);
+    let forecast = &plan.forecast;
+    let is_sized = plan.unit == Unit::Bytes;
     let mut header = vec!["memory".to_owned(), "requests".to_owned()];
     header.extend(is_sized.then(|| "bytes".to_owned()));
     let ttls = forecast.by_ttl.iter();
     header.extend(ttls.map(|curve| format!("TTL {}", format_ttl(curve.ttl_seconds))));
     let row = |(index, point): (usize, &Point)| {
-        let mut row = vec![format_memory(plan.unit, point.memory), format_ratio(Some(point.ratios.hit_ratio))];
+        let mut row = vec![
+            format_memory(plan.unit, point.memory),
+            format_ratio(Some(point.ratios.hit_ratio)),
+        ];
         row.extend(is_sized.then(|| format_ratio(point.ratios.byte_hit_ratio)));
         let others = forecast.by_ttl.iter().map(|curve| curve.points.get(index));
         row.extend(others.map(|point| format_ratio(point.map(|point| point.ratios.hit_ratio))));
         row
     };
     let curves = plan.total.curves.iter().filter(|curve| curve.policy == forecast.policy);
-    [header].into_iter().chain(curves.flat_map(|curve| &curve.points).enumerate().map(row)).collect()
+    [header]
+        .into_iter()
+        .chain(curves.flat_map(|curve| &curve.points).enumerate().map(row))
+        .collect()
 }
 
 /// The goal, regions, shield, disks and notes.
@@ -141,7 +151,11 @@ fn render_details(plan: &Plan) -> String {
         text += &format!("\n{}", render_ratio_tables(plan, &region.outlook, &title));
     }
     if let Some(shield) = &plan.shield {
-        text += &format!("\n{}\n{}", shield_title(plan, shield), align_rows(&shield_rows(plan, shield)));
+        text += &format!(
+            "\n{}\n{}",
+            shield_title(plan, shield),
+            align_rows(&shield_rows(plan, shield))
+        );
     }
     if !plan.disk.is_empty() {
         text += &format!("\nrequest hit ratio {DISK_TITLE}\n");
@@ -179,7 +193,9 @@ pub(super) fn summarize_plan(plan: &Plan) -> [String; 2] {
 
 /// A table for requests, and one for bytes if sizes are known.
 fn render_ratio_tables(plan: &Plan, result: &SimulationResult, title: &str) -> String {
-    let table = |ratios: fn(&HitRatios) -> Option<f64>| align_rows(&list_policy_rows(plan.unit, result, ratios));
+    let table = |ratios: fn(&HitRatios) -> Option<f64>| {
+        align_rows(&list_policy_rows(plan.unit, result, ratios))
+    };
     let mut text = format!("request hit ratio{title}\n{}", table(|ratios| Some(ratios.hit_ratio)));
     if plan.unit == Unit::Bytes {
         text += &format!("\nbyte hit ratio{title}\n{}", table(|ratios| ratios.byte_hit_ratio));
@@ -205,9 +221,14 @@ pub(super) fn list_policy_rows(
 }
 
 fn describe_goal(plan: &Plan, goal: &Goal) -> String {
-    let need = |need: &RequiredMemory| format!("{} {}", need.policy, format_required(plan.unit, need));
+    let need =
+        |need: &RequiredMemory| format!("{} {}", need.policy, format_required(plan.unit, need));
     let needs: Vec<String> = goal.needs.iter().map(need).collect();
-    format!("\nmemory for {} of the requests: {}\n", format_ratio(Some(goal.hit_ratio)), needs.join(", "))
+    format!(
+        "\nmemory for {} of the requests: {}\n",
+        format_ratio(Some(goal.hit_ratio)),
+        needs.join(", ")
+    )
 }
 
 /// The memory that a policy needs.
@@ -227,7 +248,8 @@ pub(super) fn shield_rows(plan: &Plan, shield: &ShieldResult) -> Vec<Vec<String>
     ];
     for curve in &shield.curves {
         for point in &curve.points {
-            let (edges, at_shield) = (point.edges, point.shield);
+            let edges = point.edges;
+            let at_shield = point.shield;
             let bytes = edges.byte_hit_ratio.zip(at_shield.byte_hit_ratio);
             rows.push(vec![
                 format_memory(plan.unit, point.memory),
@@ -235,7 +257,9 @@ pub(super) fn shield_rows(plan: &Plan, shield: &ShieldResult) -> Vec<Vec<String>
                 format_ratio(Some(edges.hit_ratio)),
                 format_ratio(Some(at_shield.hit_ratio)),
                 format_ratio(Some(edges.hit_ratio + at_shield.hit_ratio)),
-                bytes.map_or_else(placeholder, |(edges, at_shield)| format_ratio(Some(edges + at_shield))),
+                bytes.map_or_else(placeholder, |(edges, at_shield)| {
+                    format_ratio(Some(edges + at_shield))
+                }),
             ]);
         }
     }

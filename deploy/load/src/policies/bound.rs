@@ -13,7 +13,8 @@ use crate::requests::CacheRequests;
 pub(crate) fn belady_hits(objects: &[u32], count: usize, capacity: usize) -> u64 {
     let next = next_uses(objects, count);
     let mut next_use: Vec<usize> = vec![NEVER; count]; // the next use of cached objects
-    let (mut cached, mut hits) = (0, 0);
+    let mut cached = 0;
+    let mut hits = 0;
     let mut heap: BinaryHeap<(usize, u32)> = BinaryHeap::new();
     for (now, object) in objects.iter().enumerate() {
         let index = *object as usize;
@@ -65,7 +66,8 @@ impl Bound {
     /// The bound for requests or, with the `sizes` of objects, for bytes. Warm-up requests are
     /// excluded.
     pub(crate) fn new(stream: &CacheRequests, weights: &[u64], sizes: Option<&[u64]>) -> Self {
-        let (objects, from) = (&stream.objects, stream.warm_up);
+        let objects = &stream.objects;
+        let from = stream.warm_up;
         let gain = |object: u32| sizes.map_or(1.0, |sizes| sizes[object as usize] as f64);
         let mut last: Vec<Option<usize>> = vec![None; weights.len()];
         let mut spans: Vec<(f64, f64)> = Vec::new(); // cost and gain

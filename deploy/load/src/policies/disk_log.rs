@@ -53,7 +53,8 @@ impl<'a> WithDisk<'a> {
 
     /// Drops the oldest 64th of the log, and writes its most used objects again.
     fn evict_segment(&mut self) {
-        let (mut segment, mut bytes) = (Vec::new(), 0);
+        let mut segment = Vec::new();
+        let mut bytes = 0;
         while bytes < (self.capacity / 64).max(1)
             && let Some(object) = self.log.pop_front()
         {

@@ -13,14 +13,16 @@ pub(super) struct Lru<'a> {
 
 impl<'a> Lru<'a> {
     pub(super) fn new(capacity: u64, sizes: &'a [u64]) -> Self {
-        let (cached, order) = (vec![false; sizes.len()], Queues::new(sizes.len(), 1));
+        let cached = vec![false; sizes.len()];
+        let order = Queues::new(sizes.len(), 1);
         Self { sizes, capacity, used: 0, cached, order }
     }
 }
 
 impl Cache for Lru<'_> {
     fn access(&mut self, object: u32) -> bool {
-        let (index, size) = (object as usize, self.sizes[object as usize]);
+        let index = object as usize;
+        let size = self.sizes[object as usize];
         if self.cached[index] {
             self.order.remove(object);
             self.order.push(0, object);

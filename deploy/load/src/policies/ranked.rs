@@ -28,7 +28,8 @@ pub(super) struct Ranked<'a> {
 
 impl<'a> Ranked<'a> {
     pub(super) fn new(capacity: u64, sizes: &'a [u64], scoring: EvictionScore) -> Self {
-        let (uses, ranks) = (vec![0; sizes.len()], RankHeap::new(sizes.len()));
+        let uses = vec![0; sizes.len()];
+        let ranks = RankHeap::new(sizes.len());
         Self { sizes, capacity, used: 0, scoring, uses, ranks, evicted: 0.0, now: 0 }
     }
 
@@ -58,7 +59,8 @@ impl<'a> Ranked<'a> {
 
 impl Cache for Ranked<'_> {
     fn access(&mut self, object: u32) -> bool {
-        let (index, size) = (object as usize, self.sizes[object as usize]);
+        let index = object as usize;
+        let size = self.sizes[object as usize];
         self.now += 1;
         if self.uses[index] > 0 {
             self.uses[index] += 1;

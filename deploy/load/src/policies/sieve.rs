@@ -22,7 +22,8 @@ enum State {
 
 impl<'a> Sieve<'a> {
     pub(super) fn new(capacity: u64, sizes: &'a [u64]) -> Self {
-        let (order, state) = (Queues::new(sizes.len(), 1), vec![State::Absent; sizes.len()]);
+        let order = Queues::new(sizes.len(), 1);
+        let state = vec![State::Absent; sizes.len()];
         Self { sizes, capacity, used: 0, order, state, hand: None }
     }
 
@@ -42,7 +43,8 @@ impl<'a> Sieve<'a> {
 
 impl Cache for Sieve<'_> {
     fn access(&mut self, object: u32) -> bool {
-        let (index, size) = (object as usize, self.sizes[object as usize]);
+        let index = object as usize;
+        let size = self.sizes[object as usize];
         if self.state[index] != State::Absent {
             self.state[index] = State::Visited;
             return true;

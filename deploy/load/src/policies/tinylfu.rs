@@ -105,7 +105,9 @@ impl<'a> TinyLfu<'a> {
         }
         let main_used = self.used[PROBATION] + self.used[PROTECTED];
         let needed = (main_used + size).saturating_sub(self.limits[PROBATION]);
-        let (mut freed, mut frequency, mut victims) = (0, 0, 0);
+        let mut freed = 0;
+        let mut frequency = 0;
+        let mut victims = 0;
         let mut segment = PROBATION;
         let mut next = self.order.oldest(segment);
         while freed < needed {

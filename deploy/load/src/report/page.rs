@@ -1,11 +1,11 @@
 //! A report as an HTML page: hit ratio and load over time, latency, and the measured point on the
 //! predicted curve.
 
-use crate::page::plot::{Colour, Curve, Plot, AxisFormat, render_plots};
+use crate::page::plot::{AxisFormat, Colour, Curve, Plot, render_plots};
 use crate::page::scale::{Scale, format_number};
 use crate::page::{render_document, render_paragraphs, render_section, render_table};
-use crate::plan::results;
 use crate::plan::page::{BOUND_LEGEND, plot_hit_ratio};
+use crate::plan::results;
 use crate::report::{LatencyDistribution, Report};
 use crate::table::{headline, latency_rows, list_remarks, region_rows};
 use crate::timeline::Step;
@@ -26,8 +26,13 @@ pub fn render_page(report: &Report) -> String {
         render_paragraphs(&headline(report)),
         render_section("Requests", &render_table(1, &requests)),
         render_plots(&build_plots(report)),
-        render_paragraphs(&report.predicted.iter().map(|_| BOUND_LEGEND.to_owned()).collect::<Vec<_>>()),
-        render_section("Latency", &(render_table(1, &latency) + &render_table(1, &latency_rows(report)))),
+        render_paragraphs(
+            &report.predicted.iter().map(|_| BOUND_LEGEND.to_owned()).collect::<Vec<_>>(),
+        ),
+        render_section(
+            "Latency",
+            &(render_table(1, &latency) + &render_table(1, &latency_rows(report))),
+        ),
         render_section("Remarks", &render_paragraphs(&list_remarks(report))),
     ];
     render_document("meridian load", &body.concat())
@@ -54,7 +59,12 @@ fn build_plots(report: &Report) -> Vec<Plot<'static>> {
     all
 }
 
-fn new_plot(title: &str, lines: Vec<Curve>, x_axis: (Scale, AxisFormat), y_axis: (Scale, AxisFormat)) -> Plot<'_> {
+fn new_plot(
+    title: &str,
+    lines: Vec<Curve>,
+    x_axis: (Scale, AxisFormat),
+    y_axis: (Scale, AxisFormat),
+) -> Plot<'_> {
     Plot { title, lines, x_axis, y_axis, marks: Vec::new(), dot: None }
 }
 
@@ -70,7 +80,8 @@ fn plot_timeline(steps: &[Step]) -> [Plot<'static>; 3] {
         is_limit: false,
     };
     let end = steps.last().map_or(1.0, |step| step.seconds);
-    let x_axis = (Scale::Linear(end), (|seconds| format!("{} s", format_number(seconds))) as AxisFormat);
+    let x_axis =
+        (Scale::Linear(end), (|seconds| format!("{} s", format_number(seconds))) as AxisFormat);
     let percent_of = |ratio: Option<f64>| ratio.map(|ratio| ratio * 100.0);
     let ratios = vec![
         line(Colour::ATTEMPTS, "claimed", &|step| percent_of(step.claimed_hit_ratio)),
@@ -92,7 +103,8 @@ fn plot_timeline(steps: &[Step]) -> [Plot<'static>; 3] {
         line(Colour::REQUESTS, "p50", &|step| step.p50_seconds.map(|time| time * 1e3)),
         line(Colour::ERRORS, "p99", &|step| step.p99_seconds.map(|time| time * 1e3)),
     ];
-    let (top, scale) = (Scale::linear(values(&rates)), Scale::log10(values(&times)));
+    let top = Scale::linear(values(&rates));
+    let scale = Scale::log10(values(&times));
     [
         new_plot("Hit ratio", ratios, x_axis, (Scale::Linear(100.0), format_percent)),
         new_plot("Requests per second", rates, x_axis, (top, format_number)),
@@ -110,8 +122,14 @@ fn plot_latencies(distributions: &[LatencyDistribution]) -> Plot<'static> {
     const END: f64 = 4.0;
     let line = |(distribution, colour): (&LatencyDistribution, Colour)| {
         let nines = |share: f64| -(1.0 - share).max(10_f64.powf(-END)).log10();
-        let points = distribution.curve.iter().map(|(share, time)| (nines(*share), Some(time * 1e3)));
-        Curve { colour, name: distribution.outcome.clone(), points: points.collect(), is_limit: false }
+        let points =
+            distribution.curve.iter().map(|(share, time)| (nines(*share), Some(time * 1e3)));
+        Curve {
+            colour,
+            name: distribution.outcome.clone(),
+            points: points.collect(),
+            is_limit: false,
+        }
     };
     let lines: Vec<Curve> = distributions.iter().zip(Colour::PALETTE).map(line).collect();
     let scale = Scale::log10(values(&lines));

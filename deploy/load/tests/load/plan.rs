@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use meridian_load::plan::results::{Plan, HitRatios};
+use meridian_load::plan::results::{HitRatios, Plan};
 use meridian_load::plan::{MAX_REQUESTS, MemorySize, Options, plan_capacity};
 use meridian_load::policies::Policy;
 use meridian_load::region_shares::RegionShares;
@@ -129,7 +129,8 @@ const UNSIZED: [(u64, [f64; 5]); 3] = [
 fn predictions_match_for_objects_of_equal_size() {
     let Some(file) = trace("web12.csv") else { return };
     let policies = [Policy::Lru, Policy::Sieve, Policy::S3Fifo, Policy::WTinyLfu];
-    let plan = plan_capacity(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory))).unwrap();
+    let plan =
+        plan_capacity(&options(file, &policies, &UNSIZED.map(|(memory, _)| memory))).unwrap();
     // Papers and programs interpret the last two policies differently.
     let near =
         [("lru", NEAR), ("sieve", NEAR), ("s3-fifo", 0.01), ("w-tiny-lfu", 0.03), ("bound", NEAR)];

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_load::catalogue::list_origin;
-use meridian_load::options::{OriginStatsUrl, Pacing, CacheSettings, Workload};
+use meridian_load::options::{CacheSettings, OriginStatsUrl, Pacing, Workload};
 use meridian_load::policies::Policy;
-use meridian_load::progress::{Progress, NoProgress};
+use meridian_load::progress::{NoProgress, Progress};
 use meridian_load::report::CountedBy;
 use meridian_load::run::run;
 use meridian_load::table::render;
@@ -283,7 +283,8 @@ async fn impossible_runs_fail_at_once() {
         (no_file, "cannot read /none"),
     ];
     for (options, want) in rows {
-        let error = run(options, &NoProgress, CancellationToken::new()).await.unwrap_err().to_string();
+        let error =
+            run(options, &NoProgress, CancellationToken::new()).await.unwrap_err().to_string();
         assert!(error.starts_with(want), "{error}");
     }
     assert_eq!(fra.asked(), 0);

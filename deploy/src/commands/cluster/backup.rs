@@ -13,29 +13,29 @@ use std::slice;
 use std::time::SystemTime;
 
 use http::StatusCode;
-use serde::{Deserialize, Serialize, Serializer};
-use serde_json::{Value, json};
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::control::consistency::Engine;
 use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::redact_site;
 use meridian_config::text::read_text_file;
 use meridian_config::units::Region;
-use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_tls::encryption::is_encrypted_empty;
+use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::site_history::HISTORY_PREFIX;
 use meridian_control_wire::{Intent, IntentRequest, Regions};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Value, json};
 
 use crate::cli::backup::{BackupArgs, RestoreArgs};
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::register_path;
 use crate::commands::content::config::site::SITE_PREFIX;
+use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
 use crate::target::Target;
 
 /// The version of the file.
@@ -147,7 +147,8 @@ impl Backup {
 
     /// All values of each register, except histories: a restore adds to them, and replaces none.
     fn registers(&self) -> BTreeMap<&str, Vec<&Value>> {
-        let conflicts = self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
+        let conflicts =
+            self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
         let single = self.config.iter().map(|(key, value)| (key.as_str(), vec![value]));
         conflicts.chain(single).filter(|(key, _)| !key.starts_with(HISTORY_PREFIX)).collect()
     }
@@ -184,7 +185,8 @@ fn serialize_redacted<S: Serializer>(
 
 impl<'c> Changes<'c> {
     fn between(current: &'c Backup, backup: &'c Backup) -> Self {
-        let (before, mut written) = (current.registers(), backup.registers());
+        let before = current.registers();
+        let mut written = backup.registers();
         let removed: Vec<_> =
             before.keys().copied().filter(|key| !written.contains_key(key)).collect();
         written.retain(|key, values| before.get(key) != Some(values));
@@ -246,7 +248,8 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
     let text = format!("{:#}\n", json!(backup));
     write_atomically(&args.file, text.as_bytes(), DEFAULT_MODE)
         .map_err(|error| file_error(&args.file, &format!("cannot be written: {error}")))?;
-    let (values, regions) = (backup.registers().len(), backup.drained.len());
+    let values = backup.registers().len();
+    let regions = backup.drained.len();
     let summary = json!({ "file": args.file, "registers": values, "drained": backup.drained });
     write_result(&summary, Format::from_flag(args.target.json), |_| {
         let file = args.file.display();
@@ -259,8 +262,10 @@ pub(crate) fn backup(args: &BackupArgs) -> Result<(), CommandError> {
 
 /// Restores the control plane from a backup file.
 pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
-    let text = read_text_file(&args.file, MAX_FILE_SIZE).map_err(|reason| file_error(&args.file, &reason.to_string()))?;
-    let backup = Backup::parse(&text).map_err(|reason| file_error(&args.file, &reason))?.upgrade_sites();
+    let text = read_text_file(&args.file, MAX_FILE_SIZE)
+        .map_err(|reason| file_error(&args.file, &reason.to_string()))?;
+    let backup =
+        Backup::parse(&text).map_err(|reason| file_error(&args.file, &reason))?.upgrade_sites();
     let target = Target::find(&args.target)?;
     let runtime = runtime(1)?;
     let current = runtime.block_on(Backup::from_control(&target.control))?.upgrade_sites();
@@ -282,8 +287,10 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), CommandError> {
         if changes.is_empty() {
             return format!("the control plane has all of {} already", args.file.display());
         }
-        let (written, removed) = (changes.written.len(), changes.removed.len());
-        let (drained, undrained) = (changes.drained.len(), changes.undrained.len());
+        let written = changes.written.len();
+        let removed = changes.removed.len();
+        let drained = changes.drained.len();
+        let undrained = changes.undrained.len();
         format!(
             "as on {}. Values written: {written}, removed: {removed}; regions drained: {drained}, \
              undrained: {undrained}",
@@ -384,6 +391,9 @@ mod tests {
     #[test]
     fn messages_name_a_few() {
         assert_eq!(format_truncated(&["a", "b"]), "a, b");
-        assert_eq!(format_truncated(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
+        assert_eq!(
+            format_truncated(&["a", "b", "c", "d", "e", "f", "g"]),
+            "a, b, c, d, e and 2 more"
+        );
     }
 }

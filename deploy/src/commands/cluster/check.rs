@@ -4,26 +4,26 @@ mod start;
 
 use std::path::{Path, PathBuf};
 
-use serde::Serialize;
+use meridian_config::cluster_check::check_cluster;
 use meridian_config::edge::Site;
 use meridian_config::load::{AnyRole, is_site, load_any, load_any_with_sources, load_site};
 use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
-use meridian_config::cluster_check::check_cluster;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::sys;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::roots;
+use serde::Serialize;
 
-use crate::commands::cluster::check::start::check_start;
 use crate::cli::CheckArgs;
 use crate::client::Client;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
+use crate::commands::cluster::check::start::check_start;
 use crate::commands::node::run::edge::list_acme_warnings;
 use crate::commands::node::run::runtime;
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
 use crate::service_manager::local_url;
 
 /// The result for all files.
@@ -64,7 +64,11 @@ pub(crate) fn run_check(args: &CheckArgs) -> Result<(), CommandError> {
     let checked = check_files(&args.files, !args.skip_files);
     write_result(&checked, Format::from_flag(args.json), format_report)?;
     let files = checked.files.iter().filter(|file| file.role.is_none()).count();
-    if checked.ok { Ok(()) } else { Err(CommandError::InvalidFiles { files, total: checked.files.len() }) }
+    if checked.ok {
+        Ok(())
+    } else {
+        Err(CommandError::InvalidFiles { files, total: checked.files.len() })
+    }
 }
 
 /// Queries the health endpoint of the node with this configuration, and fails unless it is ready.
@@ -120,7 +124,9 @@ fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
                     .iter()
                     .enumerate()
                     .flat_map(|(index, site)| check_roots(site, &at.index(index)));
-                Violations::check_empty(found.map(|violation| sources.relocate(violation)).collect())?;
+                Violations::check_empty(
+                    found.map(|violation| sources.relocate(violation)).collect(),
+                )?;
             }
             Ok((role, sources))
         });
@@ -171,16 +177,19 @@ fn check_certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<
         AnyRole::Front(front) => front.certificate.as_slice(),
         AnyRole::Origin(_) | AnyRole::Control(_) => &[],
     };
-    let (file, now) = (path.display().to_string(), sys::wall());
+    let file = path.display().to_string();
+    let now = sys::wall();
     let key_path = KeyPath::root(&file).key("certificate");
-    let invalid = files.iter().enumerate().filter_map(|(index, CertificateFiles { chain, key })| {
-        let usable = Certificate::from_files(chain, key);
-        let usable = usable.and_then(|certificate| {
-            let in_chain = |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
-            certificate.check_validity(now).map_err(in_chain)
+    let invalid =
+        files.iter().enumerate().filter_map(|(index, CertificateFiles { chain, key })| {
+            let usable = Certificate::from_files(chain, key);
+            let usable = usable.and_then(|certificate| {
+                let in_chain =
+                    |error| TlsError::File { path: chain.clone(), source: Box::new(error) };
+                certificate.check_validity(now).map_err(in_chain)
+            });
+            Some(sources.relocate(key_path.index(index).error(usable.err()?.to_string())))
         });
-        Some(sources.relocate(key_path.index(index).error(usable.err()?.to_string())))
-    });
     Violations::check_empty(invalid.collect())
 }
 
@@ -246,7 +255,11 @@ mod tests {
         let bad = file("bad.toml", &ORIGIN.replace("8083", "99999").replace("region", "regoin"));
 
         let alone = check_files(std::slice::from_ref(&good), true);
-        assert!(alone.ok && format_report(&alone).ends_with("origin origin-1, ok"), "{}", format_report(&alone));
+        assert!(
+            alone.ok && format_report(&alone).ends_with("origin origin-1, ok"),
+            "{}",
+            format_report(&alone)
+        );
 
         let all = check_files(&[good, twice, bad], true);
         assert!(!all.ok);

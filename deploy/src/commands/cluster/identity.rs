@@ -8,8 +8,10 @@ use std::path::Path;
 use meridian_config::identity::Identity;
 
 use crate::cli::identity::{IdentityAction, IdentityArgs};
+use crate::commands::cluster::identity::node_certificates::{
+    CA_NAME, CertDir, DAY, IssueError, NodeCert,
+};
 use crate::error::{CommandError, error_chain};
-use crate::commands::cluster::identity::node_certificates::{CA_NAME, DAY, CertDir, IssueError, NodeCert};
 use crate::output::{Format, write_result};
 
 impl From<IssueError> for CommandError {
@@ -20,10 +22,12 @@ impl From<IssueError> for CommandError {
 
 /// Creates, lists and renews certificates.
 pub(crate) fn run_identity(args: &IdentityArgs) -> Result<(), CommandError> {
-    let (dir, format) = (CertDir::new(args.dir.clone()), Format::from_flag(args.json));
+    let dir = CertDir::new(args.dir.clone());
+    let format = Format::from_flag(args.json);
     match &args.action {
         None => {
-            let issued: Vec<NodeCert> = dir.list_issued()?.into_iter().map(|(_, cert)| cert).collect();
+            let issued: Vec<NodeCert> =
+                dir.list_issued()?.into_iter().map(|(_, cert)| cert).collect();
             write_result(&issued, format, |issued| format_certificates(issued, &args.dir))
         }
         Some(IdentityAction::NewAuthority) => {
@@ -63,14 +67,16 @@ fn format_certificates(issued: &[NodeCert], dir: &Path) -> String {
         return format!("no node has a certificate in {}", dir.display());
     }
     let line = |cert: &NodeCert| {
-        let (certificate, key) = (cert.certificate.display(), cert.key.display());
+        let certificate = cert.certificate.display();
+        let key = cert.key.display();
         format!("{} ({}) until {}: {certificate}, {key}", cert.name, cert.role, cert.until)
     };
     issued.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn format_instructions(issued: &NodeCert, identity: &Identity) -> String {
-    let (certificate, key) = (issued.certificate.display(), issued.key.display());
+    let certificate = issued.certificate.display();
+    let key = issued.key.display();
     let authority = identity.authority.display();
     let name = &issued.name;
     format!(

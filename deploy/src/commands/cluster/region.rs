@@ -8,20 +8,22 @@ use std::cmp::Ordering;
 use std::path::Path;
 use std::time::Duration;
 
+use meridian_config::places::{find_place, round_trip};
+use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
+use meridian_control_wire::{
+    EdgeState, Edges, Intent, IntentRequest, RegionState, RegionView, Regions,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use meridian_config::places::{find_place, round_trip};
-use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
-use meridian_control_wire::{EdgeState, Edges, Intent, IntentRequest, RegionState, RegionView, Regions};
 
 use crate::cli::{RegionAction, RegionArgs};
+use crate::commands::content::seed::retry::with_retries;
+use crate::commands::node::run::runtime;
+use crate::commands::start::up::admin_socket::{RegionChange, send_request};
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
-use crate::commands::content::seed::retry::with_retries;
 use crate::target::{EdgeAddress, Target};
-use crate::commands::start::up::admin_socket::{RegionChange, send_request};
 
 /// Interval between status checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,7 +69,8 @@ pub(crate) fn run_region(args: &RegionArgs) -> Result<(), CommandError> {
             let changed = runtime(1)?.block_on(add_region(&target, args))?;
             write_result(&changed, format, |changed| {
                 let seeded = changed.seeded.map(|urls| format!(", with {urls} URLs cached"));
-                let (region, edges) = (&changed.region, changed.edges.join(", "));
+                let region = &changed.region;
+                let edges = changed.edges.join(", ");
                 format!("{region} now gets clients: {edges}{}", seeded.unwrap_or_default())
             })
         }
@@ -97,7 +100,8 @@ fn format_region(region: &RegionView) -> String {
         RegionState::Active | RegionState::Degraded => "",
         RegionState::Down | RegionState::Drained => "; it gets no new clients",
     };
-    let (state, edges) = (region.state.as_str(), &region.edges);
+    let state = region.state.as_str();
+    let edges = &region.edges;
     format!(
         "{}{city}: {state}, {} of {} edges healthy{effect}",
         region.region, edges.healthy, edges.total
@@ -203,7 +207,10 @@ async fn warm_region(
     let stored: Vec<SeedUrl> =
         target.edge_reader(nearest)?.get(&format!("/v1/stored?most={MAX_WARM_URLS}")).await?;
     if stored.is_empty() {
-        print_notice(&format!("{} has no cached responses: {} starts empty", nearest.name, args.region));
+        print_notice(&format!(
+            "{} has no cached responses: {} starts empty",
+            nearest.name, args.region
+        ));
         return Ok(0);
     }
     let urls = stored.len();
@@ -228,13 +235,14 @@ async fn remove_region(target: &Target, args: &RegionArgs) -> Result<ChangeResul
     target.edges_in(Some(args.region.as_str())).await?;
     set_intent(target, args, Intent::Drained).await?;
     sleep(DRAIN_DELAY).await;
-    let edges = match request_change(dir, RegionChange::Remove { region: args.region.clone() }).await {
-        Ok(edges) => edges,
-        Err(error) => {
-            set_intent(target, args, Intent::Active).await?;
-            return Err(error);
-        }
-    };
+    let edges =
+        match request_change(dir, RegionChange::Remove { region: args.region.clone() }).await {
+            Ok(edges) => edges,
+            Err(error) => {
+                set_intent(target, args, Intent::Active).await?;
+                return Err(error);
+            }
+        };
     for edge in &edges {
         match target.control.delete::<Value>(&format!("/v1/edges/{edge}")).await {
             Ok(_) => {}

@@ -4,18 +4,18 @@ use std::env;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::Serialize;
-use serde_json::json;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_control_wire::reload::ReloadReceipt;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
 use crate::commands::node::run::runtime;
 use crate::discovery;
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
 use crate::service_manager::local_url;
 use crate::target::{TOKEN_VARIABLE, Target};
 

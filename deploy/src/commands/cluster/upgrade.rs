@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use meridian_control_wire::upgrade::UpgradeReceipt;
 use serde::Serialize;
 use serde_json::json;
-use meridian_control_wire::upgrade::UpgradeReceipt;
 
 use crate::cli::upgrade::UpgradeArgs;
 use crate::client::Client;
 use crate::commands::cluster::reload::{NodeTarget, resolve_node};
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
-use crate::commands::node::run::runtime;
 
 /// A node gives its new process a minute to start, and may first have to wait for its own
 /// predecessor to exit.
@@ -28,7 +28,10 @@ struct UpgradeResult {
 pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
     let NodeTarget { name, url, token } = resolve_node(&args.node)?;
     let response = runtime(1)?.block_on(async {
-        Client::new(&url, token)?.with_timeout(UPGRADE_TIMEOUT).post("/v1/upgrade", &json!({})).await
+        Client::new(&url, token)?
+            .with_timeout(UPGRADE_TIMEOUT)
+            .post("/v1/upgrade", &json!({}))
+            .await
     });
     let receipt = match response {
         Err(error) if error.is_not_found() => {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ::console::Term;
 use http::Uri;
-use serde::Serialize;
 use meridian_config::network::Network;
 use meridian_config::signed_path::split_token;
 use meridian_control_node::sys::wall;
@@ -15,14 +14,15 @@ use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::edge_admin::{SignatureRequest, SignatureView};
 use meridian_edge_access::basic_auth::hash;
 use meridian_edge_access::signature::in_path::{add_signature, check_directory};
-use meridian_edge_access::signature::{Grant, sign as signature, extract_from_query};
+use meridian_edge_access::signature::{Grant, extract_from_query, sign as signature};
+use serde::Serialize;
 
 use crate::cli::access::{PasswordArgs, SignArgs};
 use crate::cli::target::TargetArgs;
 use crate::client::Client;
+use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result, write_text};
-use crate::commands::node::run::runtime;
 use crate::target::Target;
 use crate::url_input;
 
@@ -92,8 +92,9 @@ fn read_key(file: &Path) -> Result<String, CommandError> {
 
 fn sign_with_key(key: &str, path: &str, request: &SignatureRequest) -> SignatureView {
     let SignatureRequest { expires, address, prefix, in_path, .. } = request;
-    let (is_prefix, expires, address) =
-        (*prefix || in_path.is_some(), *expires, address.as_deref());
+    let is_prefix = *prefix || in_path.is_some();
+    let expires = *expires;
+    let address = address.as_deref();
     let signature = signature(
         key,
         &Grant { path: in_path.as_deref().unwrap_or(path), is_prefix, expires, address },
@@ -103,12 +104,16 @@ fn sign_with_key(key: &str, path: &str, request: &SignatureRequest) -> Signature
 }
 
 /// Has an edge sign with the key of the site's rule, so that the key never leaves the edge.
-fn sign_at_edge(args: &TargetArgs, request: &SignatureRequest) -> Result<SignatureView, CommandError> {
+fn sign_at_edge(
+    args: &TargetArgs,
+    request: &SignatureRequest,
+) -> Result<SignatureView, CommandError> {
     let target = Target::find(args)?;
     runtime(1)?.block_on(async {
         let mut last_error = CommandError::Failed("the cluster has no edge".to_owned());
         for edge in target.edges().await? {
-            let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            let client =
+                Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
             match client.post("/v1/signatures", request).await {
                 Ok(signature) => return Ok(signature),
                 Err(error) if error.is_not_found() => {

@@ -4,28 +4,31 @@
 
 mod assign;
 mod example;
-pub(crate) mod site;
 mod key_aliases;
+pub(crate) mod site;
 
 use std::io::{self, Read};
 use std::path::Path;
 
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use meridian_config::text::{typography_hint, read_all_text, read_text_file};
+use meridian_config::text::{read_all_text, read_text_file, typography_hint};
 use meridian_control_tls::redacted_sites::{is_redacted, restore};
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use crate::cli::config::{ConfigArgs, ConfigCommand, ConfigConflictsArgs, ConfigGetArgs, ConfigPutArgs, ConfigResolveArgs, ConfigSetArgs};
+use crate::cli::config::{
+    ConfigArgs, ConfigCommand, ConfigConflictsArgs, ConfigGetArgs, ConfigPutArgs,
+    ConfigResolveArgs, ConfigSetArgs,
+};
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::example::print_example;
-use crate::commands::content::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
 use crate::commands::content::config::key_aliases::{apply_changes, respell_error, to_stored};
+use crate::commands::content::config::site::{WITH_SECRETS, check_origins, fetch_edge_site};
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
 
@@ -55,7 +58,8 @@ pub(crate) fn run_config(args: &ConfigArgs) -> Result<(), CommandError> {
 
 fn run_get(args: &ConfigGetArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
-    let (format, runtime) = (Format::from_flag(args.target.json), runtime(1)?);
+    let format = Format::from_flag(args.target.json);
+    let runtime = runtime(1)?;
     let read = runtime.block_on(target.control.get_with_etag(&register_path(&args.key)));
     if read.as_ref().is_err_and(ClientError::is_not_found)
         && let Some((edge, site)) = runtime.block_on(fetch_edge_site(&target, &args.key, ""))?
@@ -79,7 +83,8 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
         // The placeholders of a site from an edge's file mean nothing to the control plane.
         if is_redacted(&value)
             && fetch_value(&target.control, &args.key).await?.is_none()
-            && let Some((_edge, from_file)) = fetch_edge_site(&target, &args.key, WITH_SECRETS).await?
+            && let Some((_edge, from_file)) =
+                fetch_edge_site(&target, &args.key, WITH_SECRETS).await?
         {
             restore(&mut value, &[from_file])
                 .map_err(|error| CommandError::Usage(error.to_string()))?;
@@ -91,7 +96,9 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
         };
         write_register(&target.control, &args.key, &value, etag.as_deref()).await
     })?;
-    write_result(&written, Format::from_flag(args.target.json), |written| format_written(&args.key, written))
+    write_result(&written, Format::from_flag(args.target.json), |written| {
+        format_written(&args.key, written)
+    })
 }
 
 fn format_written(key: &str, written: &TaggedRegister) -> String {
@@ -108,7 +115,9 @@ fn run_set(args: &ConfigSetArgs) -> Result<(), CommandError> {
         check_origins(&target, &args.key, &value).await?;
         write_register(&target.control, &args.key, &value, etag.as_deref()).await
     })?;
-    write_result(&written, Format::from_flag(args.target.json), |written| format_written(&args.key, written))
+    write_result(&written, Format::from_flag(args.target.json), |written| {
+        format_written(&args.key, written)
+    })
 }
 
 /// The value of `key` with its entity tag. Falls back to the site in the edges' configuration
@@ -150,7 +159,10 @@ fn conflict_error(key: &str) -> CommandError {
 
 /// In `ap` mode, the entity tag of the value that a write replaces: a write without it would create
 /// a conflict. `None` if there is no value, or the replicas use `cp` mode.
-pub(crate) async fn fetch_ap_etag(control: &Client, key: &str) -> Result<Option<String>, CommandError> {
+pub(crate) async fn fetch_ap_etag(
+    control: &Client,
+    key: &str,
+) -> Result<Option<String>, CommandError> {
     let (register, etag) = match control.get_with_etag(&register_path(key)).await {
         Ok(found) => found,
         Err(ClientError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => {
@@ -217,7 +229,9 @@ fn resolve_conflict(args: &ConfigResolveArgs) -> Result<(), CommandError> {
     let body = NewValue { value: to_stored(&args.key, &value)? };
     let written = runtime(1)?.block_on(target.control.post(&path, &body));
     let written: Register = written.map_err(|error| respell_error(error, &value))?;
-    write_result(&written, Format::from_flag(args.target.json), |_| format!("resolved {}", args.key))
+    write_result(&written, Format::from_flag(args.target.json), |_| {
+        format!("resolved {}", args.key)
+    })
 }
 
 /// Writes the register.
@@ -283,7 +297,8 @@ fn read_value(value: &str, input: impl Read + Send) -> Result<Value, CommandErro
             invalid(if is_structured { "the value" } else { value }, format!("{rule}: {error}"))
         });
     };
-    let text = read_text_file(Path::new(file), MAX_FILE_SIZE).map_err(|error| invalid(file, error.to_string()))?;
+    let text = read_text_file(Path::new(file), MAX_FILE_SIZE)
+        .map_err(|error| invalid(file, error.to_string()))?;
     if Path::new(file).extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
         return toml::from_str(&text)
             .map_err(|error| invalid(file, format!("is not valid TOML: {error}")));
@@ -298,7 +313,10 @@ mod tests {
     use meridian_control_wire::register::Conflicts;
     use serde_json::{Value, json};
 
-    use super::{register_path, read_value, fetch_ap_etag, format_conflicts, parse_register, format_value, write_register};
+    use super::{
+        fetch_ap_etag, format_conflicts, format_value, parse_register, read_value, register_path,
+        write_register,
+    };
     use crate::client::Client;
     use crate::scripted::{Reaction, Scripted};
 
@@ -366,7 +384,11 @@ mod tests {
         ];
         let control = Scripted::start(reactions).await;
         let client = Client::new(control.url(), None).unwrap();
-        assert_eq!(fetch_ap_etag(&client, "a").await.unwrap(), None, "one order: the last one counts");
+        assert_eq!(
+            fetch_ap_etag(&client, "a").await.unwrap(),
+            None,
+            "one order: the last one counts"
+        );
         assert_eq!(fetch_ap_etag(&client, "a").await.unwrap().as_deref(), Some("\"AQ_x\""));
         assert_eq!(fetch_ap_etag(&client, "a").await.unwrap(), None);
         let error = fetch_ap_etag(&client, "a").await.unwrap_err().to_string();

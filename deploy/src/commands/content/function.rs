@@ -8,22 +8,24 @@
 //! - The code is in the control plane before a site refers to it, and stays there while a site can
 //!   roll back to it.
 
+mod local_run;
 mod logs;
 pub(crate) mod module;
 pub(crate) mod names;
 mod rollout;
 mod site_function;
-mod local_run;
 mod versions;
 
-use crate::cli::function::{FunctionArgs, FunctionCommand, FunctionDeployArgs, FunctionListArgs, FunctionRollbackArgs};
-use crate::error::CommandError;
+use crate::cli::function::{
+    FunctionArgs, FunctionCommand, FunctionDeployArgs, FunctionListArgs, FunctionRollbackArgs,
+};
 use crate::commands::content::function::module::Module;
 use crate::commands::content::function::rollout::{Rollout, fetch_views};
 use crate::commands::content::function::site_function::{Change, SiteFunction};
 use crate::commands::content::function::versions::{Versions, format_versions};
-use crate::output::{Format, write_result};
 use crate::commands::node::run::runtime;
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
 use crate::target::Target;
 
 /// Runs the command.
@@ -84,7 +86,9 @@ fn list_versions(args: &FunctionListArgs) -> Result<(), CommandError> {
         let views = fetch_views(&target, &args.site).await?;
         Ok::<_, CommandError>(versions.into_stats(&site, &views))
     })?;
-    write_result(&stats, Format::from_flag(args.target.json), |stats| format_versions(&args.site, stats))
+    write_result(&stats, Format::from_flag(args.target.json), |stats| {
+        format_versions(&args.site, stats)
+    })
 }
 
 fn roll_back(args: &FunctionRollbackArgs) -> Result<(), CommandError> {

@@ -6,31 +6,31 @@
 //! deltas from the previous release, and [`result`] formats the output. [`current`] describes the
 //! current release.
 
-mod upload;
+pub(crate) mod current;
 mod deltas;
-pub(crate) mod site_dir;
 pub(crate) mod origin;
 mod result;
 mod rollout;
-pub(crate) mod current;
+pub(crate) mod site_dir;
+mod upload;
 mod verify;
 
 use std::sync::Arc;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_origin::manifest::Manifest;
-use meridian_origin_release::version_assets;
 use meridian_origin_release::site::{Options, Release};
+use meridian_origin_release::version_assets;
 
 use crate::cli::publish::{PublishArgs, RollbackArgs};
+use crate::commands::content::publish::origin::{OriginClient, ReleaseInfo, UploadStats};
+use crate::commands::content::publish::result::{PublishPlan, PublishResult, check_rollout};
+use crate::commands::content::publish::rollout::{OWN_CONTENT, Rollout, RolloutResult};
+use crate::commands::content::publish::site_dir::SiteDir;
+use crate::commands::content::publish::upload::Upload;
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::content::publish::upload::Upload;
-use crate::commands::content::publish::site_dir::SiteDir;
-use crate::commands::content::publish::origin::{ReleaseInfo, OriginClient, UploadStats};
-use crate::commands::content::publish::result::{PublishPlan, PublishResult, check_rollout};
-use crate::commands::content::publish::rollout::{OWN_CONTENT, RolloutResult, Rollout};
-use crate::commands::node::run::runtime;
 
 /// Max skipped files listed by name; the rest are only counted.
 const MAX_LISTED: usize = 10;
@@ -56,7 +56,12 @@ pub(crate) fn publish(args: &PublishArgs) -> Result<(), CommandError> {
         let outcome = rollout.activate(Some(Arc::new(upload.manifest.clone()))).await?;
         let deltas =
             deltas::warm_deltas(&rollout, outcome.before.as_deref(), &upload.manifest).await;
-        Ok::<_, CommandError>(PublishResult::new(&release, sent, outcome, deltas.unwrap_or_default()))
+        Ok::<_, CommandError>(PublishResult::new(
+            &release,
+            sent,
+            outcome,
+            deltas.unwrap_or_default(),
+        ))
     })?;
     write_result(&published, format, result::format_published)?;
     check_rollout(&published.rolled, &args.rollout)
@@ -75,7 +80,10 @@ fn build_release(args: &PublishArgs) -> Result<(SiteDir, Release), CommandError>
 }
 
 /// Uploads the missing files to every origin.
-async fn upload_to_origins(rollout: &Rollout<'_>, upload: &Arc<Upload>) -> Result<Vec<UploadStats>, CommandError> {
+async fn upload_to_origins(
+    rollout: &Rollout<'_>,
+    upload: &Arc<Upload>,
+) -> Result<Vec<UploadStats>, CommandError> {
     let deadline = rollout.deadline();
     let mut all = Vec::new();
     for origin in &rollout.origins {
@@ -105,7 +113,9 @@ async fn plan_dry_run(
 }
 
 /// The release that the first origin serves, if any.
-async fn fetch_current(origins: &[OriginClient]) -> Result<Option<(String, Manifest)>, CommandError> {
+async fn fetch_current(
+    origins: &[OriginClient],
+) -> Result<Option<(String, Manifest)>, CommandError> {
     let Some(origin) = origins.first() else { return Ok(None) };
     let Some(release) = origin.list_releases().await?.current else { return Ok(None) };
     let manifest = origin.fetch_manifest(&release).await?;

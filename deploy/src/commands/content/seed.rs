@@ -5,8 +5,8 @@
 
 mod manifest;
 mod orders;
-pub(crate) mod retry;
 mod push;
+pub(crate) mod retry;
 pub(crate) mod sitemap;
 
 use std::io;
@@ -14,18 +14,22 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::task::LocalSet;
 use meridian_config::text::{read_all_text as text_of, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration};
-use meridian_control_wire::seed::{Timestamp, SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds};
+use meridian_control_wire::seed::{
+    SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
+};
 use meridian_load::catalogue::list_origin;
+use tokio::task::LocalSet;
 
 use crate::cli::seed::SeedArgs;
+use crate::commands::content::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
+use crate::commands::content::seed::orders::{
+    cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
+};
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
-use crate::commands::content::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
-use crate::commands::content::seed::orders::{cancel_orders, wait_for_orders, fetch_orders, submit_orders, merge_views};
 use crate::table::Table;
 use crate::target::Target;
 use crate::url_input;
@@ -44,7 +48,11 @@ pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
             return write_result(&seeds, format, |seeds| format_seeds(&seeds.seeds));
         }
         if let Some(ids) = &args.cancel {
-            return write_result(&merge_or_fail(cancel_orders(control, ids).await?)?, format, format_seed);
+            return write_result(
+                &merge_or_fail(cancel_orders(control, ids).await?)?,
+                format,
+                format_seed,
+            );
         }
         if let Some(dir) = &args.push {
             return run_push(&target, dir, args, format).await;
@@ -77,7 +85,8 @@ async fn run_push(
     args: &SeedArgs,
     format: Format,
 ) -> Result<(), CommandError> {
-    let pin_until = args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
+    let pin_until =
+        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     let mut edges = Vec::new();
     for region in &args.regions {
         edges.extend(target.edges_in(Some(region.as_str())).await?);
@@ -92,8 +101,11 @@ async fn run_push(
     bar.finish_and_clear();
     write_result(&sent, format, |sent| {
         let count = sent.urls;
-        let mut text =
-            format!("uploaded: {count} URLs{}\n\n{}", format_pin(pin_until), progress_table(&sent.edges));
+        let mut text = format!(
+            "uploaded: {count} URLs{}\n\n{}",
+            format_pin(pin_until),
+            progress_table(&sent.edges)
+        );
         text.push_str(&format_failures(&sent.failures));
         text
     })?;
@@ -108,7 +120,9 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
     if let Some(file) = &args.manifest {
         let invalid = |rule| CommandError::Usage(format!("{}: {rule}", file.display()));
         let list = parse_manifest(&read_list(file)?).map_err(invalid)?;
-        list.warnings.iter().for_each(|warning| print_notice(&format!("{}: {warning}", file.display())));
+        list.warnings
+            .iter()
+            .for_each(|warning| print_notice(&format!("{}: {warning}", file.display())));
         urls.extend(list.urls);
     }
     if let Some(source) = &args.sitemap {
@@ -131,7 +145,8 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
             "{unknown} URLs have no known size: assuming that they fit into the caches"
         ));
     }
-    let pin_until = args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
+    let pin_until =
+        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
     Ok(SeedOrder { urls, regions: args.regions.clone(), pin_until })
 }
 
@@ -276,7 +291,10 @@ mod tests {
 
     #[test]
     fn pins_end_after_a_duration_or_at_a_time() {
-        assert_eq!(parse_pin_time("2026-12-24T08:00:00Z").unwrap().to_string(), "2026-12-24T08:00:00Z");
+        assert_eq!(
+            parse_pin_time("2026-12-24T08:00:00Z").unwrap().to_string(),
+            "2026-12-24T08:00:00Z"
+        );
         assert!(parse_pin_time("1h").unwrap() > parse_pin_time("1m").unwrap());
         assert!(parse_pin_time("soon").unwrap_err().contains("such as 2h"));
     }

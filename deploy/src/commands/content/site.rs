@@ -9,8 +9,6 @@ mod trial;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde::Serialize;
-use serde_json::{Value, json};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
 use meridian_config::load::{load_site, parse_site};
@@ -19,17 +17,21 @@ use meridian_config::violation::KeyPath;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::pick_host;
+use serde::Serialize;
+use serde_json::{Value, json};
 
-use crate::cli::site::{SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs};
+use crate::cli::site::{
+    SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
+};
 use crate::cli::target::TargetArgs;
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
-use crate::commands::content::config::{fetch_value, register_path, fetch_ap_etag, write_register};
+use crate::commands::content::config::{fetch_ap_etag, fetch_value, register_path, write_register};
+use crate::commands::content::site::confirm::Confirmation;
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
-use crate::commands::content::site::confirm::Confirmation;
 use crate::table::Table;
 use crate::target::Target;
 
@@ -65,7 +67,8 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
     let text = toml::to_string(&json!({"name": name, "hosts": hosts, "origins": origins}));
     let text = text.map_err(|error| CommandError::Failed(error.to_string()))?;
     let site = parse_site(&text, Path::new("the command line"))?.site;
-    let (target, key) = (Target::find(&write.target)?, format_key(name));
+    let target = Target::find(&write.target)?;
+    let key = format_key(name);
     if find_site(&target, &key).await?.is_some() {
         return Err(CommandError::Failed(format!(
             "site {name} exists: `meridian site put` replaces it"
@@ -89,13 +92,16 @@ async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
 
 /// Reads the file at `path` as the site `name`, and prints its warnings.
 fn read_site(name: &SiteName, path: &Path) -> Result<Site, CommandError> {
-    let (file, path) = (load_site(path)?, path.display().to_string());
+    let file = load_site(path)?;
+    let path = path.display().to_string();
     if file.explicit_keys.contains("name") && file.site.name != *name {
         let text = format!("{path} has name = \"{}\", not {name}", file.site.name);
         return Err(CommandError::Usage(text));
     }
     let site = Site { name: name.clone(), ..file.site };
-    site.warnings(&KeyPath::root(&path)).iter().for_each(|warning| print_notice(&format!("warning: {warning}")));
+    site.warnings(&KeyPath::root(&path))
+        .iter()
+        .for_each(|warning| print_notice(&format!("warning: {warning}")));
     Ok(site)
 }
 
@@ -106,11 +112,18 @@ async fn write_site(
     args: &SiteWriteArgs,
     purge: bool,
 ) -> Result<(), CommandError> {
-    let (key, value) = (format_key(&site.name), without_defaults(site));
+    let key = format_key(&site.name);
+    let value = without_defaults(site);
     check_origins(target, &key, &value).await?;
     let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
     let confirmation = Confirmation::begin(target, &site.name).await?;
-    write_register(&target.control, &key, &value, fetch_ap_etag(&target.control, &key).await?.as_deref()).await?;
+    write_register(
+        &target.control,
+        &key,
+        &value,
+        fetch_ap_etag(&target.control, &key).await?.as_deref(),
+    )
+    .await?;
     let edges = confirmation.wait(&value, args.timeout.get()).await?;
     if purge {
         purge_site(&target.control, site).await?;
@@ -156,7 +169,9 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
     let (site, edge) =
         found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
     if let Some(edge) = edge {
-        print_notice(&format!("from the configuration file of {edge}; `meridian site put` replaces it"));
+        print_notice(&format!(
+            "from the configuration file of {edge}; `meridian site put` replaces it"
+        ));
     }
     let site = expand_preset(&args.name, site);
     let text = format_site_file(&site).map_err(|error| CommandError::Failed(error.to_string()))?;
@@ -170,7 +185,9 @@ fn expand_preset(name: &SiteName, stored: Value) -> Value {
 }
 
 async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let (target, key, name) = (Target::find(&args.target)?, format_key(&args.name), &args.name);
+    let target = Target::find(&args.target)?;
+    let key = format_key(&args.name);
+    let name = &args.name;
     let Some((_, etag)) = fetch_value(&target.control, &key).await? else {
         return Err(CommandError::Failed(match fetch_edge_site(&target, &key, "").await? {
             Some((edge, _)) => {
@@ -216,7 +233,8 @@ impl ListedSite {
 }
 
 async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
-    let (target, mut sites) = (Target::find(args)?, BTreeMap::new());
+    let target = Target::find(args)?;
+    let mut sites = BTreeMap::new();
     let mut after = Some(SITE_PREFIX.to_owned());
     while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
         let page: Registers =
@@ -235,15 +253,19 @@ async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
     }
     for name in confirm::list_site_names(&target).await? {
         if !sites.contains_key(&name)
-            && let Some((_, site)) = fetch_edge_site(&target, &format!("{SITE_PREFIX}{name}"), "").await?
+            && let Some((_, site)) =
+                fetch_edge_site(&target, &format!("{SITE_PREFIX}{name}"), "").await?
         {
             sites.insert(name.clone(), ListedSite::new(&name, &site, "file"));
         }
     }
     let sites: Vec<ListedSite> = sites.into_values().collect();
     write_result(&json!({ "sites": sites }), Format::from_flag(args.json), |_| {
-        let mut table =
-            Table::default().text_col("site").text_col("hosts").text_col("origins").text_col("from");
+        let mut table = Table::default()
+            .text_col("site")
+            .text_col("hosts")
+            .text_col("origins")
+            .text_col("from");
         for ListedSite { name, hosts, origins, source } in &sites {
             table.add_row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
         }

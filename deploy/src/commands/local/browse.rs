@@ -14,21 +14,21 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quick_xml::escape::escape;
-use tempfile::NamedTempFile;
 use meridian_config::timestamp;
 use meridian_control_node::sys::platform;
 use meridian_control_node::tokens::read_secret;
+use quick_xml::escape::escape;
+use tempfile::NamedTempFile;
 
-use crate::commands::local::browse::links::{find_site_address, start_rehearsal};
 use crate::cli::OpenArgs;
 use crate::cluster::Cluster;
+use crate::commands::local::browse::links::{find_site_address, start_rehearsal};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::commands::node::console;
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_text};
 use crate::commands::node::run::runtime;
 use crate::discovery;
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_text};
 
 const NO_BROWSER: &str = "no browser could be started here: open the address in yours";
 

@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::cli::LogsArgs;
+use crate::discovery;
 use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
-use crate::discovery;
 
 /// The log directory inside a cluster directory.
 const LOG_DIR: &str = "log";
@@ -155,7 +155,8 @@ mod tests {
     #[test]
     fn follows_a_log_line_by_line() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let mut log = LogReader { node: "fra-1".to_owned(), file: file.path().to_owned(), offset: 0 };
+        let mut log =
+            LogReader { node: "fra-1".to_owned(), file: file.path().to_owned(), offset: 0 };
         let write = |text: &str| {
             let mut file = OpenOptions::new().append(true).open(file.path()).unwrap();
             file.write_all(text.as_bytes()).unwrap();

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::DirArgs;
+use crate::discovery;
 use crate::error::CommandError;
 use crate::output::write_text;
-use crate::discovery;
 
 /// Timeout for all nodes to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -14,14 +14,14 @@ use std::fs;
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::MetadataExt;
 
-use rustix::process::geteuid;
 use meridian_control_node::sys;
+use rustix::process::geteuid;
 
 use crate::cli::trust::StoreArgs;
+use crate::commands::local::trust::stores::{CERTUTIL, Change, SearchRoots, TrustStore};
 use crate::error::CommandError;
 use crate::local_authority::{CaDir, LocalAuthority, LocalAuthorityError};
 use crate::output::{print_notice, write_text};
-use crate::commands::local::trust::stores::{CERTUTIL, Change, SearchRoots, TrustStore};
 
 /// Adds the local CA to all trust stores.
 pub(crate) fn trust(args: &StoreArgs) -> Result<(), CommandError> {
@@ -113,7 +113,8 @@ struct Plan {
 impl Plan {
     /// Skips changes that are already in place.
     fn new(change: Change, stores: &[TrustStore], authorities: &[LocalAuthority]) -> Self {
-        let (mut steps, mut root_commands) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut root_commands = Vec::new();
         for store in stores {
             for authority in authorities {
                 if store.contains(authority) == (change == Change::Add) {
@@ -144,7 +145,8 @@ impl Plan {
             }
         }
         if !failures.is_empty() {
-            let (failed, total) = (failures.len(), self.steps.len());
+            let failed = failures.len();
+            let total = self.steps.len();
             let text = format!("{failed} of {total} changes failed: {}", failures.join("; "));
             return Err(CommandError::Failed(text));
         }
@@ -171,7 +173,8 @@ impl Plan {
             let width = max_len.unwrap_or_default();
             text.push_str(&format!("This {action}\n"));
             for (store, _) in &self.steps {
-                let (dir, used_by) = (store.dir.display().to_string(), store.used_by);
+                let dir = store.dir.display().to_string();
+                let used_by = store.used_by;
                 writeln!(text, "  {dir:width$}  for {used_by}")
                     .expect("writing to a String does not fail");
             }

@@ -38,9 +38,9 @@ use clap::ValueEnum;
 use crate::cli::demo::{DemoArgs, DemoName};
 use crate::commands::measure::demo::cluster::DemoCluster;
 use crate::commands::measure::demo::report::{Report, Verdict};
+use crate::commands::node::run::{Signals, runtime};
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_file, write_result, write_text};
-use crate::commands::node::run::{Signals, runtime};
 use crate::table::Table;
 
 /// Threads for clients and measurements; the cluster needs the other processors.
@@ -121,8 +121,11 @@ fn describe(name: DemoName) -> String {
 }
 
 fn format_checks(report: &Report) -> String {
-    let mut table =
-        Table::default().text_col("verdict").text_col("claim").num_col("measured").text_col("limit");
+    let mut table = Table::default()
+        .text_col("verdict")
+        .text_col("claim")
+        .num_col("measured")
+        .text_col("limit");
     for check in &report.verdicts {
         table.add_row([
             check.verdict.text().to_owned(),

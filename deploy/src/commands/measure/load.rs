@@ -11,18 +11,18 @@ use std::process;
 use std::thread;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use parking_lot::Mutex;
-use serde::Serialize;
-use tokio_util::sync::CancellationToken;
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
-use meridian_load::catalogue::{list_origin, read_paths, write_trace_objects, write_trace};
+use meridian_load::catalogue::{list_origin, read_paths, write_trace, write_trace_objects};
 use meridian_load::compare::{self, compare};
 use meridian_load::endpoint::Endpoint;
 use meridian_load::error::LoadError;
-use meridian_load::mix::{RequestMix, PRIVATE_PATHS};
-use meridian_load::options::{OriginStatsUrl, EdgeTarget, ListedObject, Objects, Options, Pacing, Protocol, RegionTarget, CacheSettings, Workload};
+use meridian_load::mix::{PRIVATE_PATHS, RequestMix};
+use meridian_load::options::{
+    CacheSettings, EdgeTarget, ListedObject, Objects, Options, OriginStatsUrl, Pacing, Protocol,
+    RegionTarget, Workload,
+};
 use meridian_load::plan::{page as plan_page, text as plan_text};
 use meridian_load::policies::Policy;
 use meridian_load::progress::Progress;
@@ -30,13 +30,21 @@ use meridian_load::report::{self, Report};
 use meridian_load::run::run;
 use meridian_load::table::render;
 use meridian_load::timeline::Step;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
 
-use crate::cli::load::{ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs, LoadRunArgs, MixArgs, PaceArgs, parse_region_shares};
+use crate::cli::load::{
+    ExternalArgs, ExternalTarget, LoadArgs, LoadCommand, LoadObjectsArgs, LoadPlanArgs,
+    LoadRunArgs, MixArgs, PaceArgs, parse_region_shares,
+};
 use crate::client::Client;
-use crate::error::CommandError;
 use crate::commands::measure::load::paths::{HostPaths, discover_paths, read_sitemap};
-use crate::output::{Format, print_notice, warn_of_debug_build, write_file, write_result, write_text};
 use crate::commands::node::run::{Signals, on_stdin_closed, runtime};
+use crate::error::CommandError;
+use crate::output::{
+    Format, print_notice, warn_of_debug_build, write_file, write_result, write_text,
+};
 use crate::target::{EdgeAddress, Target};
 
 /// Runs the command.
@@ -72,7 +80,13 @@ fn write_objects(args: &LoadObjectsArgs) -> Result<(), CommandError> {
 /// Runs a prediction and prints it.
 fn print_plan(args: &LoadPlanArgs) -> Result<(), CommandError> {
     let render = if args.lists_policies() { plan_text::render } else { plan_text::render_forecast };
-    print_report(&plan::build_plan(args)?, args.json, render, plan_page::render_page, args.report.as_deref())
+    print_report(
+        &plan::build_plan(args)?,
+        args.json,
+        render,
+        plan_page::render_page,
+        args.report.as_deref(),
+    )
 }
 
 /// Prints the result before writing the page: a failed write must not lose the result of a long
@@ -95,8 +109,11 @@ const MAX_REPORT_SIZE: u64 = 64 << 20;
 /// Reads a report of an earlier run; `-` is standard input.
 fn read_report(file: &Path) -> Result<Report, CommandError> {
     let is_piped = file == Path::new("-");
-    let text =
-        if is_piped { read_all_text(io::stdin(), MAX_REPORT_SIZE) } else { read_text_file(file, MAX_REPORT_SIZE) };
+    let text = if is_piped {
+        read_all_text(io::stdin(), MAX_REPORT_SIZE)
+    } else {
+        read_text_file(file, MAX_REPORT_SIZE)
+    };
     let text = text.map_err(|rule| CommandError::Failed(format!("{}: {rule}", file.display())))?;
     serde_json::from_str(&text).map_err(|error| {
         let file = file.display();
@@ -115,7 +132,8 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
         }
         let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
         let stop = CancellationToken::new();
-        let (bar, steps) = (BarProgress::new(), JsonProgress::default());
+        let bar = BarProgress::new();
+        let steps = JsonProgress::default();
         let progress: &dyn Progress = if args.steps { &steps } else { &bar };
         if args.steps {
             let stop = stop.clone();
@@ -135,7 +153,13 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
         bar.0.finish_and_clear();
         Ok::<_, CommandError>(report?)
     })?;
-    print_report(&report, args.target.json, render, report::page::render_page, args.report.as_deref())?;
+    print_report(
+        &report,
+        args.target.json,
+        render,
+        report::page::render_page,
+        args.report.as_deref(),
+    )?;
     check_report(&report)
 }
 
@@ -152,7 +176,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     let external = &args.foreign;
     let is_third_party = !external.target.is_empty();
     let (regions, origins, listing, admins) = if is_third_party {
-        let (mut regions, mut origins) = (external_regions(&external.target)?, external.origin_stats.clone());
+        let mut regions = external_regions(&external.target)?;
+        let mut origins = external.origin_stats.clone();
         if let Some(ca) = &external.ca {
             let edges = regions.iter_mut().flat_map(|region| &mut region.edges);
             let edges = edges.map(|edge| &mut edge.url);
@@ -221,9 +246,9 @@ fn build_pace(args: &PaceArgs) -> Pacing {
     match (args.rate, args.speed) {
         (Some(per_second), _) => Pacing::Rate { per_second, day },
         (None, Some(speed)) => Pacing::Trace { speed },
-        (None, None) => {
-            Pacing::ClosedLoop { think_time: args.think.map(HumanDuration::get).unwrap_or_default() }
-        }
+        (None, None) => Pacing::ClosedLoop {
+            think_time: args.think.map(HumanDuration::get).unwrap_or_default(),
+        },
     }
 }
 
@@ -370,7 +395,7 @@ impl Progress for JsonProgress {
 
 #[cfg(test)]
 mod tests {
-    use super::{select_regions, external_regions};
+    use super::{external_regions, select_regions};
     use crate::target::EdgeAddress;
 
     fn edge(name: &str, region: &str) -> EdgeAddress {

@@ -4,22 +4,22 @@ mod freeze;
 
 use std::fs;
 
+use meridian_config::units::NodeName;
+use meridian_links::change::{Action, LinkChange};
+use meridian_links::selector::ALL;
+use meridian_links::view::{DirectionView, LinkView, Links};
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::json;
-use meridian_config::units::NodeName;
-use meridian_links::selector::ALL;
-use meridian_links::change::{Action, LinkChange};
-use meridian_links::view::{LinkView, Links, DirectionView};
 
 use crate::cli::net::{Ends, NetAction, NetArgs, WaysArg};
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::CommandError;
 use crate::commands::measure::net::freeze::{list_frozen, signal_nodes};
-use crate::output::{Format, write_result};
 use crate::commands::node::run::runtime;
 use crate::discovery;
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
 use crate::table::Table;
 
 /// The path of the links API.
@@ -43,7 +43,9 @@ pub(crate) fn run_net(args: &NetArgs) -> Result<(), CommandError> {
     let action = args.action.as_ref().unwrap_or(&NetAction::Show { all: false });
     let signal = |selector: &str, signal, state: &str| {
         let names = signal_nodes(&dir, &cluster, selector, signal)?;
-        write_result(&json!({ state: names }), Format::from_flag(args.json), |_| format_nodes(state, &names))
+        write_result(&json!({ state: names }), Format::from_flag(args.json), |_| {
+            format_nodes(state, &names)
+        })
     };
     match action {
         NetAction::Freeze { nodes } => return signal(nodes, Signal::STOP, "frozen"),
@@ -146,7 +148,12 @@ fn format_faulty(links: &[LinkView]) -> String {
     if changed.is_empty() {
         return format!("{} links, none of them cut, delayed or limited\n", links.len());
     }
-    format!("{} of {} links are changed:\n{}", changed.len(), links.len(), format_truncated(&changed))
+    format!(
+        "{} of {} links are changed:\n{}",
+        changed.len(),
+        links.len(),
+        format_truncated(&changed)
+    )
 }
 
 /// Formats the first links, and the number of the rest.
@@ -192,7 +199,8 @@ fn format_faults(direction: &DirectionView) -> String {
         return "-".to_owned();
     }
     let delay = (!direction.delay.get().is_zero()).then(|| format!("+{}", direction.delay));
-    let jitter = (!direction.jitter.get().is_zero()).then(|| format!("jitter {}", direction.jitter));
+    let jitter =
+        (!direction.jitter.get().is_zero()).then(|| format!("jitter {}", direction.jitter));
     let loss = (direction.loss_percent > 0).then(|| format!("{}% loss", direction.loss_percent));
     let rate = direction.rate.map(|rate| format!("{rate}/s"));
     let slice = direction.slice.map(|slice| format!("slices of {slice}"));

@@ -14,8 +14,8 @@ pub(crate) mod text;
 mod top;
 
 use crate::cli::traffic::{TrafficArgs, TrafficCommand};
-use crate::error::CommandError;
 use crate::commands::node::run::runtime;
+use crate::error::CommandError;
 
 /// Runs the command.
 pub(crate) fn run_traffic(args: &TrafficArgs) -> Result<(), CommandError> {

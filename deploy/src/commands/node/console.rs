@@ -5,7 +5,6 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::hex;
 use meridian_config::shared::Log;
 use meridian_console::cluster::{Cluster as Shown, DescribeCluster, Node, Role};
@@ -13,17 +12,20 @@ use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
 use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_node::tokens::read_secret;
+use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
-use crate::client::load_cluster_ca;
 use crate::client::base_address::BaseAddress;
+use crate::client::load_cluster_ca;
 use crate::cluster::{Cluster, ClusterError};
+use crate::commands::node::run::{Signals, check_addr_free, on_stdin_closed, runtime};
 use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
 use crate::reachable::reachable_addr;
-use crate::commands::node::run::{Signals, on_stdin_closed, check_addr_free, runtime};
+use crate::target::{
+    ADMIN_TOKEN_VARIABLE, READ_TOKEN_VARIABLE, TOKEN_VARIABLE, Target, find_replica,
+};
 use crate::{discovery, telemetry};
-use crate::target::{ADMIN_TOKEN_VARIABLE, READ_TOKEN_VARIABLE, TOKEN_VARIABLE, Target, find_replica};
 
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
 const KEY_BYTES: usize = 16;
@@ -32,7 +34,8 @@ const KEY_BYTES: usize = 16;
 pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
     let describe = cluster_source(args)?;
     if !args.supervised {
-        let message = format!("another process listens at {} already: choose --listen", args.listen);
+        let message =
+            format!("another process listens at {} already: choose --listen", args.listen);
         check_addr_free(args.listen).map_err(|_taken| CommandError::Failed(message))?;
     }
     let key = match &args.key_file {
@@ -121,7 +124,10 @@ fn cluster_source(args: &ConsoleArgs) -> Result<DescribeCluster, CommandError> {
 
 /// Returns the callback that describes a running cluster: the one in the directory `dir`, or behind
 /// `controls`.
-pub(crate) fn running_source(dir: &Path, controls: &[String]) -> Result<DescribeCluster, CommandError> {
+pub(crate) fn running_source(
+    dir: &Path,
+    controls: &[String],
+) -> Result<DescribeCluster, CommandError> {
     if !controls.is_empty() {
         let cluster = describe_replicas(controls)?;
         return Ok(Arc::new(move || Some(cluster.clone())));
@@ -150,7 +156,8 @@ fn load_command(args: &ConsoleArgs) -> LoadCommand {
 fn describe_replicas(urls: &[String]) -> Result<Shown, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
-        BaseAddress::parse(url).map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
+        BaseAddress::parse(url)
+            .map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
         let url = url.trim_end_matches('/').to_owned();
         nodes.push(Node {
             name: format!("control-{number}"),
@@ -174,7 +181,8 @@ fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
     let others = others.values().map(|address| format!("https://{address}"));
     let mut urls = vec![target.control_url.clone()];
     urls.extend(others.filter(|url| *url != target.control_url));
-    let (edge_token, read_token) = (target.edge_token(), target.read_token());
+    let edge_token = target.edge_token();
+    let read_token = target.read_token();
     Ok(Shown { edge_token, read_token, token: target.token, ..describe_replicas(&urls)? })
 }
 
@@ -190,7 +198,13 @@ fn describe_local(dir: &Path) -> Option<Shown> {
     };
     let mut nodes = vec![node("front", Role::Front, None, &cluster.front, None)];
     nodes.extend(cluster.controls.iter().map(|entry| {
-        node(entry.name.as_str(), Role::Control, Some(entry.region.as_str()), &entry.url, Some(&entry.url))
+        node(
+            entry.name.as_str(),
+            Role::Control,
+            Some(entry.region.as_str()),
+            &entry.url,
+            Some(&entry.url),
+        )
     }));
     nodes.extend(cluster.origins.iter().map(|entry| {
         let region = Some(entry.region.as_str());

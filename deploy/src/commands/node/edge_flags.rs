@@ -4,16 +4,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use serde_json::{Map, json};
-use toml::Table;
 use meridian_config::edge::{Cache, Edge};
 use meridian_config::load::{check, is_site, load_any, load_site, parse_unchecked};
 use meridian_config::units::Address;
 use meridian_control_node::reload::Reloader;
+use serde_json::{Map, json};
+use toml::Table;
 
 use crate::cli::node::{EdgeArgs, SiteArgs};
-use crate::error::CommandError;
 use crate::commands::start::up::web_server::WebServer;
+use crate::error::CommandError;
 
 /// Stands for the file name in validation errors.
 const SOURCE_NAME: &str = "the command line";
@@ -89,8 +89,8 @@ pub(crate) fn load_site_files(args: &EdgeArgs) -> Result<Arc<Reloader<Edge>>, Co
             json!({"listen": read_listener("--https", acme.https.as_deref().unwrap_or(":443"))?}),
         );
     }
-    let text =
-        toml::to_string(&edge).map_err(|error| CommandError::Failed(format!("{SOURCE_NAME}: {error}")))?;
+    let text = toml::to_string(&edge)
+        .map_err(|error| CommandError::Failed(format!("{SOURCE_NAME}: {error}")))?;
     Ok(Reloader::from_text(text, Path::new(SOURCE_NAME))?)
 }
 

@@ -19,26 +19,26 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::Notify;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
-use meridian_edge_front as front;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{handover, platform};
+use meridian_edge_front as front;
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::cli::node::{HoldArgs, ProcessArgs};
-use crate::error::CommandError;
 use crate::commands::node::run::traces::TracedRole;
 use crate::commands::node::run::upgrade::{Predecessor, Upgrader};
+use crate::error::CommandError;
 use crate::service_manager::notify_loop;
 use crate::telemetry;
 
@@ -163,7 +163,8 @@ where
         let stop = stop.clone();
         on_stdin_closed(move || stop.cancel());
     }
-    let (health, runtime) = (config.health_addr(), runtime(config.workers())?);
+    let health = config.health_addr();
+    let runtime = runtime(config.workers())?;
     let outcome = runtime.block_on(async {
         let reload_signal = Arc::new(Notify::new());
         let on_sighup = Arc::clone(&reload_signal);

@@ -4,17 +4,20 @@
 //! JSON output contains the unchanged responses of the edges, including fields that this version
 //! does not know.
 
+use meridian_config::shared::Scope;
+use meridian_control_wire::explain::{
+    AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
+    MatchingRule, NextRequest, RejectedTag, StoredVariant,
+};
 use serde::Deserialize;
 use serde_json::Value;
-use meridian_config::shared::Scope;
-use meridian_control_wire::explain::{AppliedRules, ExplainedBreaker, ExplainedFunction, Explanation, ExplainedPurges, MatchingRule, NextRequest, DiskEntryInfo, RejectedTag, StoredVariant};
 
 use crate::cli::ExplainArgs;
 use crate::client::encode_query;
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::function::names::short_name;
-use crate::output::{Format, print_notice, write_result};
 use crate::commands::node::run::runtime;
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
 use crate::url_input;
@@ -44,10 +47,7 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
 }
 
 /// The responses to `path`, and the number of edges that did not respond.
-async fn query_edges(
-    args: &ExplainArgs,
-    path: &str,
-) -> Result<(Vec<Value>, usize), CommandError> {
+async fn query_edges(args: &ExplainArgs, path: &str) -> Result<(Vec<Value>, usize), CommandError> {
     if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
         if args.region.is_some() {
             return Err(edge.refuse("--region"));
@@ -57,7 +57,8 @@ async fn query_edges(
         return Ok((vec![response], 0));
     }
     let target = Target::find(&args.target)?;
-    let (mut responses, mut failed) = (Vec::new(), 0);
+    let mut responses = Vec::new();
+    let mut failed = 0;
     for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
         match target.edge_reader(&edge)?.get(path).await {
             Ok(response) => responses.push(response),
@@ -85,7 +86,9 @@ fn format_disk(disk: &DiskEntryInfo) -> String {
     } else {
         "not in memory: the next request loads it from disk"
     };
-    format!("{location}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}")
+    format!(
+        "{location}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}"
+    )
 }
 
 pub(crate) fn format_explanation(explanation: &Explanation) -> String {
@@ -95,12 +98,15 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         format!("  site    {}", explanation.site),
         format!("  key     {}", show_separators(&explanation.key)),
     ];
-    let to = explanation.redirected_to.as_ref().map(|to| format!("  sent to {}", show_separators(to)));
+    let to =
+        explanation.redirected_to.as_ref().map(|to| format!("  sent to {}", show_separators(to)));
     lines.extend(to);
     let path = explanation.rewritten_to.as_ref();
     lines.extend(path.map(|path| format!("  path    {}, by a rule", show_separators(path))));
     lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", format_rule(rule))));
-    lines.extend(explanation.function.as_ref().map(|item| format!("  function {}", format_function(item))));
+    lines.extend(
+        explanation.function.as_ref().map(|item| format!("  function {}", format_function(item))),
+    );
     if explanation.stored.is_empty() {
         lines.push("  cached  nothing".to_owned());
     }
@@ -166,7 +172,8 @@ fn format_breaker(breaker: &ExplainedBreaker) -> String {
             let cause = breaker.reason.as_ref().map(|reason| format!(" ({reason})"));
             let until =
                 breaker.probes_in_seconds.map(|time| format!(", next attempt in {time:.1} s"));
-            let (cause, until) = (cause.unwrap_or_default(), until.unwrap_or_default());
+            let cause = cause.unwrap_or_default();
+            let until = until.unwrap_or_default();
             format!(", its breaker is {state}{cause}{until}")
         }
         (state, "auto", false) => format!(", its breaker is {state}, which this site ignores"),
@@ -266,7 +273,8 @@ fn format_purges(stored: &StoredVariant) -> Vec<String> {
     });
     let mut parts: Vec<String> = removed.collect();
     if stored.standing == "current" && !stored.selectors.is_empty() {
-        let all: Vec<_> = stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
+        let all: Vec<_> =
+            stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
         parts.push(format!("would be purged by {}, or a prefix of its path", all.join(", ")));
     }
     parts
@@ -333,7 +341,7 @@ fn format_variant(stored: &StoredVariant) -> String {
 #[cfg(test)]
 mod tests {
     use meridian_control_wire::explain::{
-        AppliedPurge, AppliedRules, Explanation, ExplainedPurges, MatchingRule, MatchingSelector,
+        AppliedPurge, AppliedRules, ExplainedPurges, Explanation, MatchingRule, MatchingSelector,
         NextRequest, RejectedTag, StoredVariant,
     };
     use serde_json::json;

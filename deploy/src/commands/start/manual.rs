@@ -19,11 +19,11 @@ use serde::Serialize;
 
 use crate::cli::help::build_command;
 use crate::cli::manual::HelpArgs;
-use crate::error::CommandError;
 use crate::commands::start::manual::keys::{Key, REFERENCE, find_keys, parse_keys};
 use crate::commands::start::manual::page::{MANUAL, Manual, Page, strip_comments};
 use crate::commands::start::manual::search::{Match, search_manual};
 use crate::commands::start::manual::terminal::Terminal;
+use crate::error::CommandError;
 use crate::output::{Format, write_result};
 
 /// With more matching keys than this, only their names are printed.
@@ -115,7 +115,9 @@ fn select_section(page: &Page, anchor: &str) -> Result<Help, CommandError> {
         let sections = page.split_sections().into_iter().filter(|section| section.level == 2);
         let listing: String =
             sections.map(|item| format!("\n  meridian help {topic}#{}", item.anchor)).collect();
-        CommandError::Usage(format!("{topic} has no section {anchor:?}; its sections are:{listing}"))
+        CommandError::Usage(format!(
+            "{topic} has no section {anchor:?}; its sections are:{listing}"
+        ))
     })?;
     Ok(Help::Page { topic, title: page.title(), markdown: strip_comments(text) })
 }
@@ -176,7 +178,8 @@ fn render_keys(keys: &[Key], terminal: &Terminal) -> String {
     let entries = keys.iter().map(|key| {
         let children: String = key.children.iter().map(|child| format!("- `{child}`\n")).collect();
         let lead = if children.is_empty() { "" } else { "Keys in this table:" };
-        let (name, files) = (key.key, key.files.join(", "));
+        let name = key.key;
+        let files = key.files.join(", ");
         let markdown = format!("## {name} ({files})\n\n{}\n\n{lead}\n\n{children}", key.markdown);
         terminal.render_markdown(REFERENCE, &markdown)
     });

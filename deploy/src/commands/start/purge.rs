@@ -8,32 +8,34 @@
 
 mod at_edge;
 mod count;
-mod history;
 pub(crate) mod format;
+mod history;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde::Serialize;
-use tokio::time::{Instant, sleep};
 use meridian_config::units::NodeName;
 use meridian_control_node::backoff::Backoff;
-use meridian_control_wire::purge::{Delivery, DeliveryState, EdgeDelivery, PurgeSpec, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{
+    Delivery, DeliveryState, EdgeDelivery, PurgeReceipt, PurgeSpec, PurgeView,
+};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::PurgeWait;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::{CommandError, error_chain};
-use crate::output::{Format, print_notice, write_result};
+use crate::commands::node::run::runtime;
 use crate::commands::start::purge::at_edge::purge_at_edge;
 use crate::commands::start::purge::count::RemovalCounter;
-use crate::commands::start::purge::history::print_history;
 use crate::commands::start::purge::format::format_scoped;
-use crate::commands::node::run::runtime;
+use crate::commands::start::purge::history::print_history;
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
 use crate::url_input;
@@ -64,7 +66,8 @@ pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
 }
 
 fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
-    let (arguments, runtime) = (parse_selectors(args)?, runtime(1)?);
+    let arguments = parse_selectors(args)?;
+    let runtime = runtime(1)?;
     if let Some(edge) =
         runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
     {
@@ -85,7 +88,9 @@ fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
         }
         Ok::<_, CommandError>(outcome)
     })?;
-    write_result(&outcome, Format::from_flag(args.target.json), |outcome| format_outcome(&request, outcome))?;
+    write_result(&outcome, Format::from_flag(args.target.json), |outcome| {
+        format_outcome(&request, outcome)
+    })?;
     check_outcome(&outcome, &args.timeout.to_string())
 }
 
@@ -124,7 +129,9 @@ fn parse_selectors(args: &PurgeRequestArgs) -> Result<Vec<Vec<Selector>>, Comman
     request.check().map_err(CommandError::Usage)?;
     let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
     let widened = patterns.filter_map(|pattern| url_input::describe_widening(pattern));
-    widened.chain(request.selectors.iter().filter_map(url_input::selector_warning)).for_each(|text| print_notice(&text));
+    widened
+        .chain(request.selectors.iter().filter_map(url_input::selector_warning))
+        .for_each(|text| print_notice(&text));
     Ok(arguments)
 }
 
@@ -190,7 +197,8 @@ impl PendingPurge<'_> {
     async fn run(&self) -> Result<PurgeOutcome, CommandError> {
         let mut receipt = self.submit().await?;
         let bar = progress_bar(receipt.edges.total);
-        let (mut delivery, mut refused) = (Vec::new(), Vec::new());
+        let mut delivery = Vec::new();
+        let mut refused = Vec::new();
         loop {
             bar.set_position(u64::try_from(receipt.edges.acked).unwrap_or(u64::MAX));
             // Errors are ignored: the next poll may succeed.
@@ -354,7 +362,7 @@ mod tests {
     use serde_json::{Value, json};
     use tokio::time::Instant;
 
-    use super::{AckGoal, PurgeOutcome, PendingPurge, check_outcome, format_outcome};
+    use super::{AckGoal, PendingPurge, PurgeOutcome, check_outcome, format_outcome};
     use crate::client::Client;
     use crate::error::CommandError;
     use crate::scripted::{Reaction, Scripted, ok};

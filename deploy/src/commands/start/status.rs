@@ -3,19 +3,17 @@
 //! Queries every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
+mod certificates;
 pub(crate) mod memory;
 mod nodes;
 pub(crate) mod origins;
-mod problems;
-mod watch;
-mod certificates;
 mod pacelc;
+mod problems;
 mod replicas;
+mod watch;
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-use tokio::task::JoinSet;
 use meridian_config::shared::Scope;
 use meridian_config::units::ByteSize;
 use meridian_control_node::sys;
@@ -23,23 +21,27 @@ use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeView, Edges, Intent, RegionView, Regions};
+use serde::Serialize;
+use tokio::task::JoinSet;
 
-use crate::commands::start::status::{certificates, pacelc};
 use crate::cli::StatusArgs;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
+use crate::commands::content::publish::current::describe_served;
+use crate::commands::node::run::runtime;
+use crate::commands::start::status::memory::format_memory;
+use crate::commands::start::status::nodes::{
+    NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node,
+};
+use crate::commands::start::status::origins::OriginView;
+use crate::commands::start::status::problems::{Problem, collect_problems, format_problems};
+use crate::commands::start::status::replicas::{self, Replica};
+use crate::commands::start::status::watch::watch_cluster;
+use crate::commands::start::status::{certificates, pacelc};
 use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_percent, format_size};
 use crate::output::{Format, write_result};
-use crate::commands::content::publish::current::describe_served;
-use crate::commands::start::status::replicas::{self, Replica};
-use crate::commands::node::run::runtime;
 use crate::service_manager::local_url;
-use crate::commands::start::status::memory::format_memory;
-use crate::commands::start::status::nodes::{NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node};
-use crate::commands::start::status::origins::OriginView;
-use crate::commands::start::status::problems::{Problem, collect_problems, format_problems};
-use crate::commands::start::status::watch::watch_cluster;
 use crate::table::Table;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
@@ -81,7 +83,11 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
             let target = Target::find(&args.target)?;
             if args.pacelc {
                 let report = runtime.block_on(pacelc::fetch_report(&target, NODE_TIMEOUT))?;
-                return write_result(&report, Format::from_flag(args.target.json), pacelc::format_report);
+                return write_result(
+                    &report,
+                    Format::from_flag(args.target.json),
+                    pacelc::format_report,
+                );
             }
             (runtime.block_on(collect_cluster(&target, &args.front)), target.control_url)
         }
@@ -96,7 +102,9 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
         }
         result => result?,
     };
-    let written = write_result(&status, Format::from_flag(args.target.json), |all| format_status(all, args.all));
+    let written = write_result(&status, Format::from_flag(args.target.json), |all| {
+        format_status(all, args.all)
+    });
     // Checked before `written`, because a closed pipe is treated as success.
     match status.problems.len() {
         1 if args.check => Err(CommandError::Failed("found 1 problem".to_owned())),
@@ -121,7 +129,12 @@ async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     entry.record_edge(status);
     let notes = hint.into_iter().chain(entry.note.clone()).collect();
     let nodes = vec![entry];
-    Ok(Status { problems: collect_problems(&nodes, None, false), nodes, notes, ..Status::default() })
+    Ok(Status {
+        problems: collect_problems(&nodes, None, false),
+        nodes,
+        notes,
+        ..Status::default()
+    })
 }
 
 async fn collect_cluster(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {

@@ -19,28 +19,28 @@
 //!   the last one exits. So they survive restarts of nodes.
 
 mod addresses;
+pub(crate) mod admin_socket;
 mod advice;
 mod child;
 mod dir;
 pub(crate) mod error;
 mod function;
-mod regions;
 mod links;
 mod log;
 mod options;
-pub(crate) mod admin_socket;
 mod plan;
 mod ports;
+mod regions;
 mod registry;
-mod saved_options;
 mod report;
+mod saved_options;
 mod scrape_targets;
 mod site_file;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod watched_site;
 pub(crate) mod web_server;
-mod topology;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -48,6 +48,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_config::units::NodeName;
+use meridian_control_node::tokens::read_secret;
+use meridian_control_node::{open_files, sys};
+use meridian_links::net::Net;
+use meridian_origin::releases::withdraw;
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -55,33 +60,28 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_64;
-use meridian_config::units::NodeName;
-use meridian_control_node::{open_files, sys};
-use meridian_control_node::tokens::read_secret;
-use meridian_links::net::Net;
-use meridian_origin::releases::withdraw;
 
 use crate::cli::UpArgs;
 use crate::cluster::{Cluster, EdgeEntry};
-use crate::commands::node::console::login_link;
-use crate::error::{CommandError, error_chain};
-use crate::local_authority::CaDir;
-use crate::output::{Format, warn_of_debug_build, write_result, write_text};
 use crate::commands::content::publish::current::describe_served;
+use crate::commands::node::console::login_link;
 use crate::commands::node::run::{Signals, on_stdin_closed, runtime};
+use crate::commands::start::up::admin_socket::{AdminSocket, ChangeRequest};
 use crate::commands::start::up::advice::Advisor;
-use crate::commands::start::up::child::{Event, ChildSpec, EventKind, supervise, wait_ready};
+use crate::commands::start::up::child::{ChildSpec, Event, EventKind, supervise, wait_ready};
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::function::LogDedup;
 use crate::commands::start::up::log::ERROR_PREFIX;
 use crate::commands::start::up::options::{Options, SiteSource};
-use crate::commands::start::up::admin_socket::{AdminSocket, ChangeRequest};
-use crate::commands::start::up::plan::{NodeKind, Node, Plan};
+use crate::commands::start::up::plan::{Node, NodeKind, Plan};
 use crate::commands::start::up::ports::Ports;
 use crate::commands::start::up::saved_options::SavedOptions;
 use crate::commands::start::up::scrape_targets::format_targets;
 use crate::commands::start::up::topology::{PendingChange, Topology};
+use crate::error::{CommandError, error_chain};
+use crate::local_authority::CaDir;
+use crate::output::{Format, warn_of_debug_build, write_result, write_text};
 
 /// Startup timeout. It restarts whenever a node becomes ready or reports progress.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -135,7 +135,9 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
         })?;
         let nodes = plan.nodes.into_iter().chain(plan.console);
         let mut supervisor = Supervisor::start(nodes, plan.cluster, &dir);
-        let (layout, ports, net) = (plan.layout, &mut ports, links.as_ref());
+        let layout = plan.layout;
+        let ports = &mut ports;
+        let net = links.as_ref();
         let topology = Topology { options: &options, dir: &dir, layout, ports, net };
         let outcome = supervisor.run(topology, signals, started).await;
         supervisor.kill_all().await;
@@ -184,7 +186,10 @@ fn resume_last_run(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     let (Some(previous), current) = (dir.last_options(), options.to_saved()) else { return Ok(()) };
     let differences = previous.differences(&current);
     if !differences.is_empty() {
-        report::print_event("up", &format!("continuing with the data of the last run: {differences}"));
+        report::print_event(
+            "up",
+            &format!("continuing with the data of the last run: {differences}"),
+        );
     }
     if previous.site == current.site || matches!(options.site, SiteSource::Server(_)) {
         return Ok(());
@@ -251,7 +256,8 @@ fn child_args(node: &Node, dir: &ClusterDir) -> Vec<OsString> {
     if node.kind != NodeKind::Console {
         return vec!["--config".into(), dir.node_file(&node.name).into()];
     }
-    let (listen, key) = (node.listen.to_string(), dir.console_key_file());
+    let listen = node.listen.to_string();
+    let key = dir.console_key_file();
     vec![
         "--listen".into(),
         listen.into(),
@@ -276,7 +282,9 @@ impl Supervisor {
         let kill = CancellationToken::new();
         let stage = || DrainStage { stop: CancellationToken::new(), tasks: JoinSet::new() };
         let stages = NodeKind::ALL.map(|kind| (kind, stage())).into();
-        let (nodes_so_far, pending, dedup) = (Vec::new(), Vec::new(), LogDedup::default());
+        let nodes_so_far = Vec::new();
+        let pending = Vec::new();
+        let dedup = LogDedup::default();
         let mut supervisor =
             Self { nodes: nodes_so_far, cluster, sender, events, stages, kill, pending, dedup };
         for node in nodes {
@@ -302,7 +310,8 @@ impl Supervisor {
         mut signals: Signals,
         started: Instant,
     ) -> Result<(), CommandError> {
-        let (options, dir) = (topology.options, topology.dir);
+        let options = topology.options;
+        let dir = topology.dir;
         let early = tokio::select! { // a signal during the start cancels it
             ready = self.wait_all_ready(started + READY_TIMEOUT) => ready.map(|()| None),
             signal = signals.recv() => Ok(Some(signal)),
@@ -380,7 +389,9 @@ impl Supervisor {
                     self.disable_console(&report::format_exit(&death));
                 }
             }
-            EventKind::Died(death) => return Err(startup_error(state, report::format_exit(&death))),
+            EventKind::Died(death) => {
+                return Err(startup_error(state, report::format_exit(&death)));
+            }
             EventKind::Progress(text) => {
                 report::print_event(state.node.name.as_str(), &text);
                 return Ok(true);
@@ -389,7 +400,10 @@ impl Supervisor {
                 report::print_event(state.node.name.as_str(), &text);
             }
             // Warnings are expected while nodes wait for each other.
-            EventKind::Log(_) | EventKind::StillStarting | EventKind::Killed | EventKind::Stopped => {}
+            EventKind::Log(_)
+            | EventKind::StillStarting
+            | EventKind::Killed
+            | EventKind::Stopped => {}
         }
         Ok(false)
     }
@@ -419,7 +433,8 @@ impl Supervisor {
         if let SiteSource::Server(server) = &topology.options.site
             && topology.options.bucket.is_none()
         {
-            tasks.spawn(Advisor::new(server, topology.options, topology.layout.site).print_advice());
+            tasks
+                .spawn(Advisor::new(server, topology.options, topology.layout.site).print_advice());
         }
         let (sender, mut saves) = mpsc::channel(1);
         if let Some(file) = &topology.options.site_file {
@@ -437,16 +452,25 @@ impl Supervisor {
 
     /// Reports one event. Updates cluster.json when a restarted node is ready again, unless the
     /// nodes are draining (no `topology`).
-    fn report_event(&mut self, event: Event, topology: Option<&Topology<'_>>) -> Result<(), UpError> {
+    fn report_event(
+        &mut self,
+        event: Event,
+        topology: Option<&Topology<'_>>,
+    ) -> Result<(), UpError> {
         let Some(state) = self.nodes.get_mut(event.index) else { return Ok(()) };
         let name = state.node.name.to_string();
         match event.kind {
             EventKind::Log(text) if self.dedup.is_repeat(&text) => {}
             EventKind::Log(text) | EventKind::Progress(text) => report::print_event(&name, &text),
             EventKind::Died(death) => {
-                report::print_event(&name, &format!("{}; restarting it", report::format_exit(&death)));
+                report::print_event(
+                    &name,
+                    &format!("{}; restarting it", report::format_exit(&death)),
+                );
             }
-            EventKind::StillStarting => report::print_event(&name, "is still not ready; see its log"),
+            EventKind::StillStarting => {
+                report::print_event(&name, "is still not ready; see its log")
+            }
             EventKind::Killed => report::print_event(&name, "did not stop in time and was killed"),
             EventKind::Ready { pid } => {
                 let is_new = state.pid.replace(pid).is_none();
@@ -505,7 +529,10 @@ impl Supervisor {
                 }
             }
             Err(error) => {
-                report::print_event("up", &format!("cannot read the edge registry: {}", error_chain(&error)));
+                report::print_event(
+                    "up",
+                    &format!("cannot read the edge registry: {}", error_chain(&error)),
+                );
             }
         }
     }
@@ -524,7 +551,8 @@ impl Supervisor {
         let console = self.cluster.console.as_ref();
         let key = console.and_then(|_console| read_secret(&dir.console_key_file()).ok());
         let console = console.zip(key).map(|(console, key)| login_link(&console.url, &key));
-        let summary = report::format_addresses(&nodes, &self.cluster, &serves, console, dir.path(), elapsed);
+        let summary =
+            report::format_addresses(&nodes, &self.cluster, &serves, console, dir.path(), elapsed);
         let site = self.cluster.site.as_ref().unwrap_or(&self.cluster.front);
         write_text(&format!("Open {site}/\n\n{summary}"))
     }

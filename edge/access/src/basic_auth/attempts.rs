@@ -101,7 +101,8 @@ mod tests {
     fn others_may_go_on() {
         let (attempts, now) = (FailedAttempts::new(1), Duration::ZERO);
         attempts.record_failure(client(0), now);
-        let locked = (1..1_000).filter(|number| attempts.retry_after(client(*number), now).is_some());
+        let locked =
+            (1..1_000).filter(|number| attempts.retry_after(client(*number), now).is_some());
         assert!(locked.count() < 10);
     }
 }

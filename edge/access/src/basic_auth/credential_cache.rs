@@ -71,14 +71,18 @@ impl CredentialCache {
         }
         if shard.len() >= self.capacity
             && !shard.contains_key(&digest)
-            && let Some(oldest) = shard.iter().min_by_key(|(_, used_at)| **used_at).map(|(digest, _)| *digest)
+            && let Some(oldest) =
+                shard.iter().min_by_key(|(_, used_at)| **used_at).map(|(digest, _)| *digest)
         {
             shard.remove(&oldest);
         }
         shard.insert(digest, now);
     }
 
-    fn shard(&self, CredentialDigest([first, ..]): &CredentialDigest) -> MutexGuard<'_, HashMap<CredentialDigest, Duration>> {
+    fn shard(
+        &self,
+        CredentialDigest([first, ..]): &CredentialDigest,
+    ) -> MutexGuard<'_, HashMap<CredentialDigest, Duration>> {
         let [zeroth, ..] = &self.shards;
         let shard = self.shards.get(usize::from(*first) % SHARDS).unwrap_or(zeroth);
         shard.lock()

@@ -106,7 +106,11 @@ impl Counters {
 
     /// The existing counter of a key.
     pub fn find(&self, key: CounterKey) -> Option<Arc<CounterEntry>> {
-        if key == CounterKey::Shared { Some(Arc::clone(&self.shared)) } else { self.table.get(&key) }
+        if key == CounterKey::Shared {
+            Some(Arc::clone(&self.shared))
+        } else {
+            self.table.get(&key)
+        }
     }
 
     /// The counter of a key, created if needed. `None` if the table is full.
@@ -160,7 +164,9 @@ mod tests {
     #[test]
     fn ten_times_its_capacity_pushes_no_client_out() {
         let counters = Counters::new(1_000, Duration::from_secs(600));
-        let of = |n: u128| counters.get_or_insert(CounterKey::Address(n)).unwrap_or_else(|| counters.shared());
+        let of = |n: u128| {
+            counters.get_or_insert(CounterKey::Address(n)).unwrap_or_else(|| counters.shared())
+        };
         for n in 0..1_000 {
             while of(n).counter.take(&quota(), NOW).is_ok() {}
         }
@@ -175,7 +181,10 @@ mod tests {
     #[test]
     fn idle_counters_make_room() {
         let counters = Counters::new(2, Duration::from_millis(20));
-        assert!(counters.get_or_insert(CounterKey::Address(1)).is_some() && counters.get_or_insert(CounterKey::Address(2)).is_some());
+        assert!(
+            counters.get_or_insert(CounterKey::Address(1)).is_some()
+                && counters.get_or_insert(CounterKey::Address(2)).is_some()
+        );
         while counters.get_or_insert(CounterKey::Address(3)).is_none() {
             thread::yield_now();
             counters.sweep();
@@ -185,7 +194,12 @@ mod tests {
 
     #[test]
     fn other_edges_read_who_is_counted() {
-        for who in [CounterKey::Address(1), CounterKey::ValuesOf(255), CounterKey::Value(u128::MAX), CounterKey::Shared] {
+        for who in [
+            CounterKey::Address(1),
+            CounterKey::ValuesOf(255),
+            CounterKey::Value(u128::MAX),
+            CounterKey::Shared,
+        ] {
             assert_eq!(who.to_string().parse(), Ok(who));
         }
         for text in ["", "a", "a:", "x:1", "a:-1", "**"] {
@@ -211,8 +225,9 @@ mod tests {
         });
         assert_eq!(passed.into_inner(), 1_000, "ten for each of a hundred");
         assert_eq!(counters.used(), 100);
-        let all: HashSet<_> =
-            (0..100).map(|n| Arc::as_ptr(&counters.get_or_insert(CounterKey::Value(n)).unwrap())).collect();
+        let all: HashSet<_> = (0..100)
+            .map(|n| Arc::as_ptr(&counters.get_or_insert(CounterKey::Value(n)).unwrap()))
+            .collect();
         assert_eq!(all.len(), 100);
     }
 }

@@ -16,9 +16,9 @@ use meridian_config::site_rule::rate_limits::{LimitKey, RateLimit as Config};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::limit::counters::{CounterEntry, Counters, MIN_IDLE, CounterKey};
+use crate::limit::counters::{CounterEntry, CounterKey, Counters, MIN_IDLE};
 use crate::limit::in_flight::{InFlight, InFlightPermit};
-use crate::limit::{Remaining, Quota};
+use crate::limit::{Quota, Remaining};
 
 /// Max keys in one report to other edges. Further keys are counted only locally.
 const MAX_REPORTED: usize = 256;
@@ -194,7 +194,8 @@ pub fn admit<'l>(
     let mut admitted = Admitted::default();
     for reservation in reserved {
         reservation.queue_report();
-        if let Some(remaining) = reservation.remaining.filter(|_| reservation.limit.config.headers) {
+        if let Some(remaining) = reservation.remaining.filter(|_| reservation.limit.config.headers)
+        {
             admitted.remaining.push((reservation.limit, remaining));
         }
         admitted.permits.extend(reservation.permits.into_iter().flatten());
@@ -215,8 +216,12 @@ impl Limit {
 
     fn reserve(&self, input: &LimitInput<'_>) -> Result<Reservation<'_>, LimitReason> {
         let (charges, new_key) = self.charges(input);
-        let mut reserved =
-            Reservation { limit: self, entries: [None, None], permits: [None, None], remaining: None };
+        let mut reserved = Reservation {
+            limit: self,
+            entries: [None, None],
+            permits: [None, None],
+            remaining: None,
+        };
         if let Some(max) = self.config.in_flight {
             for (charge, slot) in charges.iter().flatten().zip(&mut reserved.permits) {
                 let max = max.get().saturating_mul(charge.1);
@@ -258,10 +263,14 @@ impl Limit {
                 let path = CounterKey::Value(hash([input.path.as_bytes()]));
                 return ([Some((path, 1)), None], None);
             }
-            LimitKey::Header(name) => value_key(input.headers.get_all(name).iter().map(|v| v.as_bytes())),
+            LimitKey::Header(name) => {
+                value_key(input.headers.get_all(name).iter().map(|v| v.as_bytes()))
+            }
             LimitKey::Cookie(name) => value_key(cookies(input.headers, name.as_bytes())),
         };
-        let Some(value) = value else { return ([Some((CounterKey::Address(address), 1)), None], None) };
+        let Some(value) = value else {
+            return ([Some((CounterKey::Address(address), 1)), None], None);
+        };
         let all_values = Some((CounterKey::ValuesOf(address), self.config.per_address.get()));
         if self.state.counters.find(value).is_some() {
             ([Some((value, 1)), all_values], None)

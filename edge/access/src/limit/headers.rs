@@ -17,14 +17,25 @@ pub const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 pub const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 
 /// The two headers for an admitted request.
-pub fn admitted_headers(limit: &Limit, remaining: Remaining) -> [(HeaderName, Option<HeaderValue>); 2] {
-    [(POLICY, format_policy(limit)), (RATE_LIMIT, format_remaining(limit, remaining.requests, remaining.refill_in))]
+pub fn admitted_headers(
+    limit: &Limit,
+    remaining: Remaining,
+) -> [(HeaderName, Option<HeaderValue>); 2] {
+    [
+        (POLICY, format_policy(limit)),
+        (RATE_LIMIT, format_remaining(limit, remaining.requests, remaining.refill_in)),
+    ]
 }
 
 /// The two headers for a rejected request.
-pub fn rejected_headers(limit: &Limit, reason: LimitReason) -> [(HeaderName, Option<HeaderValue>); 2] {
+pub fn rejected_headers(
+    limit: &Limit,
+    reason: LimitReason,
+) -> [(HeaderName, Option<HeaderValue>); 2] {
     match reason {
-        LimitReason::Rate(wait) => [(POLICY, format_policy(limit)), (RATE_LIMIT, format_remaining(limit, 0, wait))],
+        LimitReason::Rate(wait) => {
+            [(POLICY, format_policy(limit)), (RATE_LIMIT, format_remaining(limit, 0, wait))]
+        }
         LimitReason::InFlight => {
             let max = limit.config.in_flight.map_or(0, |max| max.get());
             let policy = format!("\"{}\";q={max};qu=\"concurrent-requests\"", limit.name);
@@ -42,15 +53,19 @@ pub fn retry_after(reason: LimitReason) -> u64 {
 }
 
 fn format_policy(limit: &Limit) -> Option<HeaderValue> {
-    let (name, rate) = (&limit.name, limit.config.rate?);
-    let (requests, window) = (rate.requests, ceil_seconds(rate.time.get()));
+    let name = &limit.name;
+    let rate = limit.config.rate?;
+    let requests = rate.requests;
+    let window = ceil_seconds(rate.time.get());
     let burst = limit.config.effective_burst();
     HeaderValue::try_from(format!("\"{name}\";q={requests};w={window};burst={burst}")).ok()
 }
 
 fn format_remaining(limit: &Limit, remaining: u32, refill_in: Duration) -> Option<HeaderValue> {
-    let (name, window) = (&limit.name, ceil_seconds(refill_in));
-    HeaderValue::try_from(format!("\"{name}\";a={remaining};w={window};r={remaining};t={window}")).ok()
+    let name = &limit.name;
+    let window = ceil_seconds(refill_in);
+    HeaderValue::try_from(format!("\"{name}\";a={remaining};w={window};r={remaining};t={window}"))
+        .ok()
 }
 
 /// Rounded up, so that clients do not come back too early.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::{Counter, Remaining, Quota};
+use super::{Counter, Quota, Remaining};
 
 /// A way to count: whether a request at `now` passes.
 type Take<'t> = dyn FnMut(&Quota, u64) -> bool + 't;

@@ -23,10 +23,7 @@ pub fn list_cookies(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
 }
 
 /// The values of the cookie `name`.
-pub fn find_cookies<'a>(
-    headers: &'a HeaderMap,
-    name: &'a str,
-) -> impl Iterator<Item = &'a [u8]> {
+pub fn find_cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
     list_cookies(headers)
         .filter(move |cookie| cookie.name == name.as_bytes())
         .filter_map(|cookie| cookie.value)

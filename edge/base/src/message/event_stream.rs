@@ -12,7 +12,8 @@ const TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/x-ndjson"];
 /// ordinary file.
 pub fn is_event_stream(headers: &HeaderMap) -> bool {
     let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    let media_type =
+        content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
     TYPES.iter().any(|stream| media_type.eq_ignore_ascii_case(stream))
         && !headers.contains_key(CONTENT_LENGTH)
 }

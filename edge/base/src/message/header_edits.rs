@@ -4,8 +4,8 @@
 //! those that depend on the request.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use meridian_edge_http::http1::writer::write_header;
 use meridian_edge_access::limit::in_flight::InFlightPermits;
+use meridian_edge_http::http1::writer::write_header;
 
 /// Placeholder for the cache status in the value of [`HeaderAction::SetTemplate`]. Hosts have no
 /// braces, so clients cannot inject one.
@@ -100,15 +100,23 @@ impl<'a> HeaderEdits<'a> {
     /// Whether an edit may replace or remove a header, so that the head has to be serialized for
     /// each client.
     pub fn may_overwrite(&self) -> bool {
-        self.iter()
-            .any(|(_, change)| matches!(change, HeaderAction::Set(_) | HeaderAction::SetTemplate(_) | HeaderAction::Remove))
+        self.iter().any(|(_, change)| {
+            matches!(
+                change,
+                HeaderAction::Set(_) | HeaderAction::SetTemplate(_) | HeaderAction::Remove
+            )
+        })
     }
 
     /// Whether the edits can simply be appended to an already serialized head. `has`: whether that
     /// head has a given header.
     pub fn is_append_only(&self, has: impl Fn(&HeaderName) -> bool) -> bool {
-        let overwrites =
-            |change: &HeaderAction| matches!(change, HeaderAction::Set(_) | HeaderAction::SetTemplate(_) | HeaderAction::Remove);
+        let overwrites = |change: &HeaderAction| {
+            matches!(
+                change,
+                HeaderAction::Set(_) | HeaderAction::SetTemplate(_) | HeaderAction::Remove
+            )
+        };
         !self.iter().any(|(name, change)| overwrites(change) && has(name))
     }
 
@@ -123,8 +131,12 @@ impl<'a> HeaderEdits<'a> {
             match change {
                 HeaderAction::Remove => {}
                 HeaderAction::SetIfAbsent(_) if has(name) => {}
-                HeaderAction::SetTemplate(value) => write_header(out, name, &expand_template(value, status())),
-                HeaderAction::SetIfAbsent(value) | HeaderAction::Set(value) | HeaderAction::Add(value) => {
+                HeaderAction::SetTemplate(value) => {
+                    write_header(out, name, &expand_template(value, status()))
+                }
+                HeaderAction::SetIfAbsent(value)
+                | HeaderAction::Set(value)
+                | HeaderAction::Add(value) => {
                     write_header(out, name, value);
                 }
             }
@@ -150,7 +162,9 @@ pub fn apply_edits(
             HeaderAction::SetIfAbsent(_) if has(&name) => {}
             HeaderAction::SetIfAbsent(value) => drop(headers.entry(name).or_insert(value)),
             HeaderAction::Set(value) => drop(headers.insert(name, value)),
-            HeaderAction::SetTemplate(value) => drop(headers.insert(name, expand_template(&value, status))),
+            HeaderAction::SetTemplate(value) => {
+                drop(headers.insert(name, expand_template(&value, status)))
+            }
             HeaderAction::Add(value) => drop(headers.append(name, value)),
             HeaderAction::Remove => drop(headers.remove(name)),
         }
@@ -174,7 +188,8 @@ mod tests {
         extra.push(name("x-cache"), HeaderAction::SetTemplate(value(CACHE_STATUS_VAR)));
         extra.push(name("x-gone"), HeaderAction::Remove);
         let of_site = [(name("x-site"), HeaderAction::SetIfAbsent(value("new")))];
-        let all = HeaderEdits { site: &of_site, ..HeaderEdits::default() }.with_access_effects(&extra);
+        let all =
+            HeaderEdits { site: &of_site, ..HeaderEdits::default() }.with_access_effects(&extra);
         let said = [("x-kept", "old"), ("x-added", "old")];
         let before: HeaderMap =
             said.map(|(one, text)| (name(one), value(text))).into_iter().collect();

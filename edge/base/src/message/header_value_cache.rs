@@ -122,11 +122,13 @@ pub fn with_cache_status<T>(
     let Some(ttl) = status.ttl else { return with_forward_status(status, format, read) };
     let plain = CacheStatus { cache: status.cache, ttl: status.ttl, ..CacheStatus::default() };
     let hit = CacheStatus { hit: true, ..plain };
-    let (fwd, fwd_status) = (Some(Fwd::UriMiss), Some(StatusCode::OK));
+    let fwd = Some(Fwd::UriMiss);
+    let fwd_status = Some(StatusCode::OK);
     let fetched = CacheStatus { fwd, fwd_status, stored: true, ..plain };
     let collapsed_miss = CacheStatus { collapsed: true, ..fetched };
     let on_disk = CacheStatus { detail: Some("disk"), ..hit };
-    let Some(common) = [hit, on_disk, fetched, collapsed_miss].iter().position(|common| common == status)
+    let Some(common) =
+        [hit, on_disk, fetched, collapsed_miss].iter().position(|common| common == status)
     else {
         return format().as_ref().map(read);
     };
@@ -151,7 +153,8 @@ fn with_forward_status<T>(
     FORWARDED.with_borrow_mut(|all| {
         let slot = all.get_mut(index % 16)?;
         if slot.as_ref().is_none_or(|cached| cached.to_status() != *status) {
-            let (cache, detail) = (cache.into(), detail.map(Box::from));
+            let cache = cache.into();
+            let detail = detail.map(Box::from);
             *slot = Some(ForwardStatus { cache, fwd, fwd_status, detail, value: format()? });
         }
         slot.as_ref().map(|cached| read(&cached.value))

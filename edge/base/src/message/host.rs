@@ -70,7 +70,8 @@ pub fn normalize_https_authority(authority: &str) -> Cow<'_, str> {
 /// (RFC 9113 §8.3.1).
 pub fn find_host_violation<B>(request: &Request<B>) -> Option<&'static str> {
     let mut values = request.headers().get_all(header::HOST).iter();
-    let (value, authority) = (values.next(), request.uri().authority());
+    let value = values.next();
+    let authority = request.uri().authority();
     if values.next().is_some() {
         return Some("a request must have only one Host header");
     }
@@ -89,7 +90,9 @@ pub fn find_host_violation<B>(request: &Request<B>) -> Option<&'static str> {
     }
     match (value.map(HeaderValue::to_str), authority) {
         (None, None) => Some("a request must name its host"),
-        (Some(Ok(value)), Some(authority)) if normalize_authority(value) != normalize_authority(authority.as_str()) => {
+        (Some(Ok(value)), Some(authority))
+            if normalize_authority(value) != normalize_authority(authority.as_str()) =>
+        {
             Some("the Host header and :authority must name the same host")
         }
         (None | Some(_), None | Some(_)) => None,

@@ -62,7 +62,8 @@ impl<'a> Link<'a> {
             return scheme.is_empty().then_some(link);
         };
         let (authority, path) = after.split_at(after.find('/').unwrap_or(after.len()));
-        let is_http = ["", "http:", "https:"].iter().any(|allowed| scheme.eq_ignore_ascii_case(allowed));
+        let is_http =
+            ["", "http:", "https:"].iter().any(|allowed| scheme.eq_ignore_ascii_case(allowed));
         let start = rest.strip_suffix(path)?;
         let link = Self { start, authority: Some(authority), path, query, fragment };
         (is_http && is_authority(authority.as_bytes())).then_some(link)

@@ -160,7 +160,9 @@ impl UploadRate {
     pub fn set_waiting(&self, is_waiting: bool) {
         let mut state = self.state.lock();
         match (&*state, is_waiting) {
-            (UploadState::Flowing, true) => *state = UploadState::Waiting { _guard: self.rate.start_wait() },
+            (UploadState::Flowing, true) => {
+                *state = UploadState::Waiting { _guard: self.rate.start_wait() }
+            }
             (UploadState::Waiting { .. }, false) => *state = UploadState::Flowing,
             (UploadState::Flowing | UploadState::Waiting { .. } | UploadState::Stream, _) => {}
         }
@@ -173,7 +175,10 @@ impl UploadRate {
     /// Exempts the rest of the body from the minimum rate. Its connection may be idle until this is
     /// dropped.
     pub fn mark_as_stream(&self) {
-        if !matches!(std::mem::replace(&mut *self.state.lock(), UploadState::Stream), UploadState::Stream) {
+        if !matches!(
+            std::mem::replace(&mut *self.state.lock(), UploadState::Stream),
+            UploadState::Stream
+        ) {
             self.rate.streams.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -125,7 +125,8 @@ mod tests {
         let valid = ["/", "/shop", "/a/b-c_d.e/", "/caf%C3%A9"];
         let invalid = ["", "shop", "//host", "/\\host", "/a b", "/a;function=1", "/a,/b", &*long];
         for prefix in valid.into_iter().chain(invalid) {
-            let url = PublicUrl::from_headers(&build_headers(&X_FORWARDED_PREFIX, &[prefix]), "http");
+            let url =
+                PublicUrl::from_headers(&build_headers(&X_FORWARDED_PREFIX, &[prefix]), "http");
             assert_eq!(url.prefix(), valid.contains(&prefix).then_some(prefix), "{prefix}");
         }
     }

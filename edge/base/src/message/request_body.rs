@@ -62,7 +62,9 @@ impl RequestBody {
             return Ok(self);
         }
         let length = self.size_hint().upper().filter(|length| *length <= max);
-        let Some(reserved) = length.and_then(|length| memory.try_reserve(length)) else { return Ok(self) };
+        let Some(reserved) = length.and_then(|length| memory.try_reserve(length)) else {
+            return Ok(self);
+        };
         Ok(Self::Buffered(self.collect().await?.to_bytes(), reserved))
     }
 
@@ -88,7 +90,9 @@ impl RequestBody {
     pub fn try_clone(&self) -> Option<Self> {
         match self {
             Self::Empty => Some(Self::Empty),
-            Self::Buffered(bytes, reserved) => Some(Self::Buffered(bytes.clone(), reserved.clone())),
+            Self::Buffered(bytes, reserved) => {
+                Some(Self::Buffered(bytes.clone(), reserved.clone()))
+            }
             Self::Client { .. } => None,
         }
     }

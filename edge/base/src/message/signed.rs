@@ -20,7 +20,9 @@ pub fn has_credentials(request: &HeaderMap) -> bool {
 pub fn is_signed(request: &HeaderMap) -> bool {
     let is_unsigned = |credentials: &HeaderValue| {
         let scheme = credentials.as_bytes().split(|byte| *byte == b' ').next();
-        scheme.is_some_and(|scheme| UNSIGNED.iter().any(|unsigned| scheme.eq_ignore_ascii_case(unsigned)))
+        scheme.is_some_and(|scheme| {
+            UNSIGNED.iter().any(|unsigned| scheme.eq_ignore_ascii_case(unsigned))
+        })
     };
     request.contains_key(SIGNATURE_INPUT)
         || !request.get_all(header::AUTHORIZATION).iter().all(is_unsigned)

@@ -81,7 +81,8 @@ pub struct OverriddenParts {
 impl OverriddenParts {
     pub fn from_headers(headers: &HeaderMap) -> Self {
         let mut parts = Self::default();
-        for name in headers.keys().map(header::HeaderName::as_str).filter(|name| is_override(name)) {
+        for name in headers.keys().map(header::HeaderName::as_str).filter(|name| is_override(name))
+        {
             match name {
                 name if overrides_path(name) => parts.path = true,
                 name if name.contains("method") => parts.method = true,
@@ -124,9 +125,9 @@ pub fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &Heade
 }
 
 fn contains_name(names: &[&str], name: &str) -> bool {
-    names
-        .iter()
-        .any(|other| other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen)))
+    names.iter().any(|other| {
+        other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen))
+    })
 }
 
 /// Whether `name` is another spelling of `other` with `_`, which CGI, PHP, WSGI and Rack read as the same header.
@@ -171,7 +172,8 @@ pub fn is_ambiguous(path: &str) -> bool {
         return false;
     }
     let is_dot_dot = |segment: &&[u8]| decode_percent(segment) == b"..";
-    let segments = path.as_bytes().split(|byte| *byte == b'/').filter(|segment| !is_dot_dot(segment));
+    let segments =
+        path.as_bytes().split(|byte| *byte == b'/').filter(|segment| !is_dot_dot(segment));
     let mut text = segments.collect::<Vec<_>>().join(&b'/');
     for _ in 0..3 {
         if has_unsafe_syntax(&text) {
@@ -204,7 +206,10 @@ mod tests {
     #[test]
     fn recognises_overriding_fields_in_every_spelling() {
         for name in FORWARDING_HEADERS {
-            assert!(is_forwarding_header(name) && is_forwarding_header(&name.replace('-', "_")), "{name}");
+            assert!(
+                is_forwarding_header(name) && is_forwarding_header(&name.replace('-', "_")),
+                "{name}"
+            );
             assert!(!is_override(name), "{name}");
         }
         for name in OVERRIDES {

@@ -20,7 +20,8 @@ impl Via {
     /// If `name` is not a valid header value.
     pub fn new(name: &str) -> Result<Self, InvalidHeaderValue> {
         let entry = |version| HeaderValue::from_str(&format!("{version} {name}"));
-        let (http10, http11) = (entry("1.0")?, entry("1.1")?);
+        let http10 = entry("1.0")?;
+        let http11 = entry("1.1")?;
         Ok(Self { http10, http11, http2: entry("2")?, http3: entry("3")? })
     }
 

@@ -53,7 +53,8 @@ impl WithheldHeaders {
 
     /// Moves the headers here that some origins would read as `name`.
     pub fn withhold_aliases(&mut self, headers: &mut HeaderMap, name: &HeaderName) {
-        let aliases = headers.keys().filter(|alias| is_underscore_alias(alias.as_str(), name.as_str()));
+        let aliases =
+            headers.keys().filter(|alias| is_underscore_alias(alias.as_str(), name.as_str()));
         for alias in aliases.cloned().collect::<Vec<_>>() {
             self.withhold(headers, &alias);
         }
@@ -89,17 +90,13 @@ impl WithheldHeaders {
 
 /// Removes the end-to-end headers that `Connection` names (RFC 9110 §7.6.1), except those for which
 /// `keep` returns true. No origin gets them, so neither rules nor the cache key may see them.
-pub fn remove_connection_options(
-    headers: &mut HeaderMap,
-    keep: impl Fn(&HeaderName) -> bool,
-) {
+pub fn remove_connection_options(headers: &mut HeaderMap, keep: impl Fn(&HeaderName) -> bool) {
     let lines = headers.get_all(header::CONNECTION).iter();
     let options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     let names = options.filter_map(|option| str::from_utf8(option.trim_ascii()).ok());
     let names =
         names.filter(|name| headers.contains_key(*name)).filter_map(|name| name.parse().ok());
-    let names: Vec<HeaderName> =
-        names.filter(|name| !is_for_edge(name) && !keep(name)).collect();
+    let names: Vec<HeaderName> = names.filter(|name| !is_for_edge(name) && !keep(name)).collect();
     for name in names {
         headers.remove(name);
     }

@@ -33,8 +33,10 @@ impl<T> IdleSockets<T> {
     /// # Errors
     /// If the system cannot watch another socket. This one is closed then.
     pub fn add(&mut self, stream: TcpStream, data: T) -> io::Result<()> {
-        let (stream, entry) = (stream.into_std()?, self.sockets.vacant_entry());
-        let (registry, token) = (self.poller.get_ref().registry(), Token(entry.key()));
+        let stream = stream.into_std()?;
+        let entry = self.sockets.vacant_entry();
+        let registry = self.poller.get_ref().registry();
+        let token = Token(entry.key());
         registry.register(&mut SourceFd(&stream.as_raw_fd()), token, Interest::READABLE)?;
         entry.insert((stream, data));
         Ok(())

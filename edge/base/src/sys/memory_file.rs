@@ -144,7 +144,9 @@ mod tests {
     #[tokio::test]
     async fn files_hold_the_body_and_are_sealed() {
         let files = MemoryFiles::new(1);
-        for (len, each) in [(MIN_FILE_SIZE, 1_400), (CHUNK_SIZE, CHUNK_SIZE), (2 * CHUNK_SIZE + 1, 3 * CHUNK_SIZE)] {
+        for (len, each) in
+            [(MIN_FILE_SIZE, 1_400), (CHUNK_SIZE, CHUNK_SIZE), (2 * CHUNK_SIZE + 1, 3 * CHUNK_SIZE)]
+        {
             let chunks = chunks(len, each);
             let mut held = files.try_create(&chunks).await.unwrap();
             assert_eq!((held.len(), held.chunks().concat()), (len as u64, chunks.concat()));

@@ -10,10 +10,10 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-use meridian_edge_http::http2::service::Transport;
 use meridian_control_node::sys::{self, TcpStream, platform};
 use meridian_edge_disk::FileRange;
+use meridian_edge_http::http2::service::Transport;
+use tokio::sync::oneshot;
 
 use crate::sys::memory_file::MemoryFile;
 
@@ -180,7 +180,10 @@ where
 /// Runs `work` on the simulator's only thread.
 #[cfg(feature = "simulation")]
 #[expect(clippy::disallowed_methods, reason = "like a thread, it reports its end on the channel")]
-pub(crate) fn spawn_runtime<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
+pub(crate) fn spawn_runtime<F>(
+    _name: String,
+    work: F,
+) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use parking_lot::Mutex;
-use tracing::{info, warn};
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::edge::disk::Disk as Config;
 use meridian_control_node::sys::handover;
-use meridian_edge_disk::{CacheDir, OpenError, Options, StandbyDir};
 use meridian_edge_base::sys::clock::boot_id;
+use meridian_edge_disk::{CacheDir, OpenError, Options, StandbyDir};
+use parking_lot::Mutex;
+use tracing::{info, warn};
 
 pub(super) const UNUSABLE: &str = "the disk cache cannot be used: the edge works without it";
 

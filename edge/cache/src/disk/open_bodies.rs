@@ -18,9 +18,14 @@ pub struct OpenBodies {
 
 impl OpenBodies {
     pub(super) fn add_variants(&self, variants: &[CacheObject]) {
-        let encodings =
-            variants.iter().filter_map(CacheObject::encodings).flat_map(|encodings| encodings.bodies().iter());
-        let bodies = variants.iter().map(CacheObject::body).chain(encodings.map(|(_, encoded)| &encoded.body));
+        let encodings = variants
+            .iter()
+            .filter_map(CacheObject::encodings)
+            .flat_map(|encodings| encodings.bodies().iter());
+        let bodies = variants
+            .iter()
+            .map(CacheObject::body)
+            .chain(encodings.map(|(_, encoded)| &encoded.body));
         let large = bodies.filter_map(|body| match body {
             StoredBody::Disk(body) => Some(Arc::downgrade(body)),
             _ => None,

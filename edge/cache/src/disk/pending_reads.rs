@@ -24,7 +24,8 @@ pub struct PendingRead {
 
 impl Default for PendingRead {
     fn default() -> Self {
-        let (result, is_invalid) = (OnceLock::new(), AtomicBool::new(false));
+        let result = OnceLock::new();
+        let is_invalid = AtomicBool::new(false);
         Self { result, is_invalid, done: Semaphore::const_new(0) }
     }
 }
@@ -67,7 +68,12 @@ impl PendingReads {
     }
 
     /// Ends a read with its result, if there is one.
-    pub(super) fn finish(&self, key: &CacheKey, read: &PendingRead, result: Option<Vec<CacheObject>>) {
+    pub(super) fn finish(
+        &self,
+        key: &CacheKey,
+        read: &PendingRead,
+        result: Option<Vec<CacheObject>>,
+    ) {
         self.lock().remove(key);
         if let Some(result) = result {
             let _first = read.result.set(result);

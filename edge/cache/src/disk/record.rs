@@ -14,27 +14,27 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize};
-use tokio::sync::oneshot;
+use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::{FileRange, RecordBody};
 use meridian_edge_semantics::coding::Coding;
 use meridian_edge_semantics::groups::CACHE_GROUPS;
-use meridian_edge_semantics::persisted::PersistedHead;
 use meridian_edge_semantics::language::LanguagePolicy;
 use meridian_edge_semantics::partial::{ContentRange, PartLimits};
+use meridian_edge_semantics::persisted::PersistedHead;
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
+use serde::{Deserialize, Deserializer, Serialize};
+use tokio::sync::oneshot;
 
 use crate::purge::epochs::{Epochs, PurgeMark, Tags};
 use crate::purge::tags::hash_labels;
 use crate::store::CacheObject;
-use crate::store::lower_tier::CopyState;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::disk_body::DiskBody;
 use crate::store::encodings::{EncodedBody, Encodings};
 use crate::store::header_lines::{HeaderFormat as _, HeaderLines};
 use crate::store::key::CacheKey;
+use crate::store::lower_tier::CopyState;
 
 /// The first byte of a record. Version 2 is version 1 followed by each variant's `last_resort` in milliseconds. It is
 /// written only for last-resort copies, so that an earlier release still reads all other records.
@@ -80,7 +80,9 @@ struct VariantRecord<'a> {
 }
 
 /// Deserializes bytes without copying. As a `Vec` they would be copied one by one.
-fn borrow_bytes<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Cow<'a, [u8]>, D::Error> {
+fn borrow_bytes<'de: 'a, 'a, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Cow<'a, [u8]>, D::Error> {
     <&'a [u8]>::deserialize(deserializer).map(Cow::Borrowed)
 }
 
@@ -100,7 +102,8 @@ pub(super) type EncodedRecord = (Vec<u8>, Vec<Vec<Bytes>>);
 
 /// Encodes the variants of a URL. `None` if all of them have to stay in memory.
 pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<EncodedRecord> {
-    let (mut bodies, mut last_resort) = (Vec::new(), Vec::new());
+    let mut bodies = Vec::new();
+    let mut last_resort = Vec::new();
     let variants = variants.iter().filter_map(|stored| {
         let body_count = bodies.len();
         let record = encode_variant(stored, timestamp, &mut bodies);
@@ -143,7 +146,9 @@ fn encode_variant(
         }
     };
     let mut coded = Vec::new();
-    for (coding, encoded) in stored.encodings().iter().flat_map(|encodings| encodings.bodies().iter()) {
+    for (coding, encoded) in
+        stored.encodings().iter().flat_map(|encodings| encodings.bodies().iter())
+    {
         let number = CODINGS.iter().position(|other| *other == coding);
         coded.push((u8::try_from(number?).ok()?, encoded.digest));
         bodies.push(encoded.body.load()?.into_owned());
@@ -192,7 +197,8 @@ pub(super) async fn decode(
     let mut bodies = bodies.into_iter();
     let mut variants = Vec::with_capacity(url.variants.len());
     for record in &url.variants {
-        variants.push(decoder.decode_variant(record, last_resort.next(), url.boot, &mut bodies).await?);
+        variants
+            .push(decoder.decode_variant(record, last_resort.next(), url.boot, &mut bodies).await?);
     }
     Some(variants)
 }
@@ -214,7 +220,8 @@ impl RecordDecoder<'_> {
         } else {
             hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &lines.to_map())
         };
-        let mut head = record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
+        let mut head =
+            record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
         if let Some(limit) = last_resort {
             head.last_resort = limit.into();
         }
@@ -291,7 +298,8 @@ async fn load_body(body: RecordBody) -> Option<Vec<Bytes>> {
         RecordBody::Memory(bytes) => return Some(vec![bytes]),
         RecordBody::File(file) => file,
     };
-    let (mut chunks, mut offset) = (Vec::new(), 0);
+    let mut chunks = Vec::new();
+    let mut offset = 0;
     while offset < file.len() {
         let bytes = read_chunk(&file, offset).await?;
         offset += bytes.len() as u64;
@@ -311,12 +319,12 @@ async fn read_chunk(file: &FileRange, offset: u64) -> Option<Bytes> {
 #[cfg(test)]
 pub(super) mod tests {
     use http::HeaderMap;
-    use meridian_edge_semantics::policy::Policy;
     use meridian_edge_base::sys::clock::{Clock, SystemClock};
+    use meridian_edge_semantics::policy::Policy;
 
     use super::*;
     use crate::purge::epochs::{EpochLimits, PurgeState};
-    use crate::purge::selector::{Selector, PurgeStrength};
+    use crate::purge::selector::{PurgeStrength, Selector};
     use crate::store::tests::judge_page;
 
     const KEY: &str = "s http  /k";
@@ -344,7 +352,8 @@ pub(super) mod tests {
         fields.insert("etag", "\"a\"".parse().unwrap());
         surrogate.insert("surrogate-key", "red blue".parse().unwrap());
         let head = judge_page(&HeaderMap::new(), &fields, now);
-        let mark = PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head.headers));
+        let mark =
+            PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head.headers));
         CacheObject::new(&key, &head, &surrogate, body, mark)
     }
 
@@ -358,7 +367,11 @@ pub(super) mod tests {
         }
     }
 
-    async fn again(written: &EncodedRecord, epochs: &Arc<Epochs>, timestamp: Timestamp) -> Option<Vec<CacheObject>> {
+    async fn again(
+        written: &EncodedRecord,
+        epochs: &Arc<Epochs>,
+        timestamp: Timestamp,
+    ) -> Option<Vec<CacheObject>> {
         let key = CacheKey::from(KEY);
         let reading = Policy::cdn().language;
         let goal = RecordDecoder { key: &key, epochs, stamp: 0, reading, timestamp };
@@ -464,13 +477,15 @@ pub(super) mod tests {
         let plain = stored(&epochs, StoredBody::One("a".into()), now);
         let mut head = plain.head().clone();
         head.last_resort = Duration::from_secs(36_000).into();
-        let copy = CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
+        let copy =
+            CacheObject::from_parts(head, plain.body().clone(), PurgeMark::new(0, Tags::default()));
         for (variants, version) in [(vec![plain.clone()], 1), (vec![plain, copy], 2)] {
             let written = encode(&variants, &moment(now, 0)).unwrap();
             assert_eq!(written.0[0], version);
             let read = futures_now(again(&written, &epochs, moment(now, 0))).unwrap();
-            let list =
-                |all: &[CacheObject]| all.iter().map(|one| one.head().last_resort).collect::<Vec<_>>();
+            let list = |all: &[CacheObject]| {
+                all.iter().map(|one| one.head().last_resort).collect::<Vec<_>>()
+            };
             assert_eq!(list(&read), list(&variants));
             // After a 304 an hour later, only a copy has to be written again.
             let (old, later) = (read.last().unwrap(), moment(now, 3_700).now);

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use parking_lot::Condvar;
-use meridian_edge_disk::{FileSystem, CacheDir, OsFileSystem};
-use meridian_edge_semantics::policy::Policy;
 use meridian_edge_base::sys::clock::SystemClock;
+use meridian_edge_disk::{CacheDir, FileSystem, OsFileSystem};
+use meridian_edge_semantics::policy::Policy;
+use parking_lot::Condvar;
 
 use super::*;
 use crate::disk::record::tests::stored;
@@ -84,7 +84,8 @@ fn start(dir: &Path) -> (Arc<Faulty>, Arc<Disk>) {
 /// Writes a response with a large body, and waits for that.
 fn write(disk: &Disk) {
     let body = StoredBody::One(Bytes::from(vec![b'x'; 100_000]));
-    let offer = disk.build_pending_write(KEY, &[stored(&disk.epochs, body, disk.clock.now())]).unwrap();
+    let offer =
+        disk.build_pending_write(KEY, &[stored(&disk.epochs, body, disk.clock.now())]).unwrap();
     let write = disk.prepare_write(KEY, &offer).unwrap();
     assert_eq!(write(), WriteOutcome::Accepted);
     disk.content.load_full().unwrap().flush();

@@ -47,7 +47,8 @@ pub(super) struct PendingWrite {
 impl PendingWrite {
     pub(super) fn new(mut variants: Vec<CacheObject>, stamp: Stamp, queued_at: Instant) -> Self {
         // A body on disk is read into memory before it is rewritten.
-        let weight = |stored: &CacheObject| u64::from(stored.weight()).max(stored.body().stored_bytes());
+        let weight =
+            |stored: &CacheObject| u64::from(stored.weight()).max(stored.body().stored_bytes());
         let mut sum = 0;
         let fits = |stored: &&CacheObject| {
             sum += weight(stored);
@@ -67,9 +68,11 @@ impl PendingWrite {
 
     /// Whether to wait for a running compression job.
     fn is_compressing(&self, now: Instant) -> bool {
-        let is_busy =
-            |stored: &CacheObject| stored.encodings().is_some_and(|encodings| encodings.bodies().is_compressing());
-        now.saturating_duration_since(self.queued_at) < COMPRESSION_TIMEOUT && self.variants.iter().any(is_busy)
+        let is_busy = |stored: &CacheObject| {
+            stored.encodings().is_some_and(|encodings| encodings.bodies().is_compressing())
+        };
+        now.saturating_duration_since(self.queued_at) < COMPRESSION_TIMEOUT
+            && self.variants.iter().any(is_busy)
     }
 }
 
@@ -164,7 +167,8 @@ impl WriteQueue {
         if state.encoding_key.as_deref() == Some(key) {
             state.encoding_key = None; // an older version
         }
-        if !state.can_accept() || state.bytes > 0 && state.bytes + pending.weight > MAX_QUEUED_BYTES {
+        if !state.can_accept() || state.bytes > 0 && state.bytes + pending.weight > MAX_QUEUED_BYTES
+        {
             state.push_retry(key.into());
             return false;
         }
@@ -212,7 +216,11 @@ impl WriteQueue {
             match write.filter(|_| is_current).map_or(WriteOutcome::Unwritable, |write| write()) {
                 WriteOutcome::Accepted => {}
                 WriteOutcome::Rejected => {
-                    pending.set_copy_state(if pending.keep_old { CopyState::Stale } else { CopyState::Missing });
+                    pending.set_copy_state(if pending.keep_old {
+                        CopyState::Stale
+                    } else {
+                        CopyState::Missing
+                    });
                     state.push_retry(key);
                 }
                 WriteOutcome::Unwritable => pending.set_copy_state(CopyState::Missing),
@@ -269,13 +277,17 @@ mod tests {
 
     use super::*;
     use crate::disk::record::tests::stored;
-    use crate::purge::epochs::{Epochs, EpochLimits};
+    use crate::purge::epochs::{EpochLimits, Epochs};
     use crate::store::body::StoredBody;
 
     fn offer(body: Bytes) -> PendingWrite {
         let (epochs, now) =
             (Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 1), SystemClock.now());
-        PendingWrite::new(vec![stored(&epochs, StoredBody::One(body), now)], epochs.stamp(), now.mono)
+        PendingWrite::new(
+            vec![stored(&epochs, StoredBody::One(body), now)],
+            epochs.stamp(),
+            now.mono,
+        )
     }
 
     fn text(offer: &PendingWrite) -> String {

@@ -9,9 +9,9 @@ use tokio::time::{sleep, timeout};
 use crate::disk::Disk;
 use crate::disk::write_queue::PendingWrite;
 use crate::purge::epochs::PurgeState;
-use crate::store::lower_tier::{LowerTier, CopyState};
 use crate::store::key::resource;
-use crate::store::{Store, CacheObject};
+use crate::store::lower_tier::{CopyState, LowerTier};
+use crate::store::{CacheObject, Store};
 
 /// Fills and retries wait above this many queued bytes. That leaves half of the queue to responses that cannot wait.
 const HIGH_WATERMARK: u64 = 32 << 20;
@@ -24,7 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 impl Disk {
     /// Builds a write of the variants that may be persisted, stamped with the purges that they were
     /// checked against.
-    pub(super) fn build_pending_write(&self, key: &str, variants: &[CacheObject]) -> Option<PendingWrite> {
+    pub(super) fn build_pending_write(
+        &self,
+        key: &str,
+        variants: &[CacheObject],
+    ) -> Option<PendingWrite> {
         let now = self.clock.now();
         let stamp = self.epochs.hold_stamp(self.epochs.current());
         let unpurged =
@@ -33,7 +37,8 @@ impl Disk {
                 PurgeState::Outdated => Some(stored.to_outdated(now)),
                 PurgeState::Purged => None,
             };
-        let is_persistable = |stored: &&CacheObject| !stored.head().memory_only && !stored.body().is_unavailable();
+        let is_persistable =
+            |stored: &&CacheObject| !stored.head().memory_only && !stored.body().is_unavailable();
         let persistable = variants.iter().filter(is_persistable);
         let variants: Vec<CacheObject> = persistable.filter_map(unpurged).collect();
         (!variants.is_empty()).then(|| PendingWrite::new(variants, stamp, now.mono))
@@ -93,7 +98,8 @@ impl LowerTier<CacheObject> for Disk {
     }
 
     fn admits(&self, stored: &CacheObject) -> bool {
-        let has_spare_room = || self.content.load().as_ref().is_some_and(|it| it.has_spare_capacity());
+        let has_spare_room =
+            || self.content.load().as_ref().is_some_and(|it| it.has_spare_capacity());
         let admits_any = self.dir.config.min_uses.is_none()
             && stored.head().status.as_u16() < 400
             && self.admission.has_index_capacity()
@@ -109,7 +115,9 @@ impl LowerTier<CacheObject> for Disk {
         let Some(key) = variants.first().map(CacheObject::key) else { return };
         let Some(content) = self.content_for(key) else { return };
         let all = |min: CopyState| variants.iter().all(|stored| stored.copy_state() >= min);
-        if all(CopyState::Current) && (content.contains(key.as_bytes()) || self.write_queue.contains(key)) {
+        if all(CopyState::Current)
+            && (content.contains(key.as_bytes()) || self.write_queue.contains(key))
+        {
             content.touch(key.as_bytes());
             return;
         }

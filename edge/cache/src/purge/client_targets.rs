@@ -31,8 +31,10 @@ impl ClientTargets {
 
     /// Applies `change` to each target; where it returns `None`, the target is unchanged.
     pub fn map(&self, change: impl Fn(&str) -> Option<String>) -> Arc<Self> {
-        let targets =
-            self.0.split(TARGET_SEPARATOR).map(|target| change(target).unwrap_or_else(|| target.to_owned()));
+        let targets = self
+            .0
+            .split(TARGET_SEPARATOR)
+            .map(|target| change(target).unwrap_or_else(|| target.to_owned()));
         Arc::new(Self(targets.collect::<Vec<_>>().join(&TARGET_SEPARATOR.to_string()).into()))
     }
 

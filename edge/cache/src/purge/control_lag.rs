@@ -222,7 +222,10 @@ mod tests {
     fn the_bound_allows_for_clock_drift() {
         let zero = start();
         let lag = ControlLag::new(zero);
-        assert_eq!((lag.upper_bound(zero), lag.format_detail(zero).as_str()), (None, "control-lag=unknown"));
+        assert_eq!(
+            (lag.upper_bound(zero), lag.format_detail(zero).as_str()),
+            (None, "control-lag=unknown")
+        );
         lag.record_sync(SyncPoint { at: zero + ms(1_000), lease: Some(ms(5_000)) });
         let now = zero + ms(42_000);
         let bound = lag.upper_bound(now).unwrap();

@@ -155,7 +155,8 @@ impl Cursors {
         let table = self.table();
         let number = *table.by_cursor.get(cursor)?;
         let index = usize::try_from(number.checked_sub(table.first)?).ok()?;
-        let next = table.positions.get(index + 1).map(|position| position.before).or(table.announced);
+        let next =
+            table.positions.get(index + 1).map(|position| position.before).or(table.announced);
         Some(next.unwrap_or(u64::MAX))
     }
 }
@@ -218,7 +219,11 @@ mod tests {
         cursors.mark_applied(&cursor(1), 4);
         purge(&cursors, 2);
         cursors.mark_applied(&cursor(1), 2);
-        assert_eq!(cursors.stamp_for_cursor(&cursor(1)), Some(1), "told once more, it says no more");
+        assert_eq!(
+            cursors.stamp_for_cursor(&cursor(1)),
+            Some(1),
+            "told once more, it says no more"
+        );
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
         cursors.mark_applied(&cursor(1), 4);

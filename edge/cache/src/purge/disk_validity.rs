@@ -47,8 +47,7 @@ pub enum ValidityState {
 }
 
 impl ValidityState {
-    pub const ALL: [Self; 5] =
-        [Self::Loading, Self::Behind, Self::Current, Self::Alone, Self::Off];
+    pub const ALL: [Self; 5] = [Self::Loading, Self::Behind, Self::Current, Self::Alone, Self::Off];
 
     /// The name in JSON, logs and metrics.
     pub const fn token(self) -> &'static str {
@@ -94,7 +93,8 @@ impl DiskValidity {
     /// For an edge that must first receive the purges that it missed before `started_at`.
     pub(crate) fn new_unsynced(started_at: Instant, sync_timeout: Duration) -> Self {
         let sync = watch::Sender::new(SyncState::default());
-        let (is_loading, last_contact) = (AtomicBool::new(false), AtomicU64::new(0));
+        let is_loading = AtomicBool::new(false);
+        let last_contact = AtomicU64::new(0);
         let replica_deadline = AtomicU64::new(0);
         Self { sync, is_loading, started_at, sync_timeout, replica_deadline, last_contact }
     }
@@ -108,8 +108,8 @@ impl DiskValidity {
 
     /// Whether old responses may be used at `now`.
     pub fn usability(&self, now: Instant) -> DiskUsability {
-        let (SyncState { is_current, is_off }, until) =
-            (*self.sync.borrow(), self.started_at + self.sync_timeout);
+        let SyncState { is_current, is_off } = *self.sync.borrow();
+        let until = self.started_at + self.sync_timeout;
         if is_off {
             DiskUsability::Unusable
         } else if is_current {
@@ -153,10 +153,12 @@ impl DiskValidity {
 
     fn is_isolated(&self, now: Instant) -> bool {
         let Some(last_contact) = self.last_contact.load(Ordering::Relaxed).checked_sub(1) else {
-            let replica_deadline = Duration::from_nanos(self.replica_deadline.load(Ordering::Relaxed));
+            let replica_deadline =
+                Duration::from_nanos(self.replica_deadline.load(Ordering::Relaxed));
             return now.saturating_duration_since(self.started_at) >= replica_deadline;
         };
-        let elapsed = now.saturating_duration_since(self.started_at + Duration::from_nanos(last_contact));
+        let elapsed =
+            now.saturating_duration_since(self.started_at + Duration::from_nanos(last_contact));
         elapsed > self.sync_timeout.max(REPLICA_TIMEOUT)
     }
 
@@ -170,8 +172,7 @@ impl DiskValidity {
     /// Records that all purges acknowledged before this process started are applied. Returns
     /// whether the state changed.
     pub fn mark_synced(&self) -> bool {
-        self.sync
-            .send_if_modified(|sync| !std::mem::replace(&mut sync.is_current, true))
+        self.sync.send_if_modified(|sync| !std::mem::replace(&mut sync.is_current, true))
     }
 
     /// Sets whether the purge journal is unwritable. If so, no old response is used.
@@ -200,15 +201,24 @@ mod tests {
             (DiskUsability::Lagging, ValidityState::Alone)
         );
         validity.record_contact(at(2)); // its purges are on their way
-        assert_eq!((validity.usability(at(3)), validity.state(at(3))), (DiskUsability::Unusable, ValidityState::Behind));
+        assert_eq!(
+            (validity.usability(at(3)), validity.state(at(3))),
+            (DiskUsability::Unusable, ValidityState::Behind)
+        );
         assert_eq!(validity.usability(at(13)), DiskUsability::Lagging, "the replica is lost");
         validity.set_loading(true);
         assert_eq!(validity.state(at(3)), ValidityState::Loading);
         validity.set_loading(false);
         assert!(validity.mark_synced() && !validity.mark_synced());
-        assert_eq!((validity.usability(zero), validity.state(zero)), (DiskUsability::Usable, ValidityState::Current));
+        assert_eq!(
+            (validity.usability(zero), validity.state(zero)),
+            (DiskUsability::Usable, ValidityState::Current)
+        );
         validity.set_off(true);
-        assert_eq!((validity.usability(at(3)), validity.state(at(3))), (DiskUsability::Unusable, ValidityState::Off));
+        assert_eq!(
+            (validity.usability(at(3)), validity.state(at(3))),
+            (DiskUsability::Unusable, ValidityState::Off)
+        );
         validity.set_off(false);
         assert_eq!(validity.usability(at(3)), DiskUsability::Usable);
         assert_eq!(DiskValidity::new_synced(zero).usability(zero), DiskUsability::Usable);
@@ -220,7 +230,11 @@ mod tests {
         let validity = DiskValidity::new_unsynced(zero, second);
         validity.expect_replicas(second * 30);
         let at = |seconds| validity.usability(zero + second * seconds);
-        assert_eq!((at(0), at(1)), (DiskUsability::WaitUntil(zero + second), DiskUsability::Unusable), "no request waits longer");
+        assert_eq!(
+            (at(0), at(1)),
+            (DiskUsability::WaitUntil(zero + second), DiskUsability::Unusable),
+            "no request waits longer"
+        );
         assert_eq!((at(29), at(30)), (DiskUsability::Unusable, DiskUsability::Lagging));
         validity.mark_synced();
         assert_eq!(validity.usability(zero), DiskUsability::Usable);
@@ -230,7 +244,8 @@ mod tests {
     async fn waiting_requests_go_on_as_soon_as_purges_are_known() {
         let (zero, long) = (start(), Duration::from_secs(60));
         let validity = DiskValidity::new_unsynced(zero, long);
-        let (found, _) = tokio::join!(validity.wait_for_sync(zero + long), async { validity.mark_synced() });
+        let (found, _) =
+            tokio::join!(validity.wait_for_sync(zero + long), async { validity.mark_synced() });
         assert_eq!(found, DiskUsability::Usable);
         let validity = DiskValidity::new_unsynced(zero, Duration::ZERO);
         assert_eq!(validity.wait_for_sync(zero).await, DiskUsability::Lagging);

@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Serialize};
 
 use crate::purge::prefix_lengths::PrefixCounts;
-use crate::purge::selector::{Group, Resource, Selector, PurgeStrength};
+use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
 use crate::purge::selector_table::{Entry, NewestEpochs, SelectorTable};
 use crate::purge::sync::{AtomicU64, Mutex, Ordering};
 
@@ -272,7 +272,8 @@ impl Epochs {
     /// The state to persist for the next process. It may include purges that are still being
     /// applied.
     pub(crate) fn snapshot(&self) -> PersistedEpochs {
-        let (mut number, selectors) = (self.current(), self.table.entries());
+        let mut number = self.current();
+        let selectors = self.table.entries();
         let all = self.table.newest_global();
         for newest in selectors.iter().map(|(_, entry)| entry.newest).chain([all]) {
             number = number.max(newest.latest());
@@ -386,7 +387,8 @@ impl Epochs {
     /// apply to another response.
     pub fn hash_selectors(&self, resource: &Resource<'_>) -> Vec<u64> {
         let hashes = &self.table.hashes;
-        let (this_site, any_site) = (hashes.site(Some(resource.site)), hashes.site(None));
+        let this_site = hashes.site(Some(resource.site));
+        let any_site = hashes.site(None);
         let mut all = vec![
             hashes.url(resource),
             hashes.url(&Resource { host: "", ..*resource }),
@@ -460,7 +462,10 @@ impl Epochs {
 
     /// All matching prefixes in the table with their epochs; a whole site counts as the empty
     /// prefix.
-    pub fn matching_prefixes<'p>(&self, resource: &Resource<'p>) -> Vec<(Selector<'p>, NewestEpochs)> {
+    pub fn matching_prefixes<'p>(
+        &self,
+        resource: &Resource<'p>,
+    ) -> Vec<(Selector<'p>, NewestEpochs)> {
         self.table.matching_prefixes(resource)
     }
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::purge::epochs::{RequiredEpoch, Epochs, EpochLimits, PurgeMark, PurgeState, Stamp, Tags};
-use crate::purge::selector::{Group, Resource, Selector, PurgeStrength};
+use crate::purge::epochs::{
+    EpochLimits, Epochs, PurgeMark, PurgeState, RequiredEpoch, Stamp, Tags,
+};
+use crate::purge::selector::{Group, PurgeStrength, Resource, Selector};
 use crate::purge::selector_table::NewestEpochs;
 
 const ROOMY: EpochLimits = EpochLimits { selectors: 10_000, shards: 3 };
@@ -131,8 +133,9 @@ fn lists_matching_selectors_by_name() {
 fn a_full_table_folds_into_sites() {
     let epochs = Epochs::new(EpochLimits { selectors: 100, shards: 1 }, 7);
     let stamp = epochs.stamp().epoch();
-    let mark =
-        |site| (PurgeMark::new(stamp, Tags::default()), Resource { site, host: "", target: "/none" });
+    let mark = |site| {
+        (PurgeMark::new(stamp, Tags::default()), Resource { site, host: "", target: "/none" })
+    };
     let (shop, other) = (mark("shop"), mark("other"));
     for n in 0..1_000 {
         let target = format!("/{n}");
@@ -280,7 +283,10 @@ fn play(limits: EpochLimits, events: Vec<Event>, law: impl Fn(PurgeState, PurgeS
                     continue;
                 }
                 let stamp = flights.swap_remove(which % flights.len());
-                let mark = PurgeMark::new(stamp.epoch(), epochs.hash_tags(tags.iter().map(String::as_str)));
+                let mark = PurgeMark::new(
+                    stamp.epoch(),
+                    epochs.hash_tags(tags.iter().map(String::as_str)),
+                );
                 naive.stored.push((mark, site, target, tags));
             }
             Event::BeginSweep => {

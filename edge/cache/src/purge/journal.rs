@@ -19,20 +19,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use meridian_control_tls::site_tls::{TICKETS_KEY, TLS_PREFIX as SECRETS};
+use meridian_control_wire::DiskHistory;
+use meridian_control_wire::cursor::Cursor;
+use meridian_edge_disk::{
+    CacheDir, Journal, JournalContents, JournalError, JournalSource, StandbyDir,
+};
+use meridian_edge_semantics::time::Now;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
-use meridian_control_tls::site_tls::{TLS_PREFIX as SECRETS, TICKETS_KEY};
-use meridian_control_wire::DiskHistory;
-use meridian_control_wire::cursor::Cursor;
-use meridian_edge_disk::{CacheDir, Journal, JournalError, JournalContents, JournalSource, StandbyDir};
-use meridian_edge_semantics::time::Now;
 
 use crate::purge::disk_validity::DiskValidity;
-use crate::purge::epochs::{Epochs, PersistedEpochs, EpochLimits, PurgeLog};
-use crate::purge::journal_records::{JournalMeta, PersistedTimestamp, JournalState, Record};
+use crate::purge::epochs::{EpochLimits, Epochs, PersistedEpochs, PurgeLog};
+use crate::purge::journal_records::{JournalMeta, JournalState, PersistedTimestamp, Record};
 use crate::purge::selector_table::NewestEpochs;
 
 /// How long a response waits for a hung disk.
@@ -132,7 +134,10 @@ impl JournalSource for SnapshotSource {
 
 /// Parses the journal read at startup. With a control plane, a lost tail is acceptable: the control
 /// plane resends its purges, and detects missing local ones.
-fn load_state(past: Result<JournalContents, JournalError>, has_control: bool) -> Result<Option<JournalState>, String> {
+fn load_state(
+    past: Result<JournalContents, JournalError>,
+    has_control: bool,
+) -> Result<Option<JournalState>, String> {
     let past = past.map_err(|error| error.to_string())?;
     if let Some(at) = past.truncated_at {
         if !has_control {
@@ -156,7 +161,11 @@ fn load_complete_state(dir: &CacheDir, has_control: bool) -> Result<Option<Journ
 }
 
 /// Converts a timestamp to this process's monotonic clock; `None` if a clock was set back.
-fn to_instant(timestamp: PersistedTimestamp, start: &Timestamp, is_same_boot: bool) -> Option<Instant> {
+fn to_instant(
+    timestamp: PersistedTimestamp,
+    start: &Timestamp,
+    is_same_boot: bool,
+) -> Option<Instant> {
     let (now, then) = if is_same_boot {
         (start.since_boot, timestamp.since_boot)
     } else {
@@ -168,8 +177,8 @@ fn to_instant(timestamp: PersistedTimestamp, start: &Timestamp, is_same_boot: bo
 impl PurgeJournal {
     /// For an edge without a disk.
     pub(crate) fn without_disk(limits: EpochLimits, started_at: Instant) -> Self {
-        let (epochs, validity) =
-            (Epochs::new(limits, rand::random()), Arc::new(DiskValidity::new_synced(started_at)));
+        let epochs = Epochs::new(limits, rand::random());
+        let validity = Arc::new(DiskValidity::new_synced(started_at));
         Self {
             epochs,
             validity,
@@ -193,11 +202,14 @@ impl PurgeJournal {
         sync_timeout: Option<Duration>,
         start: &Timestamp,
     ) -> Self {
-        let state = handover.map_or(Ok(None), |handover| load_state(handover.read_journal(), sync_timeout.is_some()));
+        let state = handover.map_or(Ok(None), |handover| {
+            load_state(handover.read_journal(), sync_timeout.is_some())
+        });
         match state {
             Ok(Some(JournalState { seed, epochs, meta })) => {
                 let epochs = Epochs::restore(limits, seed, epochs);
-                let handover = PreviousState { epochs, meta, has_history: true, is_same_boot: true };
+                let handover =
+                    PreviousState { epochs, meta, has_history: true, is_same_boot: true };
                 Self::from_previous(handover, sync_timeout, start)
             }
             Ok(None) => Self { tracks_meta: true, ..Self::without_disk(limits, start.now.mono) },
@@ -212,11 +224,17 @@ impl PurgeJournal {
     }
 
     /// Continues from the state of earlier processes.
-    fn from_previous(previous: PreviousState, sync_timeout: Option<Duration>, start: &Timestamp) -> Self {
+    fn from_previous(
+        previous: PreviousState,
+        sync_timeout: Option<Duration>,
+        start: &Timestamp,
+    ) -> Self {
         let PreviousState { epochs, meta, has_history, is_same_boot } = previous;
         let started_at = start.now.mono;
-        let validity = sync_timeout
-            .map_or_else(|| DiskValidity::new_synced(started_at), |limit| DiskValidity::new_unsynced(started_at, limit));
+        let validity = sync_timeout.map_or_else(
+            || DiskValidity::new_synced(started_at),
+            |limit| DiskValidity::new_unsynced(started_at, limit),
+        );
         let resumed = sync_timeout.and_then(|_| build_resume_state(&meta, start, is_same_boot));
         let previous_key_rules = meta.key_rules.clone();
         let meta = JournalMeta { starts: meta.starts.saturating_add(1), ..meta };
@@ -252,13 +270,19 @@ impl PurgeJournal {
         });
         let has_history = state.is_some();
         let (epochs, meta) = match state {
-            Some(JournalState { seed, epochs, meta }) => (Epochs::restore(limits, seed, epochs), meta),
+            Some(JournalState { seed, epochs, meta }) => {
+                (Epochs::restore(limits, seed, epochs), meta)
+            }
             None if dir.starts() <= 1 => {
                 (Epochs::with_stable_seed(limits, dir.seed()), JournalMeta::default())
             }
-            None => (Epochs::restore(limits, dir.seed(), purge_all_epochs(start)), JournalMeta::default()),
+            None => (
+                Epochs::restore(limits, dir.seed(), purge_all_epochs(start)),
+                JournalMeta::default(),
+            ),
         };
-        let previous = PreviousState { epochs, meta, has_history, is_same_boot: dir.is_same_boot() };
+        let previous =
+            PreviousState { epochs, meta, has_history, is_same_boot: dir.is_same_boot() };
         let journal = Self::from_previous(previous, sync_timeout, start);
         journal.start_log(dir);
         dir.remove_standby_markers();
@@ -285,7 +309,8 @@ impl PurgeJournal {
             return false;
         }
         {
-            let (mut meta, last) = (self.meta.lock(), last.unwrap_or_default().meta);
+            let mut meta = self.meta.lock();
+            let last = last.unwrap_or_default().meta;
             meta.starts = last.starts.saturating_add(1);
             meta.local_purges = last.local_purges;
         }
@@ -307,7 +332,8 @@ impl PurgeJournal {
 
     fn start_log(&self, dir: &CacheDir) {
         let local_settled = Arc::new(AtomicU64::new(self.meta.lock().local_purges));
-        let (epochs, validity) = (Arc::downgrade(&self.epochs), Arc::clone(&self.validity));
+        let epochs = Arc::downgrade(&self.epochs);
+        let validity = Arc::clone(&self.validity);
         let source = SnapshotSource { epochs, meta: Arc::clone(&self.meta), validity };
         let last = Journal::last_number(dir); // before taking the locks, on which serving threads may wait
         let change_lock = self.change_lock.lock();
@@ -408,7 +434,8 @@ impl PurgeJournal {
         let is_removed = |key: &&String| {
             !keys.contains(*key) && (!key.starts_with(SECRETS) || keys.contains(TICKETS_KEY))
         };
-        let removed: Vec<String> = self.meta.lock().registers.keys().filter(is_removed).cloned().collect();
+        let removed: Vec<String> =
+            self.meta.lock().registers.keys().filter(is_removed).cloned().collect();
         removed.iter().for_each(|key| self.record_register(key, None));
     }
 
@@ -425,7 +452,8 @@ impl PurgeJournal {
 
     /// Like [`Self::set_key_rules`], for the sites in `old` and `current` only.
     pub fn update_key_rules(&self, old: &BTreeMap<String, u64>, current: &BTreeMap<String, u64>) {
-        let removed = old.keys().filter(|site| !current.contains_key(*site)).map(|site| (site, None));
+        let removed =
+            old.keys().filter(|site| !current.contains_key(*site)).map(|site| (site, None));
         let new = current.iter().filter(|(site, rules)| old.get(*site) != Some(*rules));
         for (site, rules) in removed.chain(new.map(|(site, rules)| (site, Some(*rules)))) {
             self.update_meta(|meta| {
@@ -473,7 +501,8 @@ impl PurgeJournal {
             return;
         }
         let (sender, receiver) = oneshot::channel();
-        let (settled, is_stalled) = (Arc::clone(&log.local_settled), Arc::clone(&log.is_stalled));
+        let settled = Arc::clone(&log.local_settled);
+        let is_stalled = Arc::clone(&log.is_stalled);
         log.journal.on_synced(move |synced| {
             // Also after a failed write, so that the control plane can detect that the disk lacks
             // this purge.
@@ -515,7 +544,8 @@ impl PurgeJournal {
         self.update_meta(|meta| {
             meta.starts = meta.starts.max(reported.starts.saturating_add(1));
             meta.local_purges = meta.local_purges.max(reported.own_purges);
-            let (starts, own_purges) = (meta.starts, meta.local_purges);
+            let starts = meta.starts;
+            let own_purges = meta.local_purges;
             Some(Record::Counts { starts, own_purges })
         });
     }
@@ -530,7 +560,11 @@ fn purge_all_epochs(start: &Timestamp) -> PersistedEpochs {
     PersistedEpochs { number, all, selectors: Vec::new() }
 }
 
-fn build_resume_state(meta: &JournalMeta, start: &Timestamp, is_same_boot: bool) -> Option<ResumeState> {
+fn build_resume_state(
+    meta: &JournalMeta,
+    start: &Timestamp,
+    is_same_boot: bool,
+) -> Option<ResumeState> {
     let registers = meta.registers.iter().filter_map(|(key, value)| {
         let value = serde_json::from_str(value).ok()?;
         Some((key.clone(), value))

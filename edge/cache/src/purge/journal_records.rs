@@ -91,7 +91,8 @@ impl JournalState {
             Ok(Record::Begin { version, .. }) => return Err(RecordError::NewerVersion(version)),
             Ok(_) | Err(_) => return Err(RecordError::UnknownFormat(0)),
         };
-        let mut state = Self { seed, epochs: PersistedEpochs::default(), meta: JournalMeta::default() };
+        let mut state =
+            Self { seed, epochs: PersistedEpochs::default(), meta: JournalMeta::default() };
         for (number, record) in (1..).zip(rest) {
             let unknown = |_| RecordError::UnknownFormat(number);
             state.apply(postcard::from_bytes(record).map_err(unknown)?);
@@ -128,8 +129,10 @@ impl JournalState {
         let batch = selectors.chunks(SELECTORS_PER_RECORD);
         let batch = batch.map(|batch| PersistedEpochs { number, all, selectors: batch.to_vec() });
         records.extend(batch.map(|batch| Record::Purge(batch).encode()));
-        let registers = registers.into_iter().map(|(key, value)| Record::Told { key, value: Some(value) });
-        let key_rules = key_rules.into_iter().map(|(site, rules)| Record::Keys { site, rules: Some(rules) });
+        let registers =
+            registers.into_iter().map(|(key, value)| Record::Told { key, value: Some(value) });
+        let key_rules =
+            key_rules.into_iter().map(|(site, rules)| Record::Keys { site, rules: Some(rules) });
         let cursor = cursor.map(|cursor| Record::Cursor(cursor.to_string()));
         let meta = registers.chain(key_rules).chain(synced_at.map(Record::Complete)).chain(cursor);
         records.extend(meta.map(|record| record.encode()));
@@ -140,8 +143,8 @@ impl JournalState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::purge::epochs::{Epochs, EpochLimits};
-    use crate::purge::selector::{Resource, Selector, PurgeStrength};
+    use crate::purge::epochs::{EpochLimits, Epochs};
+    use crate::purge::selector::{PurgeStrength, Resource, Selector};
 
     const LIMITS: EpochLimits = EpochLimits { selectors: 10_000, shards: 4 };
 
@@ -184,7 +187,10 @@ mod tests {
         }
         let JournalMeta { local_purges, cursor, registers, key_rules, .. } =
             JournalState::from_records(&records).unwrap().unwrap().meta;
-        assert_eq!((local_purges, cursor, registers.len(), key_rules.len()), (18, "c4".parse().ok(), 0, 0));
+        assert_eq!(
+            (local_purges, cursor, registers.len(), key_rules.len()),
+            (18, "c4".parse().ok(), 0, 0)
+        );
     }
 
     #[test]
@@ -205,7 +211,10 @@ mod tests {
         ];
         assert_eq!(found, version_1);
         let newer = Record::Begin { version: VERSION + 1, seed: 7 }.encode();
-        assert_eq!(JournalState::from_records(&[newer]), Err(RecordError::NewerVersion(VERSION + 1)));
+        assert_eq!(
+            JournalState::from_records(&[newer]),
+            Err(RecordError::NewerVersion(VERSION + 1))
+        );
         assert_eq!(JournalState::from_records(&[vec![99]]), Err(RecordError::UnknownFormat(0)));
     }
 }

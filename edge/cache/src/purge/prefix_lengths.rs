@@ -58,7 +58,8 @@ impl PrefixLengths {
     /// Visits the lengths up to `max` in ascending order, with whether prefixes of one site and of
     /// all sites have them.
     pub(crate) fn for_each_up_to(&self, max: usize, mut visit: impl FnMut(usize, bool, bool)) {
-        for (index, (one_site, all_sites)) in self.one_site.iter().zip(&self.all_sites).enumerate() {
+        for (index, (one_site, all_sites)) in self.one_site.iter().zip(&self.all_sites).enumerate()
+        {
             if index * BITS > max {
                 return;
             }

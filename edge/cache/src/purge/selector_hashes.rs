@@ -64,7 +64,9 @@ impl SelectorHashes {
 
     /// For [`Self::prefix`]; `None`: the prefixes of all sites.
     pub(crate) fn site(&self, site: Option<&str>) -> SiteHash {
-        SiteHash(site.map_or(self.seed.wrapping_add(ALL_SITES_PREFIX), |site| self.hash(PREFIX, site)))
+        SiteHash(
+            site.map_or(self.seed.wrapping_add(ALL_SITES_PREFIX), |site| self.hash(PREFIX, site)),
+        )
     }
 
     /// The hash of a prefix, whose text [`Self::roll`] has hashed.

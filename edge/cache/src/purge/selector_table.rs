@@ -13,8 +13,8 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::purge::prefix_lengths::{PrefixCounts, PrefixLength, PrefixLengths, MAX_PREFIX};
-use crate::purge::selector::{Resource, Selector, PurgeStrength};
+use crate::purge::prefix_lengths::{MAX_PREFIX, PrefixCounts, PrefixLength, PrefixLengths};
+use crate::purge::selector::{PurgeStrength, Resource, Selector};
 use crate::purge::selector_hashes::SelectorHashes;
 use crate::purge::sync::{AtomicU64, Ordering, RwLock};
 
@@ -118,7 +118,12 @@ impl SelectorTable {
 
     /// Removes the selectors without a purge after `up_to` from one shard, and returns their
     /// number. `None`: there is no such shard.
-    pub(crate) fn prune_shard(&self, writer: &mut PrefixCounts, shard: usize, up_to: u64) -> Option<usize> {
+    pub(crate) fn prune_shard(
+        &self,
+        writer: &mut PrefixCounts,
+        shard: usize,
+        up_to: u64,
+    ) -> Option<usize> {
         let mut table = self.shards.get(shard)?.write();
         let before = table.len();
         table.retain(|_, entry| {
@@ -158,7 +163,10 @@ impl SelectorTable {
 
     /// All matching prefixes in the table with their epochs; a whole site counts as the empty
     /// prefix.
-    pub(crate) fn matching_prefixes<'p>(&self, resource: &Resource<'p>) -> Vec<(Selector<'p>, NewestEpochs)> {
+    pub(crate) fn matching_prefixes<'p>(
+        &self,
+        resource: &Resource<'p>,
+    ) -> Vec<(Selector<'p>, NewestEpochs)> {
         let mut found = Vec::new();
         for resource in resource.split_targets() {
             self.for_each_prefix(&resource, |selector, newest| {
@@ -172,7 +180,11 @@ impl SelectorTable {
     }
 
     /// The hash and entry of a selector; `None` for everything, which is stored separately.
-    pub(crate) fn entry(&self, selector: Selector<'_>, newest: NewestEpochs) -> Option<(u64, Entry)> {
+    pub(crate) fn entry(
+        &self,
+        selector: Selector<'_>,
+        newest: NewestEpochs,
+    ) -> Option<(u64, Entry)> {
         let hashes = &self.hashes;
         let site_hash = |site: &str| hashes.prefix(hashes.site(Some(site)), 0, 0);
         Some(match selector {
@@ -228,8 +240,10 @@ impl SelectorTable {
         resource: &Resource<'p>,
         mut visit: impl FnMut(Selector<'p>, NewestEpochs),
     ) {
-        let (path, hashes) = (resource.path(), &self.hashes);
-        let (mut rolled, mut offset) = (0, 0);
+        let path = resource.path();
+        let hashes = &self.hashes;
+        let mut rolled = 0;
+        let mut offset = 0;
         let sites = OnceCell::new(); // most edges have no prefix in the table
         self.lengths.for_each_up_to(path.len(), |length, one_site, all_sites| {
             let step = path.as_bytes().get(offset..length).unwrap_or_default();
@@ -238,7 +252,9 @@ impl SelectorTable {
             let Some(path) = path.get(..length) else { return };
             let (one, all) =
                 *sites.get_or_init(|| (hashes.site(Some(resource.site)), hashes.site(None)));
-            for (is_set, site, hash) in [(one_site, Some(resource.site), one), (all_sites, None, all)] {
+            for (is_set, site, hash) in
+                [(one_site, Some(resource.site), one), (all_sites, None, all)]
+            {
                 if is_set {
                     let found = self.find(hashes.prefix(hash, rolled, length));
                     visit(Selector::Prefix { site, path }, found);

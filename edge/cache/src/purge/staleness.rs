@@ -36,7 +36,8 @@ pub struct Staleness {
 impl Staleness {
     /// Starts without a sync; `reported` receives all updates.
     pub fn new(reported: Arc<ControlLag>) -> Self {
-        let (passed, pending) = (VecDeque::new(), VecDeque::new());
+        let passed = VecDeque::new();
+        let pending = VecDeque::new();
         Self { passed, pending, sync: None, missing: None, reported }
     }
 
@@ -126,7 +127,8 @@ mod tests {
     fn knowledge_is_as_old_as_the_last_reached_ping() {
         let zero = start();
         let at = |seconds| zero + Duration::from_secs(seconds);
-        let fresh = |seconds| SyncPoint { at: at(seconds), lease: Some(Duration::from_secs(seconds)) };
+        let fresh =
+            |seconds| SyncPoint { at: at(seconds), lease: Some(Duration::from_secs(seconds)) };
         let at_last = |staleness: &Staleness| {
             let known = staleness.sync?;
             assert_eq!(Some(fresh(known.at.duration_since(zero).as_secs())), staleness.sync);

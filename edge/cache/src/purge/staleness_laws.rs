@@ -15,7 +15,7 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptes
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::purge::control_lag::{ControlLag, SyncPoint, LagLimit, LagPolicy};
+use crate::purge::control_lag::{ControlLag, LagLimit, LagPolicy, SyncPoint};
 use crate::purge::staleness::Staleness;
 
 /// What happens next.

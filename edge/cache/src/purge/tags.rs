@@ -152,7 +152,11 @@ mod tests {
             let last = fields(&[("surrogate-key", line(parts - 1, length).as_bytes())]);
             assert_eq!(merge_tags(&last, &all).map(|all| all.len()), Some(parts), "no new tag");
             let next = fields(&[("surrogate-key", line(parts, length).as_bytes())]);
-            assert_eq!(merge_tags(&next, &all), None, "{parts} tags of {length} bytes, and one more");
+            assert_eq!(
+                merge_tags(&next, &all),
+                None,
+                "{parts} tags of {length} bytes, and one more"
+            );
         }
         let large = fields(&[("cache-tag", &[b'x'; MAX_BYTES])]);
         assert_eq!(merge_tags(&large, &large), Some(large.clone()), "as its origin sent it");

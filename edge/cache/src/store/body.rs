@@ -10,10 +10,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tokio::task::yield_now;
-use meridian_edge_semantics::partial::{PartContent, ContentRange, PartLimits, Parts};
+use meridian_edge_base::sys::memory_file::{CHUNK_SIZE, MemoryFile, MemoryFiles};
+use meridian_edge_semantics::partial::{ContentRange, PartContent, PartLimits, Parts};
 use meridian_edge_semantics::ranges::ByteRange;
-use meridian_edge_base::sys::memory_file::{MemoryFile, MemoryFiles, CHUNK_SIZE};
+use tokio::task::yield_now;
 
 use crate::store::disk_body::DiskBody;
 use crate::store::memory::{CacheRef, MIN_TRACKED, MemoryTracker};
@@ -138,7 +138,11 @@ impl PartContent for Rope {
 
 impl StoredBody {
     /// A complete body: in a memory file if it is large and `files` has capacity, else on the heap.
-    pub async fn from_chunks(chunks: &[Bytes], files: &MemoryFiles, memory: &Arc<MemoryTracker>) -> Self {
+    pub async fn from_chunks(
+        chunks: &[Bytes],
+        files: &MemoryFiles,
+        memory: &Arc<MemoryTracker>,
+    ) -> Self {
         let Some(file) = files.try_create(chunks).await else {
             return Self::compact(chunks, memory).await;
         };
@@ -171,7 +175,12 @@ impl StoredBody {
 
     /// Adds a part of the same representation. `None` if the body is complete already, has another
     /// length, or is stored in slices.
-    pub fn with_part(&self, range: ContentRange, content: Rope, limits: PartLimits) -> Option<Self> {
+    pub fn with_part(
+        &self,
+        range: ContentRange,
+        content: Rope,
+        limits: PartLimits,
+    ) -> Option<Self> {
         match self {
             Self::Parts(parts) if parts.complete_length() == range.complete_length => {
                 let parts = parts.with_part(range, content, limits);
@@ -329,9 +338,12 @@ mod tests {
     #[tokio::test]
     async fn large_bodies_are_in_flight_from_their_eviction_to_their_last_reader() {
         let memory = MemoryTracker::new(0);
-        for (files, len) in [(1, CHUNK_SIZE), (0, CHUNK_SIZE), (1, 3 * CHUNK_SIZE), (0, 3 * CHUNK_SIZE)] {
+        for (files, len) in
+            [(1, CHUNK_SIZE), (0, CHUNK_SIZE), (1, 3 * CHUNK_SIZE), (0, 3 * CHUNK_SIZE)]
+        {
             let body =
-                StoredBody::from_chunks(&[bytes(len).into()], &MemoryFiles::new(files), &memory).await;
+                StoredBody::from_chunks(&[bytes(len).into()], &MemoryFiles::new(files), &memory)
+                    .await;
             let (revalidated, reader) = (body.clone(), body.slice(ByteRange { first: 5, last: 9 }));
             drop(body);
             assert_eq!(memory.evicted(), 0);

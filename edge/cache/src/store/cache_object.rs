@@ -7,14 +7,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use http::HeaderMap;
 use meridian_edge_semantics::dictionary::USE_AS_DICTIONARY;
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::time::{Now, CompactDuration};
+use meridian_edge_semantics::time::{CompactDuration, Now};
 
 use crate::purge::epochs::PurgeMark;
-use crate::store::lower_tier::CopyState;
 use crate::store::body::StoredBody;
 use crate::store::encodings::{EncodedBodies, Encodings};
 use crate::store::header_lines::{HeaderLines, intern_head};
 use crate::store::key::{CacheKey, is_subkey};
+use crate::store::lower_tier::CopyState;
 
 /// Memory of a stored response in addition to its bytes: the structures here and those of the
 /// table.
@@ -65,11 +65,16 @@ impl CacheObject {
         body: StoredBody,
         mark: PurgeMark,
     ) -> Self {
-        let head = head.clone_with_headers(|headers| HeaderLines::from_maps(key.as_str(), headers, surrogate));
+        let head = head
+            .clone_with_headers(|headers| HeaderLines::from_maps(key.as_str(), headers, surrogate));
         Self::from_parts(head, body, mark)
     }
 
-    pub(crate) fn from_parts(mut head: StoredHead<HeaderLines>, body: StoredBody, mark: PurgeMark) -> Self {
+    pub(crate) fn from_parts(
+        mut head: StoredHead<HeaderLines>,
+        body: StoredBody,
+        mark: PurgeMark,
+    ) -> Self {
         let head_weight = intern_head(&mut head) + mark.tags().weight();
         let bytes = OVERHEAD + head_weight + usize::try_from(body.weight()).unwrap_or(usize::MAX);
         let weight = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -89,7 +94,8 @@ impl CacheObject {
     /// Adds the encodings. Call it before the response is shared.
     pub fn with_encodings(mut self, encodings: Option<Encodings<StoredBody>>) -> Self {
         if let Some(inner) = Arc::get_mut(&mut self.0) {
-            inner.is_dictionary = encodings.is_some() && inner.head.headers.contains(&USE_AS_DICTIONARY);
+            inner.is_dictionary =
+                encodings.is_some() && inner.head.headers.contains(&USE_AS_DICTIONARY);
             inner.encodings = encodings.map(Box::new);
         }
         self
@@ -155,7 +161,8 @@ impl CacheObject {
     /// Marks this as a refresh of `previous`, with a new head. The old copy on disk can stay if it
     /// is stale by now, has the same `Vary` and tags, and allows no more stale use than this one.
     pub(crate) fn mark_refresh_of(self, previous: &Self, now: Now) -> Self {
-        let (old, new) = (previous.head(), self.head());
+        let old = previous.head();
+        let new = self.head();
         let is_compatible = old.vary == new.vary
             && previous.mark().tags() == self.mark().tags()
             && old.stale_while_revalidate <= new.stale_while_revalidate
@@ -174,7 +181,8 @@ impl CacheObject {
         let period = self.head().last_resort.get().as_millis() / 10;
         let wall = now.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let resident = now.mono.saturating_duration_since(self.head().arrived).as_millis();
-        self.is_small_last_resort() && wall.checked_rem(period).is_none_or(|elapsed| elapsed < resident)
+        self.is_small_last_resort()
+            && wall.checked_rem(period).is_none_or(|elapsed| elapsed < resident)
     }
 
     fn is_small_last_resort(&self) -> bool {
@@ -191,7 +199,8 @@ impl CacheObject {
     }
 
     pub(super) fn is_write_through(&self) -> bool {
-        let (head, min_ttl) = (self.head(), LONG_TTL);
+        let head = self.head();
+        let min_ttl = LONG_TTL;
         self.weight() <= SMALL_WEIGHT
             || self.is_small_last_resort()
             || is_subkey(self.key()) // a slice outlives the TTL of its head

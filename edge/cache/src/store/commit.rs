@@ -18,7 +18,7 @@ use crate::store::header_lines::HeaderLines;
 use crate::store::key::CacheKey;
 use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
-use crate::store::{VariantSet, Store, CacheObject};
+use crate::store::{CacheObject, Store, VariantSet};
 
 /// A response that may be cached.
 #[derive(Debug)]
@@ -105,7 +105,9 @@ impl Store {
             if !ticket.allows_write() {
                 return TableUpdate::Keep;
             }
-            let Some(existing) = existing else { return TableUpdate::Put(VariantSet::One(stored.clone())) };
+            let Some(existing) = existing else {
+                return TableUpdate::Put(VariantSet::One(stored.clone()));
+            };
             let vary = &stored.head().vary;
             let mut variants = existing.variants().to_vec();
             let same = variants.iter().find(|old| old.head().vary == *vary);

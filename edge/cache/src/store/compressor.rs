@@ -15,18 +15,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use meridian_config::edge::compression::Compressor as Config;
+use meridian_control_node::sys::platform;
+use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
+use meridian_edge_semantics::coding::Coding;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tracing::warn;
-use meridian_config::edge::compression::Compressor as Config;
-use meridian_control_node::sys::platform;
-use meridian_edge_semantics::coding::Coding;
-use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 
 use crate::store::Store;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::deltas::{BodyHash, DeltaStatus};
-use crate::store::encoder::{EncodeError, CompressionLevels, encode};
+use crate::store::encoder::{CompressionLevels, EncodeError, encode};
 use crate::store::encodings::{EncodedBodies, EncodedBody};
 use crate::store::memory::MemoryTracker;
 
@@ -126,7 +126,12 @@ impl Compressor {
     }
 
     /// Queues `bodies` for `coding`, unless that has happened before or the queue is full.
-    pub fn schedule(&self, bodies: &Arc<EncodedBodies<StoredBody>>, coding: Coding, levels: CompressionLevels) {
+    pub fn schedule(
+        &self,
+        bodies: &Arc<EncodedBodies<StoredBody>>,
+        coding: Coding,
+        levels: CompressionLevels,
+    ) {
         if self.length.load(Ordering::Relaxed) >= self.max_queue {
             // The next hit tries again, and must not wait for the lock.
             self.counters.shed.fetch_add(1, Ordering::Relaxed);
@@ -278,7 +283,7 @@ mod tests {
     use meridian_config::edge::Cache;
 
     use super::*;
-    use crate::purge::epochs::{Epochs, EpochLimits};
+    use crate::purge::epochs::{EpochLimits, Epochs};
     use crate::store::encodings::Encodings;
     use crate::store::key::CacheKey;
 

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
+use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use meridian_edge_disk::FileRange;
 use meridian_edge_semantics::ranges::ByteRange;
-use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 /// Bytes verified before a response begins, and then for each step of `sendfile`.
 pub const CHECK_WINDOW: u64 = 1 << 20;
@@ -50,7 +50,8 @@ impl DiskBody {
     pub(crate) const WEIGHT: u64 = 1024;
 
     pub(crate) fn new(file: FileRange) -> Self {
-        let (length, resident_until) = (file.len(), AtomicU64::new(0));
+        let length = file.len();
+        let resident_until = AtomicU64::new(0);
         Self { length, file: ArcSwapOption::from_pointee(file), resident_until }
     }
 
@@ -122,7 +123,8 @@ impl DiskBody {
     /// All bytes. Blocks: not for threads that serve clients.
     pub(crate) fn load(&self) -> Option<Vec<Bytes>> {
         let file = self.file()?;
-        let (mut chunks, mut offset) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut offset = 0;
         while offset < self.length {
             let (sender, receiver) = sync_channel(1);
             let end = self.length.min(offset + CHUNK_SIZE as u64);

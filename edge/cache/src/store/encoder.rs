@@ -66,12 +66,7 @@ impl CompressionSettings {
 
     /// Whether a response with these headers may be compressed. An unknown length is treated as
     /// long enough.
-    pub fn applies_to(
-        &self,
-        status: StatusCode,
-        headers: &HeaderMap,
-        length: Option<u64>,
-    ) -> bool {
+    pub fn applies_to(&self, status: StatusCode, headers: &HeaderMap, length: Option<u64>) -> bool {
         length.is_none_or(|length| (self.min_size..=self.max_size).contains(&length))
             && media_type(headers).is_some_and(|media_type| {
                 self.types.iter().any(|pattern| pattern.matches(&media_type))
@@ -117,7 +112,8 @@ pub(crate) fn encode(
         Coding::Gzip => {
             let level = flate2::Compression::new(levels.gzip.into());
             let mut encoder = flate2::write::GzEncoder::new(&mut out, level);
-            write_chunks(&mut encoder, chunks, should_continue).and_then(|()| Ok(encoder.try_finish()?))
+            write_chunks(&mut encoder, chunks, should_continue)
+                .and_then(|()| Ok(encoder.try_finish()?))
         }
         Coding::Br => {
             let params = brotli::enc::BrotliEncoderParams {

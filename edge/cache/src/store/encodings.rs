@@ -15,7 +15,7 @@ use meridian_edge_semantics::derived::{derive_encoded, derive_encoded_tag};
 use meridian_edge_semantics::stored::StoredHead;
 
 use crate::store::deltas::Deltas;
-use crate::store::header_lines::{HeaderLines, pack_head, unpack_head, intern_head};
+use crate::store::header_lines::{HeaderLines, intern_head, pack_head, unpack_head};
 use crate::store::key::CacheKey;
 
 /// Memory of a delta in addition to its bytes.
@@ -82,7 +82,8 @@ impl<B> Encodings<B> {
         let head = self.heads.get(coding.index())?.get_or_init(|| {
             let tag = base.validators.etag.as_ref();
             let tag = tag.map(|tag| derive_encoded_tag(tag, coding, encoded.digest));
-            let mut head = pack_head(&derive_encoded(&unpack_head(base), coding, tag, encoded.length));
+            let mut head =
+                pack_head(&derive_encoded(&unpack_head(base), coding, tag, encoded.length));
             intern_head(&mut head);
             Box::new(head)
         });
@@ -111,7 +112,9 @@ impl<B> EncodedBodies<B> {
 
     /// The memory of its deltas, in bytes.
     pub(crate) fn deltas_weight(&self) -> u64 {
-        self.deltas.get().map_or(0, |deltas| deltas.total_weight(|delta| delta.length + DELTA_OVERHEAD))
+        self.deltas
+            .get()
+            .map_or(0, |deltas| deltas.total_weight(|delta| delta.length + DELTA_OVERHEAD))
     }
 
     /// Whether a compression job is pending. One that did not save enough appears pending forever.

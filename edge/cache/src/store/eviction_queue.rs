@@ -119,7 +119,8 @@ impl ClassBalance {
     }
 
     fn is_above_limit(&self, kind: EvictionClass) -> bool {
-        let (weight, capacity) = (self.weights.get(kind).load(Ordering::Relaxed), self.capacity());
+        let weight = self.weights.get(kind).load(Ordering::Relaxed);
+        let capacity = self.capacity();
         match kind {
             EvictionClass::Error => weight > capacity / 32,
             EvictionClass::LastResort => weight as f64 > capacity as f64 * self.last_resort_share,
@@ -171,7 +172,12 @@ impl EvictionQueue {
     }
 
     /// Queues an entry at a unique position, even if two keys have the same hash.
-    pub(crate) fn push(&mut self, kind: EvictionClass, score: EvictionScore, hash: u64) -> QueuePosition {
+    pub(crate) fn push(
+        &mut self,
+        kind: EvictionClass,
+        score: EvictionScore,
+        hash: u64,
+    ) -> QueuePosition {
         loop {
             self.sequence += 1;
             let score = score.with_sequence(self.sequence);
@@ -183,7 +189,8 @@ impl EvictionQueue {
 
     /// Removes and returns the position of the next entry to evict, with the hash of its key.
     pub(crate) fn pop_victim(&mut self, balance: &ClassBalance) -> Option<(QueuePosition, u64)> {
-        let first = |kind: EvictionClass| self.positions.get(kind).first().map(|(score, _)| (*score, kind));
+        let first =
+            |kind: EvictionClass| self.positions.get(kind).first().map(|(score, _)| (*score, kind));
         let all = EvictionClass::ALL.into_iter().filter_map(first);
         let above = all.clone().find(|(_, kind)| balance.is_above_limit(*kind));
         let (_, kind) = above.or_else(|| all.min_by_key(|(score, _)| *score))?;
@@ -209,7 +216,10 @@ mod tests {
     fn next(weights: [u32; 3], scores: [u32; 3]) -> EvictionClass {
         let (balance, mut queue) = (ClassBalance::new(3_200), EvictionQueue::new());
         for ((kind, weight), score) in
-            [EvictionClass::Error, EvictionClass::New, EvictionClass::Popular].into_iter().zip(weights).zip(scores)
+            [EvictionClass::Error, EvictionClass::New, EvictionClass::Popular]
+                .into_iter()
+                .zip(weights)
+                .zip(scores)
         {
             balance.add(kind, weight);
             let floor = EvictionScore::from_bits(f64::from(score).to_bits());
@@ -239,8 +249,14 @@ mod tests {
             (1, true, EvictionClass::Error),
             (63, true, EvictionClass::Error),
         ] {
-            assert_eq!(EvictionClass::from_uses(uses, is_error.then_some(EvictionClass::Error)), kind);
-            assert_eq!(kind.after_use(), EvictionClass::from_uses(uses + 1, is_error.then_some(EvictionClass::Error)));
+            assert_eq!(
+                EvictionClass::from_uses(uses, is_error.then_some(EvictionClass::Error)),
+                kind
+            );
+            assert_eq!(
+                kind.after_use(),
+                EvictionClass::from_uses(uses + 1, is_error.then_some(EvictionClass::Error))
+            );
         }
     }
 }

@@ -61,7 +61,8 @@ impl FrequencySketch {
 
     /// The indices of an entry's counters.
     fn indices(&self, hash: u64) -> [usize; 4] {
-        let (mask, step) = (self.counts.len() - 1, hash.rotate_right(32) | 1);
+        let mask = self.counts.len() - 1;
+        let step = hash.rotate_right(32) | 1;
         [0, 1, 2, 3].map(|nth| {
             let index = hash.wrapping_add(step.wrapping_mul(nth));
             usize::try_from(index).unwrap_or_default() & mask

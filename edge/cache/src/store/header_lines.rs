@@ -13,12 +13,12 @@ use foldhash::fast::RandomState;
 use http::header::AGE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use memchr::{memchr, memchr_iter};
-use meridian_edge_http::http1::writer::{encoded_len, split_lines, write_header};
-use meridian_edge_semantics::cache_status::{CACHE_STATUS, CacheStatus};
-use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::cache_meta::CacheMeta;
 use meridian_edge_base::message::header_value_cache::{with_age, with_cache_status};
 use meridian_edge_base::message::links::LinkKind;
+use meridian_edge_http::http1::writer::{encoded_len, split_lines, write_header};
+use meridian_edge_semantics::cache_meta::CacheMeta;
+use meridian_edge_semantics::cache_status::{CACHE_STATUS, CacheStatus};
+use meridian_edge_semantics::stored::StoredHead;
 
 use crate::store::header_template::HeaderTemplate;
 use crate::store::interner::{Internable, Interner};
@@ -77,7 +77,8 @@ pub(crate) fn intern_head(head: &mut StoredHead<HeaderLines>) -> usize {
     let is_common = head.is_shareable();
     let terms = if is_common { TERMS.intern(&mut head.meta) } else { head.meta.memory_size() };
     let template = &mut head.headers.template;
-    let template = if template.is_shared.load(Ordering::Relaxed) { 0 } else { FRAMES.intern(template) };
+    let template =
+        if template.is_shared.load(Ordering::Relaxed) { 0 } else { FRAMES.intern(template) };
     head.headers.text.len() + template + terms
 }
 
@@ -119,7 +120,12 @@ impl HeaderLines {
             text.extend_from_slice(surrogate);
             // The limits on keys and heads are far lower.
             let offset = |at| u32::try_from(at).unwrap_or(u32::MAX);
-            Self { start: offset(key.len()), end: offset(end), text: text.as_slice().into(), template }
+            Self {
+                start: offset(key.len()),
+                end: offset(end),
+                text: text.as_slice().into(),
+                template,
+            }
         })
     }
 
@@ -170,12 +176,7 @@ impl HeaderLines {
 
     /// Writes the head of a 200 as HTTP/1.1, without the final empty line. `None` if `status` is
     /// not a valid header value.
-    pub fn write_head(
-        &self,
-        out: &mut Vec<u8>,
-        age: u64,
-        status: &CacheStatus<'_>,
-    ) -> Option<()> {
+    pub fn write_head(&self, out: &mut Vec<u8>, age: u64, status: &CacheStatus<'_>) -> Option<()> {
         out.extend_from_slice(STATUS_LINE);
         self.template.write(self.values(), out);
         with_age(age, |value| write_header(out, &AGE, value));
@@ -196,7 +197,8 @@ impl HeaderLines {
 
     pub fn contains(&self, name: &HeaderName) -> bool {
         let name = name.as_str().as_bytes();
-        self.template.may_contain(name) && split_lines(&self.template.lines).any(|(other, _)| other == name)
+        self.template.may_contain(name)
+            && split_lines(&self.template.lines).any(|(other, _)| other == name)
     }
 }
 
@@ -229,7 +231,8 @@ struct CachedMap {
 
 impl MapCache {
     fn get_or_parse(&mut self, lines: &HeaderLines) -> HeaderMap {
-        let (template, values) = (&lines.template, lines.values());
+        let template = &lines.template;
+        let values = lines.values();
         if lines.max_len() > MAX_CACHED_BYTES {
             return to_map(&lines.to_lines());
         }
@@ -286,8 +289,8 @@ fn are_valid_lines(mut lines: &[u8]) -> bool {
         let (name, rest) = lines.split_at(colon);
         let Some(end) = memchr(b'\r', rest) else { return false };
         let (value, after) = rest.split_at(end);
-        let is_header =
-            HeaderName::from_bytes(name).is_ok() && value.strip_prefix(b": ").is_some_and(is_valid_value);
+        let is_header = HeaderName::from_bytes(name).is_ok()
+            && value.strip_prefix(b": ").is_some_and(is_valid_value);
         let Some(after) = after.strip_prefix(b"\r\n").filter(|_| is_header) else { return false };
         lines = after;
     }
@@ -355,6 +358,9 @@ mod tests {
         assert_eq!(maps.maps.len(), MAP_CACHE_SLOTS);
         let kept = || maps.maps.iter().filter_map(|slot| slot.entry.as_ref());
         let length = |(frame, own, _): &(Arc<HeaderTemplate>, Box<[u8]>, _)| frame.max_len(own);
-        assert!(kept().count() > MAP_CACHE_SLOTS / 2 && kept().all(|kept| length(kept) <= MAX_CACHED_BYTES));
+        assert!(
+            kept().count() > MAP_CACHE_SLOTS / 2
+                && kept().all(|kept| length(kept) <= MAX_CACHED_BYTES)
+        );
     }
 }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use memchr::{memchr, memchr2};
-use meridian_edge_semantics::date;
 use meridian_edge_base::message::header_value_cache::write_date;
 use meridian_edge_base::message::links::LinkKind;
+use meridian_edge_semantics::date;
 
 use crate::store::interner::{Internable, Interner};
 
@@ -80,7 +80,8 @@ impl HeaderTemplate {
         interner: &Interner<Self>,
     ) -> Arc<Self> {
         lines.clear();
-        let (mut date_bytes, mut links) = (0, LinkKind::None);
+        let mut date_bytes = 0;
+        let mut links = LinkKind::None;
         let mut name_lengths = 0;
         let mut has_content_length = false;
         for (name, value) in headers {
@@ -91,7 +92,8 @@ impl HeaderTemplate {
             lines.extend_from_slice(b": ");
             if !is_variable(name) {
                 lines.extend_from_slice(value);
-            } else if let Some([0, 0, 0, seconds @ ..]) = date::to_unix_seconds(value).map(u64::to_be_bytes)
+            } else if let Some([0, 0, 0, seconds @ ..]) =
+                date::to_unix_seconds(value).map(u64::to_be_bytes)
             {
                 lines.push(DATE_PLACEHOLDER);
                 date_bytes += value.len();
@@ -103,14 +105,17 @@ impl HeaderTemplate {
             }
             lines.extend_from_slice(b"\r\n");
         }
-        if let Some(template) = interner.find(lines.as_slice(), |template| *template.lines == **lines) {
+        if let Some(template) =
+            interner.find(lines.as_slice(), |template| *template.lines == **lines)
+        {
             // Not written each time: hits on all cores read this memory.
             if !template.is_shared.load(Ordering::Relaxed) {
                 template.is_shared.store(true, Ordering::Relaxed);
             }
             return template;
         }
-        let (lines, is_shared) = (lines.as_slice().into(), AtomicBool::new(false));
+        let lines = lines.as_slice().into();
+        let is_shared = AtomicBool::new(false);
         Arc::new(Self { lines, date_bytes, name_lengths, has_content_length, links, is_shared })
     }
 
@@ -127,7 +132,8 @@ impl HeaderTemplate {
     pub(super) fn write(&self, mut values: &[u8], out: &mut Vec<u8>) {
         let mut lines = &*self.lines;
         while let Some((before, [placeholder, after @ ..])) =
-            memchr2(TEXT_PLACEHOLDER, DATE_PLACEHOLDER, lines).and_then(|at| lines.split_at_checked(at))
+            memchr2(TEXT_PLACEHOLDER, DATE_PLACEHOLDER, lines)
+                .and_then(|at| lines.split_at_checked(at))
         {
             out.extend_from_slice(before);
             lines = after;

@@ -91,7 +91,8 @@ struct SampledKey {
 impl HitEstimator {
     pub fn new(sizes: CacheSizes) -> Self {
         let mask = AtomicU64::new(INITIAL_MASK);
-        let (memory, disk) = (sizes.memory.into(), sizes.disk.into());
+        let memory = sizes.memory.into();
+        let disk = sizes.disk.into();
         Self { hasher: RandomState::default(), sizes, memory, disk, mask, sample: Mutex::default() }
     }
 
@@ -104,7 +105,8 @@ impl HitEstimator {
     /// Records a request for a stored response. `weight` is called only if the key is in the
     /// sample.
     pub fn record_request(&self, key: &str, weight: impl FnOnce() -> u32) {
-        let (hash, mask) = (self.hasher.hash_one(key), self.mask.load(Ordering::Relaxed));
+        let hash = self.hasher.hash_one(key);
+        let mask = self.mask.load(Ordering::Relaxed);
         if hash & mask == 0 {
             self.record_sample(hash, mask, u64::from(weight()));
         }
@@ -115,7 +117,8 @@ impl HitEstimator {
         let Some(mut sample) = self.sample.try_lock() else { return };
         // The sample has a fraction of the keys, so the simulated store has the same fraction of
         // the capacity.
-        let (memory, disk) = (&self.memory, &self.disk);
+        let memory = &self.memory;
+        let disk = &self.disk;
         let load = |size: &AtomicU64| size.load(Ordering::Relaxed);
         let sizes = CacheSizes { memory: load(memory), disk: load(disk), ..self.sizes };
         sample.record(hash, weight, sizes, 1.0 / (mask + 1) as f64);
@@ -166,7 +169,8 @@ impl SampledKeys {
                 sizes.min_uses.unwrap_or(if self.weight as f64 <= capacity { 1 } else { 2 });
             if u16::from(uses) >= min_uses { capacity } else { 0.0 }
         };
-        let is_miss = |sizes: f64| if distance.is_some_and(|bytes| bytes <= sizes) { 0.0 } else { 1.0 };
+        let is_miss =
+            |sizes: f64| if distance.is_some_and(|bytes| bytes <= sizes) { 0.0 } else { 1.0 };
         let [by_memory, by_disk] = &mut self.misses;
         for ((with_memory, with_disk), size) in by_memory.iter_mut().zip(by_disk).zip(SIZES) {
             *with_memory += is_miss((memory * size).max(disk(1.0)));
@@ -203,7 +207,8 @@ impl SampledKeys {
 
     /// The weight of all keys before a position.
     fn prefix_sum(&self, position: usize) -> u64 {
-        let (mut index, mut sum) = (position, 0);
+        let mut index = position;
+        let mut sum = 0;
         while index > 0 {
             sum += self.sums.get(index).copied().unwrap_or_default();
             index &= index - 1;
@@ -216,7 +221,7 @@ impl SampledKeys {
 mod tests {
     use std::hash::BuildHasher as _;
 
-    use super::{INITIAL_MASK, HitEstimator, MAX_SAMPLED, CacheSizes};
+    use super::{CacheSizes, HitEstimator, INITIAL_MASK, MAX_SAMPLED};
 
     fn format_key(n: u64) -> String {
         format!("s http  /{n}")

@@ -63,7 +63,8 @@ impl<T: Internable> Interner<T> {
             *value = existing;
             return 0;
         }
-        let (hash, weight) = (self.hasher.hash_one(&**value), value.weight());
+        let hash = self.hasher.hash_one(&**value);
+        let weight = value.weight();
         if weight > MAX_INTERNED || !self.check_and_record(hash) {
             return weight;
         }
@@ -154,7 +155,9 @@ mod tests {
         assert!(interner.write().weight <= CAPACITY);
         drop(held);
         // The room of copies that are no longer used is found again.
-        assert!((0..2 * CAPACITY / MAX_INTERNED).any(|_| kept(&interner, &text(usize::MAX)).1 == 0));
+        assert!(
+            (0..2 * CAPACITY / MAX_INTERNED).any(|_| kept(&interner, &text(usize::MAX)).1 == 0)
+        );
         assert!(interner.write().weight <= MAX_INTERNED);
         let large = "x".repeat(MAX_INTERNED + 1);
         assert!((0..3).all(|_| kept(&interner, &large).1 == MAX_INTERNED + 1));

@@ -15,14 +15,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use memchr::memchr;
-use percent_encoding::percent_decode_str;
 use meridian_config::query::Query;
-use meridian_edge_semantics::target::normalise;
 use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
+use meridian_edge_semantics::target::normalise;
+use percent_encoding::percent_decode_str;
 
 use crate::purge::client_targets::ClientTargets;
-use crate::purge::selector::{TARGET_SEPARATOR, Resource};
+use crate::purge::selector::{Resource, TARGET_SEPARATOR};
 
 /// Separates a key from the name of an entry that belongs to it, such as a slice. No target
 /// contains it.
@@ -59,7 +59,9 @@ impl CacheKey {
 
 /// The resource of a key. It has no scheme: a purge covers both.
 pub fn resource(key: &str) -> Resource<'_> {
-    let key = key.get(..memchr(SUBKEY_SEPARATOR, key.as_bytes()).unwrap_or(key.len())).unwrap_or_default();
+    let key = key
+        .get(..memchr(SUBKEY_SEPARATOR, key.as_bytes()).unwrap_or(key.len()))
+        .unwrap_or_default();
     let (site, rest) = split_at_space(key);
     let (_scheme, rest) = split_at_space(rest);
     let (host, target) = split_at_space(rest);
@@ -89,7 +91,10 @@ pub fn normalize_prefix(text: &str) -> String {
     let tail_start = text.len().saturating_sub(2);
     let offset = text.as_bytes().iter().skip(tail_start).position(|byte| *byte == b'%');
     let mut out = String::with_capacity(text.len());
-    normalise(&mut out, offset.map_or(text, |offset| text.get(..tail_start + offset).unwrap_or(text)));
+    normalise(
+        &mut out,
+        offset.map_or(text, |offset| text.get(..tail_start + offset).unwrap_or(text)),
+    );
     out
 }
 
@@ -230,7 +235,8 @@ fn write_query(out: &mut String, query: &str, rules: &Query) {
 /// Whether a parameter is part of the key. One with a `;` always is: some origins split it into
 /// several parameters, and its first name would hide the others.
 fn is_keyed(rules: &Query, name: &[u8], parameter: &str) -> bool {
-    let is_allowed = rules.keep.as_ref().is_none_or(|keep| keep.iter().any(|p| matches_name(p, name)));
+    let is_allowed =
+        rules.keep.as_ref().is_none_or(|keep| keep.iter().any(|p| matches_name(p, name)));
     is_allowed && !rules.drop.iter().any(|p| matches_name(p, name)) || parameter.contains(';')
 }
 

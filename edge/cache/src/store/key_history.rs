@@ -72,7 +72,10 @@ mod tests {
         keys().for_each(|key| history.record(&key, RemovalCause::Purged));
         keys().step_by(2).for_each(|key| history.record(&key, RemovalCause::Evicted));
         for (index, key) in keys().enumerate() {
-            assert_eq!(history.find(&key), Some([RemovalCause::Evicted, RemovalCause::Purged][index % 2]));
+            assert_eq!(
+                history.find(&key),
+                Some([RemovalCause::Evicted, RemovalCause::Purged][index % 2])
+            );
         }
         assert_eq!(history.find(b"never stored"), None);
     }

@@ -14,9 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use meridian_control_wire::edge_status::MemoryStatus;
-use meridian_edge_base::sys::memory_file::{MIN_FILE_SIZE, CHUNK_SIZE};
+use meridian_edge_base::sys::memory_file::{CHUNK_SIZE, MIN_FILE_SIZE};
+use parking_lot::Mutex;
 
 /// Bodies from this size on are tracked after their eviction. A smaller one is no more than its connection's buffers.
 pub(crate) const MIN_TRACKED: u64 = MIN_FILE_SIZE as u64;
@@ -95,9 +95,10 @@ impl MemoryTracker {
     }
 
     fn fits(&self, class: SizeClass, additional: u64) -> bool {
-        let is_within = |used: u64, max: &AtomicU64| used.saturating_add(additional) <= max.load(Relaxed);
-        let (fits, class_used) =
-            (is_within(self.in_flight(), &self.in_flight_limit), self.used_by(class).load(Relaxed));
+        let is_within =
+            |used: u64, max: &AtomicU64| used.saturating_add(additional) <= max.load(Relaxed);
+        let fits = is_within(self.in_flight(), &self.in_flight_limit);
+        let class_used = self.used_by(class).load(Relaxed);
         match class {
             SizeClass::Large => {
                 fits && is_within(class_used + self.sending.load(Relaxed), &self.sending_limit)
@@ -119,7 +120,8 @@ impl MemoryTracker {
         if is_file {
             self.files.fetch_add(length, Relaxed);
         }
-        let (memory, is_evicted) = (Arc::clone(self), AtomicBool::new(false));
+        let memory = Arc::clone(self);
+        let is_evicted = AtomicBool::new(false);
         CacheRef(Arc::new(Allocation { memory, length, is_file, is_evicted }))
     }
 }

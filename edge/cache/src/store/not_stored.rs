@@ -81,7 +81,8 @@ mod tests {
     fn remembers_the_latest_keys_in_fixed_memory() {
         let (known, now) = (NotStoredLog::default(), SystemClock.mono());
         let key = |number: usize| CacheKey::from(number.to_string().as_str());
-        (0..=2 * MAX_KEYS).for_each(|number| known.record_reason(&key(number), NotStoredReason::NO_MEMORY, now));
+        (0..=2 * MAX_KEYS)
+            .for_each(|number| known.record_reason(&key(number), NotStoredReason::NO_MEMORY, now));
         assert!(
             (0..=2 * MAX_KEYS)
                 .all(|number| known.last(&key(number)).is_some() == (number >= MAX_KEYS))

@@ -64,7 +64,12 @@ impl<S: Clone> Pins<S> {
     /// No pins yet; they may take `max_bytes` bytes.
     pub(crate) fn new(max_bytes: u64) -> Self {
         let table = RwLock::new(Table { pins: HashMap::default(), bytes: 0 });
-        Self { table, count: AtomicUsize::new(0), max_bytes: max_bytes.into(), dropped: AtomicU64::new(0) }
+        Self {
+            table,
+            count: AtomicUsize::new(0),
+            max_bytes: max_bytes.into(),
+            dropped: AtomicU64::new(0),
+        }
     }
 
     fn max_bytes(&self) -> u64 {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 
-use crate::purge::epochs::{Epochs, EpochLimits, PurgeMark, PurgeState, Tags};
 use crate::purge::client_targets::ClientTargets;
-use crate::purge::selector::{Resource, Selector, PurgeStrength};
+use crate::purge::epochs::{EpochLimits, Epochs, PurgeMark, PurgeState, Tags};
+use crate::purge::selector::{PurgeStrength, Resource, Selector};
 use crate::store::key::{add_client_targets, resource};
 
 const LIMITS: EpochLimits = EpochLimits { selectors: 1_000, shards: 2 };
@@ -82,7 +82,8 @@ impl World {
                 let kept = self.epochs.snapshot();
                 self.epochs = Epochs::restore(LIMITS, 5, kept);
                 for (_, mark) in self.stored.values_mut() {
-                    *mark = PurgeMark::new(self.epochs.map_disk_stamp(mark.stamp()), Tags::default());
+                    *mark =
+                        PurgeMark::new(self.epochs.map_disk_stamp(mark.stamp()), Tags::default());
                 }
             }
         }

@@ -206,7 +206,8 @@ impl<V: TableValue> Table<V> {
             Ok(mut occupied) => match change(Some(&occupied.get().value)) {
                 TableUpdate::Keep => return,
                 TableUpdate::Put(value) if self.fits(&value) => {
-                    let (entry, weight) = (occupied.get_mut(), value.weight());
+                    let entry = occupied.get_mut();
+                    let weight = value.weight();
                     self.balance.add(entry.kind, weight);
                     self.balance.subtract(entry.kind, entry.weight);
                     entry.weight = weight;
@@ -263,7 +264,8 @@ impl<V: TableValue> Table<V> {
         );
         let position = queue.push(kind, score, hash);
         self.balance.add(kind, weight);
-        let (uses, floor) = (AtomicU8::new(uses), AtomicU64::new(floor));
+        let uses = AtomicU8::new(uses);
+        let floor = AtomicU64::new(floor);
         Entry { value, score: position.score, floor, weight, kind, uses }
     }
 
@@ -274,7 +276,8 @@ impl<V: TableValue> Table<V> {
             let Some((position, hash)) = self.queue().pop_victim(&self.balance) else { return };
             let _entry; // dropped after the lock is released
             let mut shard = self.shard(hash).write();
-            let Ok(mut occupied) = shard.find_entry(hash, |entry| entry.position() == position) else {
+            let Ok(mut occupied) = shard.find_entry(hash, |entry| entry.position() == position)
+            else {
                 continue; // removed just now
             };
             let (kind, score) = occupied.get().current_rank(capacity);

@@ -7,7 +7,7 @@ use std::env;
 use std::fs;
 use std::path::Path;
 
-use crate::store::table::{TableUpdate, Table};
+use crate::store::table::{Table, TableUpdate};
 
 /// Trace, percent of its working set, and the lowest miss ratio of the four policies for requests
 /// and bytes.

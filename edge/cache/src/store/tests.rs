@@ -3,15 +3,15 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use meridian_edge_base::sys::clock::{Clock, SystemClock};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_semantics::verdict::{Request, Source, Storable, Verdict, judge};
-use meridian_edge_base::sys::clock::{Clock, SystemClock};
 
 use super::*;
 use crate::purge::epochs::{EpochLimits, PurgeMark};
-use crate::purge::selector::{Selector, PurgeStrength};
+use crate::purge::selector::{PurgeStrength, Selector};
 use crate::store::commit::NewEntry;
 
 /// A tier behind the store that has one URL.
@@ -183,7 +183,8 @@ fn updates_see_each_variant_once() {
 fn what_was_superseded_is_fresh_nowhere() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
+    let store =
+        Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     let copied = || -> Vec<i64> {
         behind.0.lock().unwrap().iter().map(|stored| stored.head().ttl(now)).collect()
     };
@@ -202,10 +203,19 @@ fn copies_of_stale_responses_stay_if_they_are_alike() {
     let fresh = response(&epochs, "free", "t", now);
     fresh.set_copy_state(CopyState::Current);
     let stale = fresh.to_outdated(now);
-    let copied = |new: NewEntry, before: &CacheObject| new.mark_refresh_of(before, now).copy_state();
+    let copied =
+        |new: NewEntry, before: &CacheObject| new.mark_refresh_of(before, now).copy_state();
     assert_eq!(copied(response(&epochs, "free", "t", now), &stale), CopyState::Stale);
-    assert_eq!(copied(response(&epochs, "free", "t", now), &fresh), CopyState::Missing, "it is fresh");
-    assert_eq!(copied(response(&epochs, "free", "u", now), &stale), CopyState::Missing, "other purges");
+    assert_eq!(
+        copied(response(&epochs, "free", "t", now), &fresh),
+        CopyState::Missing,
+        "it is fresh"
+    );
+    assert_eq!(
+        copied(response(&epochs, "free", "u", now), &stale),
+        CopyState::Missing,
+        "other purges"
+    );
     let other = selecting("", &epochs, "free", "t", now);
     assert_eq!(copied(other, &stale), CopyState::Missing, "other requests");
 }
@@ -214,13 +224,18 @@ fn copies_of_stale_responses_stay_if_they_are_alike() {
 fn dropped_variants_are_dropped_from_copies() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
+    let store =
+        Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     for plan in ["free", "paid"] {
         store.insert(response(&epochs, plan, "t", now), &fields(plan));
     }
     assert_eq!(behind.0.lock().unwrap().len(), 2);
     store.update(&CacheKey::from("s http  /k"), |stored| {
-        if stored.head().vary.matches(&fields("free")) { VariantUpdate::Drop } else { VariantUpdate::Keep }
+        if stored.head().vary.matches(&fields("free")) {
+            VariantUpdate::Drop
+        } else {
+            VariantUpdate::Keep
+        }
     });
     assert_eq!(behind.0.lock().unwrap().len(), 1);
 }
@@ -229,7 +244,8 @@ fn dropped_variants_are_dropped_from_copies() {
 fn a_withdrawal_hides_all_variants_and_voids_running_fetches() {
     let (epochs, now) = (Epochs::new(LIMITS, 1), SystemClock.now());
     let behind = Arc::new(Copies::default());
-    let store = Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
+    let store =
+        Store::new(&CacheConfig::default(), 0, Arc::clone(&epochs)).with_lower_tier(Some(&behind));
     let key = CacheKey::from("s http  /k");
     for plan in ["free", "paid"] {
         store.insert(response(&epochs, plan, "t", now), &fields(plan));

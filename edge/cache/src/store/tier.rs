@@ -1,11 +1,11 @@
 //! Moves responses between the store and its lower tier ([`crate::store::lower_tier`]).
 
-use crate::store::lower_tier::CopyState;
+use crate::store::cache_object::SMALL_WEIGHT;
 use crate::store::key::CacheKey;
 use crate::store::key_history::RemovalCause;
-use crate::store::cache_object::SMALL_WEIGHT;
-use crate::store::table::{TableUpdate, TableEvent, TableValue};
-use crate::store::{VariantSet, Store, CacheObject};
+use crate::store::lower_tier::CopyState;
+use crate::store::table::{TableEvent, TableUpdate, TableValue};
+use crate::store::{CacheObject, Store, VariantSet};
 
 impl Store {
     pub(super) fn on_event(&self, event: TableEvent, slot: &VariantSet, uses: u8) {
@@ -25,7 +25,11 @@ impl Store {
     pub fn removal_cause(&self, key: &str) -> Option<RemovalCause> {
         let cause = self.history.find(key.as_bytes())?;
         let has_left_disk = || self.slots.peek(key).is_some_and(|slot| !slot.is_available());
-        Some(if cause == RemovalCause::Purged && has_left_disk() { RemovalCause::Evicted } else { cause })
+        Some(if cause == RemovalCause::Purged && has_left_disk() {
+            RemovalCause::Evicted
+        } else {
+            cause
+        })
     }
 
     /// Sets the capacity, and the additional limit for pinned responses.
@@ -46,8 +50,11 @@ impl Store {
         let is_admitted =
             || uses >= self.min_uses || variants.iter().any(|stored| tier.admits(stored));
         match event {
-            TableEvent::Inserted if variants.iter().all(|stored| stored.copy_state() != CopyState::Missing) => {}
-            TableEvent::Inserted if is_admitted() && variants.iter().all(CacheObject::is_write_through) => {
+            TableEvent::Inserted
+                if variants.iter().all(|stored| stored.copy_state() != CopyState::Missing) => {}
+            TableEvent::Inserted
+                if is_admitted() && variants.iter().all(CacheObject::is_write_through) =>
+            {
                 tier.persist(variants);
             }
             TableEvent::Inserted | TableEvent::Removed => tier.invalidate(slot.key_str()),
@@ -66,7 +73,9 @@ impl Store {
     pub fn persist_popular(&self) {
         for slot in self.slots.popular_values(self.min_uses) {
             self.modify(slot.key_str(), |existing| {
-                existing.iter().for_each(|existing| self.notify_lower_tier(TableEvent::Popular, existing, self.min_uses));
+                existing.iter().for_each(|existing| {
+                    self.notify_lower_tier(TableEvent::Popular, existing, self.min_uses)
+                });
                 TableUpdate::Keep
             });
         }
@@ -113,7 +122,9 @@ impl Store {
         is_valid: impl FnOnce() -> bool,
     ) {
         self.modify(key.as_str(), |existing| match VariantSet::from_variants(variants) {
-            Some(slot) if !existing.is_some_and(VariantSet::is_available) && is_valid() => TableUpdate::Put(slot),
+            Some(slot) if !existing.is_some_and(VariantSet::is_available) && is_valid() => {
+                TableUpdate::Put(slot)
+            }
             Some(_) | None => TableUpdate::Keep,
         });
     }

@@ -11,11 +11,11 @@ use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{CacheEffect, UrlFinding};
 
-use crate::store::lower_tier::CopyState;
 use crate::store::key::CacheKey;
+use crate::store::lower_tier::CopyState;
 use crate::store::table::TableUpdate;
 use crate::store::ticket::Ticket;
-use crate::store::{VariantUpdate, Store, CacheObject};
+use crate::store::{CacheObject, Store, VariantUpdate};
 
 impl Store {
     /// Changes the variants of `key` as `finding` demands. `ticket`, `request` and `identity` belong to its response.
@@ -47,7 +47,9 @@ impl Store {
         let mut withdrawn = Vec::new();
         self.update(key, |old| match decide(old) {
             CacheEffect::Keep => VariantUpdate::Keep,
-            CacheEffect::Outdate => old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace),
+            CacheEffect::Outdate => {
+                old.to_superseded(now).map_or(VariantUpdate::Keep, VariantUpdate::Replace)
+            }
             CacheEffect::Withdraw => {
                 withdrawn.push(old.clone());
                 if old.is_withdrawn() {
@@ -63,12 +65,7 @@ impl Store {
 
     /// Ends the withdrawal of the public variants with this `status`. Returns how many with that status are usable now;
     /// `None`: the ticket is void.
-    pub fn reinstate(
-        &self,
-        key: &CacheKey,
-        ticket: &Ticket,
-        status: StatusCode,
-    ) -> Option<usize> {
+    pub fn reinstate(&self, key: &CacheKey, ticket: &Ticket, status: StatusCode) -> Option<usize> {
         let mut count = None;
         self.modify(key.as_str(), |existing| {
             if !ticket.allows_write() {
@@ -90,7 +87,9 @@ impl Store {
 
     /// Frees the withdrawn public variants of a page that the origin has closed to everyone.
     pub fn drop_withdrawn(&self, key: &CacheKey) {
-        self.update(key, |old| if is_withdrawn_public(old) { VariantUpdate::Drop } else { VariantUpdate::Keep });
+        self.update(key, |old| {
+            if is_withdrawn_public(old) { VariantUpdate::Drop } else { VariantUpdate::Keep }
+        });
     }
 }
 

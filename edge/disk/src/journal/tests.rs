@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
 use super::*;
-use crate::file_system::{FileSystem, OsFileSystem};
 use crate::cache_dir::Options;
+use crate::file_system::{FileSystem, OsFileSystem};
 use crate::format::VERSION;
 
 const BOOT: [u8; 16] = [1; 16];
@@ -84,7 +84,10 @@ fn file_of_three(folder: &TempDir) -> (Vec<Vec<u8>>, PathBuf) {
     let told = Told::default();
     for process in 0..3_u8 {
         let folder = open(folder, BOOT);
-        assert_eq!(Journal::read(&folder).unwrap(), JournalContents { records: told.all(), truncated_at: None });
+        assert_eq!(
+            Journal::read(&folder).unwrap(),
+            JournalContents { records: told.all(), truncated_at: None }
+        );
         let journal = Journal::begin(&folder, told.clone()).unwrap();
         for n in 0..4_u8 {
             told.add(&journal, &vec![process; usize::from(n) * 7]);

@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use proptest::prelude::*;
 
 use super::{BOOT, Quick, bytes_of, is_there, open, open_with, options, read, write};
-use crate::store::DiskStore;
 use crate::cache_dir::CacheDir;
+use crate::store::DiskStore;
 
 const KEYS: [(&str, &[usize]); 5] =
     [("a", &[40]), ("b", &[0, 500, 3_000]), ("c", &[70_000]), ("d", &[900]), ("e", &[1])];

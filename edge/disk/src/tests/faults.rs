@@ -10,8 +10,8 @@ use std::sync::{Arc, Condvar, Mutex};
 use rustix::io::Errno;
 
 use super::{BOOT, LONG, is_there, open, open_with, options, read, write};
-use crate::store::{DiskStore, DiskState};
 use crate::file_system::{FileSystem, OsFileSystem};
+use crate::store::{DiskState, DiskStore};
 
 /// A disk with faults that a test switches on and off.
 #[derive(Debug, Default)]

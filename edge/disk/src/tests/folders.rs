@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::{BOOT, is_there, open, options, write};
 use crate::DiskStore;
-use crate::file_system::OsFileSystem;
 use crate::cache_dir::{CacheDir, OpenError};
+use crate::file_system::OsFileSystem;
 
 #[test]
 fn a_folder_keeps_its_identity_and_knows_how_the_last_process_ended() {

@@ -8,10 +8,10 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::{BOOT, bytes_of, options, read, record};
-use crate::store::DiskStore;
 use crate::cache_dir::CacheDir;
 use crate::format::VERSION;
 use crate::record::Record;
+use crate::store::DiskStore;
 
 const RECORDS: [(&str, &[usize]); 4] = [
     ("https://a.example/", &[0]),

@@ -9,9 +9,9 @@ use rustix::io::Errno;
 use super::faults::Faulty;
 use super::restarts::copy_of;
 use super::{BOOT, body, bytes_of, open, open_with, options, read, record, write};
-use crate::store::DiskStore;
-use crate::file_system::FileSystem;
 use crate::cache_dir::Options;
+use crate::file_system::FileSystem;
+use crate::store::DiskStore;
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -46,7 +46,11 @@ fn the_last_word_on_a_key_counts() {
     content.remove(b"removed late");
     content.remove(b"back");
     write(&content, "back", &[8]);
-    assert!(!content.contains(b"removed") && !content.contains(b"removed late") && content.contains(b"back"));
+    assert!(
+        !content.contains(b"removed")
+            && !content.contains(b"removed late")
+            && content.contains(b"back")
+    );
     let check = |content: &crate::DiskStore| {
         content.flush();
         assert!(is_there(content, "replaced", &[7]) && is_there(content, "back", &[8]));

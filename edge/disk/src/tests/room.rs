@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::{BOOT, Quick, body, bytes_of, is_there, open, open_with, options, read, record, write};
-use crate::store::DiskStore;
-use crate::file_system::{FileSystem, OsFileSystem, create_dir};
 use crate::cache_dir::Options;
+use crate::file_system::{FileSystem, OsFileSystem, create_dir};
+use crate::store::DiskStore;
 use crate::stored_record::RecordBody;
 
 /// A record of 100 kB; a segment has three.
@@ -33,7 +33,9 @@ fn the_oldest_go_and_what_was_used_survives() {
     content.flush();
     assert!(is_there(&content, "used", &[20_000]));
     overflow(&content);
-    assert!(content.contains(b"used") && !content.contains(b"unused") && !content.contains(b"key 0"));
+    assert!(
+        content.contains(b"used") && !content.contains(b"unused") && !content.contains(b"key 0")
+    );
     assert!((0..=249).rev().take(130).all(|n| is_there(&content, &format!("key {n}"), &LENS)));
     assert_eq!(content.oldest_stamp(), Some(1));
     let bytes = content.stats().bytes;

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::{Writer, segment_len};
-use crate::index::Location;
 use crate::active_segment::ActiveSegment;
+use crate::index::Location;
 use crate::queue::RecordSource;
 use crate::record::UNIT;
 use crate::segment::Segment;
@@ -130,7 +130,13 @@ impl Writer {
     }
 
     /// Copies a record to the active segment, unless its stamp is below `min_stamp`.
-    fn rewrite_record(&mut self, from: &Segment, hash: u64, location: Location, min_stamp: u64) -> bool {
+    fn rewrite_record(
+        &mut self,
+        from: &Segment,
+        hash: u64,
+        location: Location,
+        min_stamp: u64,
+    ) -> bool {
         let offset = location.offset();
         let Ok((header, read)) = from.read_header(offset, location.units()) else { return false };
         if header.stamp < min_stamp {

@@ -37,7 +37,8 @@ impl ClientInfo {
         let headers = request.headers();
         let is_proxy = |address| trusted.contains(address);
         let is_trusted = is_proxy(address);
-        let from_proxy = |name: &HeaderName| is_trusted.then(|| headers.get(name).cloned()).flatten();
+        let from_proxy =
+            |name: &HeaderName| is_trusted.then(|| headers.get(name).cloned()).flatten();
         let steering_ip = is_trusted.then(|| find_client_address(headers, is_proxy)).flatten();
         let host = request_authority(request);
         let is_https = from_proxy(&X_FORWARDED_PROTO)
@@ -55,7 +56,8 @@ impl ClientInfo {
 /// Host and port from the request target if it has them (RFC 9112 §3.2.2), otherwise from `Host`.
 fn request_authority<B>(request: &Request<B>) -> Option<HeaderValue> {
     let authority = request.uri().authority().map(Authority::as_str);
-    let from_target = authority.map(|text| text.rsplit_once('@').map_or(text, |(_user, host)| host));
+    let from_target =
+        authority.map(|text| text.rsplit_once('@').map_or(text, |(_user, host)| host));
     match from_target {
         Some(host) => HeaderValue::from_str(host).ok(),
         None => request.headers().get(header::HOST).cloned(),

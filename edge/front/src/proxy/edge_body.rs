@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-use meridian_edge_http::listener::connection::Connection;
 use meridian_control_client::liveness::body::BodyWatch;
 use meridian_control_node::sys;
+use meridian_edge_http::listener::connection::Connection;
 
-use crate::proxy::edge_pool::{UpstreamEdge, EdgeConnection};
+use crate::proxy::edge_pool::{EdgeConnection, UpstreamEdge};
 
 /// A connection that is checked out for one request.
 #[derive(Debug)]
@@ -127,7 +127,9 @@ impl Body for EdgeBody {
             Self::Complete(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(streaming) => match &streaming.active {
                 Some(active) => active.conn.size_hint(),
-                None => streaming.watch.remaining_len().map(SizeHint::with_exact).unwrap_or_default(),
+                None => {
+                    streaming.watch.remaining_len().map(SizeHint::with_exact).unwrap_or_default()
+                }
             },
             Self::Failed => SizeHint::new(),
         }

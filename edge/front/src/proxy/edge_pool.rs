@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue};
-use parking_lot::RwLock;
-use tokio::time::timeout;
 use meridian_config::units::{Address, NodeName};
+use meridian_control_client::liveness::{HUNG_EDGE, Liveness, ProbeTarget};
+use meridian_control_node::sys;
+use meridian_control_steering::nearest_edge::Candidate;
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::EdgeState;
 use meridian_edge_http::http1::client::ClientConnection;
 use meridian_edge_http::http1::limits::{HeadLimits, MAX_HEADERS};
 use meridian_edge_http::http1::pool::Pools;
-use meridian_control_client::liveness::{HUNG_EDGE, Liveness, ProbeTarget};
-use meridian_control_node::sys;
-use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::EdgeState;
-use meridian_control_steering::nearest_edge::Candidate;
+use parking_lot::RwLock;
+use tokio::time::timeout;
 
-use crate::state::FrontState;
 use crate::proxy::upload::AttemptBody;
+use crate::state::FrontState;
 
 /// Max hung edges that one request reports.
 const MAX_REPORTED: usize = 4;
@@ -81,8 +81,7 @@ impl EdgePool {
 
     pub(super) fn is_hung(&self, edge: &Candidate) -> bool {
         self.edges.read().get(&edge.name).is_some_and(|entry| {
-            entry.liveness.is_hung()
-                && find_authority(&self.front, edge) == Some(&entry.authority)
+            entry.liveness.is_hung() && find_authority(&self.front, edge) == Some(&entry.authority)
         })
     }
 
@@ -93,7 +92,8 @@ impl EdgePool {
 
     /// The registered edges that hang.
     pub(super) fn list_hung(&self) -> Vec<NodeName> {
-        let (edges, view) = (self.edges.read(), self.front.view.load());
+        let edges = self.edges.read();
+        let view = self.front.view.load();
         let is_hung =
             |name: &&NodeName| edges.get(*name).is_some_and(|entry| entry.liveness.is_hung());
         view.edges.iter().map(|edge| &edge.name).filter(is_hung).cloned().collect()
@@ -133,7 +133,8 @@ impl EdgePool {
     }
 
     fn describe_peer(&self, name: &NodeName, authority: &str) -> ProbeTarget {
-        let (front, edge) = (Arc::clone(&self.front), name.clone());
+        let front = Arc::clone(&self.front);
+        let edge = name.clone();
         ProbeTarget {
             name: name.to_string(),
             address: add_port(authority),
@@ -141,7 +142,9 @@ impl EdgePool {
             probe_timeout: front.config.probe_timeout.get(),
             is_marked_unhealthy: Box::new(move || {
                 let view = front.view.load();
-                view.edges.iter().any(|entry| entry.name == edge && entry.state == EdgeState::Unhealthy)
+                view.edges
+                    .iter()
+                    .any(|entry| entry.name == edge && entry.state == EdgeState::Unhealthy)
             }),
         }
     }

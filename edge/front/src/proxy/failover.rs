@@ -17,24 +17,24 @@ use std::time::Duration;
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, header};
-use tokio_util::task::TaskTracker;
 use meridian_config::units::NodeName;
+use meridian_control_node::sys;
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_steering::nearest_edge::Candidate;
+use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::connection_auth::{DEDICATED, has_connection_auth};
 use meridian_edge_http::http1::client::ClientError;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::listener::connection::Connection;
-use meridian_control_node::sys;
 use meridian_edge_http::trailers::is_grpc;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_steering::nearest_edge::Candidate;
+use tokio_util::task::TaskTracker;
 
-use crate::state::FrontState;
-use crate::redirect::{SteeringInput, no_edge_error};
-use crate::proxy::edge_body::{Dedicated, EdgeBody, ActiveConnection, Reuse};
-use crate::proxy::edge_pool::{UpstreamEdge, EdgePool, EdgeConnection, find_authority};
+use crate::proxy::edge_body::{ActiveConnection, Dedicated, EdgeBody, Reuse};
+use crate::proxy::edge_pool::{EdgeConnection, EdgePool, UpstreamEdge, find_authority};
 use crate::proxy::upload::{BoxError, Upload};
+use crate::redirect::{SteeringInput, no_edge_error};
+use crate::state::FrontState;
 
 /// Max edges that one request is sent to.
 const MAX_ATTEMPTS: usize = 3;
@@ -101,7 +101,11 @@ impl Failover {
     }
 
     /// The body of the response to `request`.
-    pub(super) fn open_body(&self, request: &ProxiedRequest<'_>, active: ActiveConnection) -> EdgeBody {
+    pub(super) fn open_body(
+        &self,
+        request: &ProxiedRequest<'_>,
+        active: ActiveConnection,
+    ) -> EdgeBody {
         let edge = Arc::clone(&active.edge);
         EdgeBody::new(active, || self.can_fail_over(request, &edge))
     }
@@ -137,7 +141,8 @@ impl Failover {
                 self.is_untried(request, edge) && (allow_hung || !self.edges.is_hung(edge))
             };
             if tried.is_empty() {
-                let chosen = view.map.choose_edge(client, path, &mut self.front.lock_loads(), filter);
+                let chosen =
+                    view.map.choose_edge(client, path, &mut self.front.lock_loads(), filter);
                 return chosen.map(|(_group, edge)| edge);
             }
             view.map.nearest_edges(client, path, filter).first().copied()
@@ -252,7 +257,8 @@ impl Failover {
             let host = lacks_host.then(|| HeaderValue::from_str(&edge.authority).ok()).flatten();
             let headers = head.headers.iter().chain(host.iter().map(|host| (&header::HOST, host)));
             conn.start_request(&head.method, &input.path, headers, upload.attempt_body());
-            let response = conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
+            let response =
+                conn.read_head(&forward_interim).await.map_err(AttemptError::Exchange)?;
             edge.liveness.record_response();
             let conn = conn.spawn_upload(&self.uploads, self.choose_timeout(request));
             Ok(response.map(|()| ActiveConnection { conn, edge: Arc::clone(edge), reuse }))

@@ -7,13 +7,13 @@
 use http::header::{self, Entry, HeaderMap, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Version};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::outage;
+use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::expects_continue;
 use meridian_edge_http::forwarded::X_FORWARDED_FOR;
 use meridian_edge_http::http1::writer::parse_names;
 use meridian_edge_http::trailers::{TE_PACKED, accepts_trailers};
-use meridian_control_wire::outage;
-use meridian_control_wire::problem::ErrorCode;
-use meridian_control_steering::api_error::ApiError;
 
 use crate::proxy::client::{ClientInfo, X_FORWARDED_HOST, X_FORWARDED_PROTO};
 
@@ -59,7 +59,8 @@ impl Forwarder {
     pub(super) fn check_loop(&self, headers: &HeaderMap) -> Result<(), ApiError> {
         let lines = headers.get_all(header::VIA).iter().filter_map(|line| line.to_str().ok());
         let entries = lines.flat_map(|line| line.split(','));
-        let own_entries = entries.filter(|entry| entry.split_whitespace().nth(1) == Some(&self.name));
+        let own_entries =
+            entries.filter(|entry| entry.split_whitespace().nth(1) == Some(&self.name));
         if own_entries.count() < MAX_LOOPS {
             return Ok(());
         }
@@ -120,7 +121,8 @@ impl Forwarder {
 
 /// Removes hop-by-hop headers, including those named in `Connection`.
 pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    let mut hop_by_hop: Vec<_> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
+    let mut hop_by_hop: Vec<_> =
+        headers.keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
     if !hop_by_hop.is_empty() {
         hop_by_hop.extend(headers.get_all(header::CONNECTION).iter().flat_map(parse_names));
     }
@@ -178,7 +180,8 @@ mod tests {
             request.headers_mut().append(name, value.parse().unwrap());
         }
         let from = "192.0.2.7".parse().unwrap();
-        let client = ClientInfo::from_request(&request, from, false, &vec![trusted.parse().unwrap()].into());
+        let client =
+            ClientInfo::from_request(&request, from, false, &vec![trusted.parse().unwrap()].into());
         let (mut head, ()) = request.into_parts();
         let sender = Forwarder::new("front-1", Some("0123456789abcdef"), 8443);
         sender.prepare_request(&mut head, &client, &from.to_string().parse().unwrap(), upgrades);

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use hyper::body::{Body, Frame, SizeHint};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep_until;
+use meridian_control_node::sys;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::writer::set_content_length;
-use meridian_control_node::sys;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::sleep_until;
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -51,7 +51,8 @@ impl<B: Body> Upload<B> {
 
     /// The body for the next edge.
     pub(super) fn attempt_body(&self) -> AttemptBody<B> {
-        let (is_empty, hint) = (self.is_empty, self.hint);
+        let is_empty = self.is_empty;
+        let hint = self.hint;
         AttemptBody { is_empty, hint, state: Arc::clone(&self.state), body: None }
     }
 

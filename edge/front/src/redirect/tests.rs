@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderValue, Uri, Version};
-use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use meridian_config::control::Prefix;
-use meridian_control_wire::problem::ErrorCode;
 use meridian_control_steering::client_location::PrefixMap;
-use meridian_control_steering::nearest_edge::LocalHealth;
 use meridian_control_steering::nearest_edge::EdgeMap;
+use meridian_control_steering::nearest_edge::LocalHealth;
+use meridian_control_wire::problem::ErrorCode;
+use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
 use super::{LocationSources, Target, build_redirect, check_host_header};
 use crate::state::tests::edge;
@@ -106,8 +106,12 @@ fn sources_of_the_place_have_an_order() {
         assert_eq!(label, want, "{parameter:?} {field:?} {trust_from} {from} {default:?}");
     }
     let nobody = EdgeMap::default();
-    let sources =
-        LocationSources { prefixes: &prefixes, trust_from: false, default_from: None, map: &nobody };
+    let sources = LocationSources {
+        prefixes: &prefixes,
+        trust_from: false,
+        default_from: None,
+        map: &nobody,
+    };
     let asker = sources.locate_client(None, &HeaderMap::new(), IpAddr::from([127, 0, 0, 1]));
     assert_eq!(asker.unwrap(), None);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::call::{FunctionRequest, CallCost, FunctionError, Host, CallOutcome, ScriptError};
+use crate::call::{CallCost, CallOutcome, FunctionError, FunctionRequest, Host, ScriptError};
 
 pub(super) const QUEUE_FULL: FunctionError =
     FunctionError::Shed("too many requests wait for it (functions.max_waiting)");

@@ -15,14 +15,14 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::call::{FunctionCode, FunctionError, SourcePosition, ScriptError};
+use crate::call::{FunctionCode, FunctionError, ScriptError, SourcePosition};
 use crate::limits::Limits;
+use crate::pool::command::{CheckResult, DriverCommand, Job, QUEUE_FULL};
+use crate::pool::cpu_budget::CpuBudget;
 use crate::pool::driver::sessions::{CPU_EXCEEDED, Sessions};
 use crate::pool::options::Options;
-use crate::pool::command::{CheckResult, Job, DriverCommand, QUEUE_FULL};
-use crate::pool::process::{WorkerError, Process};
-use crate::pool::cpu_budget::CpuBudget;
-use crate::wire::{WireRequest, Event, Load, Task, Ticket, ToWorker, Turn, WorkerLimits};
+use crate::pool::process::{Process, WorkerError};
+use crate::wire::{Event, Load, Task, Ticket, ToWorker, Turn, WireRequest, WorkerLimits};
 
 /// Turns by which a process may exceed its CPU limit in code that cannot yield, before it is killed.
 const GRACE_TURNS: u32 = 5;
@@ -110,9 +110,13 @@ async fn load_code(
         env: code.env.clone(),
         limits: WorkerLimits { turn, memory, body: max_body, lines: max_log_lines },
     }));
-    let (mut used, deadline) = (Duration::ZERO, Instant::now() + timeout.max(load_cpu));
+    let mut used = Duration::ZERO;
+    let deadline = Instant::now() + timeout.max(load_cpu);
     while used <= load_cpu && Instant::now() < deadline {
-        let turn = match process.run_turn(&message, load_cpu + turn * GRACE_TURNS, timeout.max(load_cpu)).await {
+        let turn = match process
+            .run_turn(&message, load_cpu + turn * GRACE_TURNS, timeout.max(load_cpu))
+            .await
+        {
             Ok(turn) => turn,
             Err(WorkerError::TimedOut) => break,
             Err(WorkerError::Disconnected(error)) => return Err(failed(&error)),
@@ -123,8 +127,12 @@ async fn load_code(
             match event {
                 Event::Loaded(Ok(())) => return Ok(process),
                 Event::Loaded(Err(thrown)) => {
-                    let position = thrown.position.map(|(line, column)| SourcePosition { line, column });
-                    return Err(LoadError::Script(ScriptError { message: thrown.message, position }));
+                    let position =
+                        thrown.position.map(|(line, column)| SourcePosition { line, column });
+                    return Err(LoadError::Script(ScriptError {
+                        message: thrown.message,
+                        position,
+                    }));
                 }
                 Event::Log { level, text } => sessions.log(level, text),
                 _ => {}
@@ -138,8 +146,13 @@ async fn load_code(
 }
 
 /// Rejects commands for a while after loading has failed.
-async fn reject_commands(why: &LoadError, idle: Duration, commands: &mut mpsc::Receiver<DriverCommand>) {
-    let end = Instant::now() + if matches!(why, LoadError::Script(_)) { idle } else { RESTART_DELAY };
+async fn reject_commands(
+    why: &LoadError,
+    idle: Duration,
+    commands: &mut mpsc::Receiver<DriverCommand>,
+) {
+    let end =
+        Instant::now() + if matches!(why, LoadError::Script(_)) { idle } else { RESTART_DELAY };
     let mut checks = Vec::new();
     while let Ok(Some(command)) = timeout_at(end, commands.recv()).await {
         match (command, why) {
@@ -172,7 +185,8 @@ impl Driver<'_> {
                 used_at = Instant::now();
                 continue;
             }
-            let (idle, is_retired) = (used_at + self.limits.idle_timeout, self.sessions.is_retired());
+            let idle = used_at + self.limits.idle_timeout;
+            let is_retired = self.sessions.is_retired();
             if self.sessions.is_empty() && (is_retired || Instant::now() >= idle) {
                 return Ok(());
             }
@@ -240,7 +254,10 @@ impl Driver<'_> {
         let capacity = self.limits.max_waiting.saturating_sub(self.sessions.count_running());
         for job in self.queue.iter().take(capacity.min(MAX_BATCH)) {
             self.last_ticket = self.last_ticket.checked_add(1).unwrap_or(1);
-            tasks.push(Task::Begin { ticket: self.last_ticket, request: WireRequest::from_request(&job.call) });
+            tasks.push(Task::Begin {
+                ticket: self.last_ticket,
+                request: WireRequest::from_request(&job.call),
+            });
         }
         self.prefers_new = !self.prefers_new;
         if self.prefers_new {
@@ -288,9 +305,11 @@ impl Driver<'_> {
 
     async fn run_turn(&mut self, message: &ToWorker) -> Result<Turn, WorkerError> {
         let Limits { turn, cpu, timeout, .. } = self.limits;
-        let (started_at, limit) = (Instant::now(), cpu + turn * GRACE_TURNS);
+        let started_at = Instant::now();
+        let limit = cpu + turn * GRACE_TURNS;
         let result = self.process.run_turn(message, limit, timeout).await;
-        let elapsed = result.as_ref().map_or_else(|_| started_at.elapsed().min(limit), |turn| turn.cpu_time);
+        let elapsed =
+            result.as_ref().map_or_else(|_| started_at.elapsed().min(limit), |turn| turn.cpu_time);
         self.share.consume(Instant::now(), elapsed);
         result
     }

@@ -63,7 +63,8 @@ impl Options {
         arguments: impl IntoIterator<Item = A>,
     ) -> Self {
         let arguments = arguments.into_iter().map(Into::into).collect();
-        let (program, workers) = (program.into(), Workers::default());
+        let program = program.into();
+        let workers = Workers::default();
         Self { limits, program, arguments, needs_sandbox: false, workers }
     }
 

@@ -15,9 +15,11 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout};
 
-use crate::pool::options::{PidGuard, Options};
+use crate::pool::options::{Options, PidGuard};
 use crate::sys::read_cpu_time;
-use crate::wire::{PREFIX_LEN, MAX_HEAD_BYTES, MAX_TURN_BYTES, ToWorker, Turn, encode_frame, decode_frame};
+use crate::wire::{
+    MAX_HEAD_BYTES, MAX_TURN_BYTES, PREFIX_LEN, ToWorker, Turn, decode_frame, encode_frame,
+};
 
 /// Large enough to read most turns with one system call.
 const READ_BUFFER: usize = 32 << 10;
@@ -80,7 +82,9 @@ impl Process {
         max_time: Duration,
     ) -> Result<Turn, WorkerError> {
         let frame = encode_frame(message).map_err(WorkerError::Disconnected)?;
-        let (started_at, pid, before) = (Instant::now(), self.child.id(), self.cpu_total);
+        let started_at = Instant::now();
+        let pid = self.child.id();
+        let before = self.cpu_total;
         let turn = {
             let mut exchange = pin!(exchange(&mut self.socket, &frame, self.max_frame_len));
             let mut wait = cpu_limit.min(max_time);

@@ -50,7 +50,8 @@ type Argument = (u8, u64, u64);
 fn build_filter(socket: RawFd) -> Result<BpfProgram, seccompiler::BackendError> {
     let number = |fd: RawFd| u64::try_from(fd).unwrap_or(u64::MAX);
     let on = |fd: RawFd| vec![(0, u64::MAX, number(fd))];
-    let (data, cpu) = (vec![(2, EXECUTABLE, 0)], Resource::Cpu as u64);
+    let data = vec![(2, EXECUTABLE, 0)];
+    let cpu = Resource::Cpu as u64;
     let pid = u64::from(std::process::id());
     let restricted: [(i64, Vec<Vec<Argument>>); 13] = [
         (libc::SYS_read, vec![on(socket)]),

@@ -6,7 +6,7 @@ use crate::call::{FunctionError, ScriptError};
 use crate::limits::Limits;
 use crate::pool::{FunctionPool, Options};
 use crate::tests::world::{World, code, generous, request};
-use crate::wire::{Turn, encode_frame, decode_frame};
+use crate::wire::{Turn, decode_frame, encode_frame};
 
 #[tokio::test]
 async fn programs_that_talk_otherwise_are_ended() {

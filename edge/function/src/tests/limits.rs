@@ -52,7 +52,8 @@ async fn endless_scripts_are_stopped_and_neighbours_are_not() {
             world.call(&functions, &neighbour, request("GET http://neighbour.example/")),
         );
         let failure = stopped.result.expect_err(script);
-        let is_right = matches!(failure, FunctionError::TimedOut(_) | FunctionError::OutOfMemory(_));
+        let is_right =
+            matches!(failure, FunctionError::TimedOut(_) | FunctionError::OutOfMemory(_));
         assert!(is_right, "{script}: {}: {failure}", failure.label());
         assert!(answered.result.is_ok(), "beside {script}: {answered:?}");
     }
@@ -72,7 +73,11 @@ async fn memory_is_limited() {
         let source =
             format!("export default {{ async fetch() {{ {script} return new Response(); }} }};");
         let failure = failure(generous(), &source).await;
-        assert!(matches!(failure, FunctionError::OutOfMemory(_)), "{script}: {}: {failure}", failure.label());
+        assert!(
+            matches!(failure, FunctionError::OutOfMemory(_)),
+            "{script}: {}: {failure}",
+            failure.label()
+        );
     }
 }
 

@@ -79,7 +79,11 @@ async fn errors_in_code_have_their_place() {
     for (source, want, line) in rows {
         let error = functions.check(&code("shop", source)).await.unwrap_err();
         assert!(error.message.contains(want), "{source}: {error}");
-        assert_eq!(line, line.and(error.position).map(|SourcePosition { line, .. }| line), "{source}: {error}");
+        assert_eq!(
+            line,
+            line.and(error.position).map(|SourcePosition { line, .. }| line),
+            "{source}: {error}"
+        );
     }
     assert_eq!(functions.check(&code("shop", "export default { fetch() {} };")).await, Ok(()));
 }

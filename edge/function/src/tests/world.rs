@@ -6,7 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 
-use crate::call::{CacheCall, FunctionRequest, FunctionBody, FunctionCode, FunctionError, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse};
+use crate::call::{
+    CacheCall, CallOutcome, FunctionBody, FunctionCode, FunctionError, FunctionRequest,
+    FunctionResponse, Host, HostFuture, LogLevel,
+};
 use crate::limits::Limits;
 use crate::pool::{FunctionPool, Options};
 use crate::stream::BodyStream;
@@ -149,7 +152,9 @@ impl World {
     /// The requests that functions have made, as method, URL and body.
     pub(super) fn asked(&self) -> Vec<String> {
         let asked = self.asked.lock().unwrap();
-        let shown = |call: &FunctionRequest| format!("{} {} {}", call.method, call.url, self.text(&call.body));
+        let shown = |call: &FunctionRequest| {
+            format!("{} {} {}", call.method, call.url, self.text(&call.body))
+        };
         asked.iter().map(shown).map(|text| text.trim_end().to_owned()).collect()
     }
 
@@ -187,7 +192,10 @@ impl Host for World {
         })
     }
 
-    fn use_cache(&self, _call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
+    fn use_cache(
+        &self,
+        _call: CacheCall,
+    ) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         Box::pin(async { Ok(None) })
     }
 

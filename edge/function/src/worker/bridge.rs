@@ -17,8 +17,8 @@ use rquickjs::{Ctx, Exception, IntoJs, Object, Result, TypedArray, Value};
 
 use crate::call::FetchOptions;
 use crate::wire::{
-    WireResponse, OpId, WireRequest, Blob, WireCacheCall, Event, Fault, MAX_CHUNK, MAX_HEAD_BYTES, Payload,
-    Ticket, Operation, WorkerLimits,
+    Blob, Event, Fault, MAX_CHUNK, MAX_HEAD_BYTES, OpId, Operation, Payload, Ticket, WireCacheCall,
+    WireRequest, WireResponse, WorkerLimits,
 };
 use crate::worker::connection::EdgeConnection;
 use crate::worker::{html, text};
@@ -89,7 +89,12 @@ impl Bridge {
     /// Lets the result of a fetch go straight to the client, if this task has started nothing else.
     fn forward_fetch(&self, fetch: OpId) -> bool {
         for event in &mut *self.link.task_events() {
-            if let Event::StartOp { ticket, op_id, operation: Operation::Fetch { is_response, .. } } = event {
+            if let Event::StartOp {
+                ticket,
+                op_id,
+                operation: Operation::Fetch { is_response, .. },
+            } = event
+            {
                 *is_response =
                     (*ticket, *op_id, 1) == (self.link.ticket.get(), fetch, self.ops.get());
                 return *is_response;
@@ -193,7 +198,8 @@ fn define_requests<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
             options.cache = more.get("cache")?;
             cf = more.get("cf")?;
         }
-        let request = WireRequest { method, url, headers, body: bridge.parse_body(&body)?, cf, options };
+        let request =
+            WireRequest { method, url, headers, body: bridge.parse_body(&body)?, cf, options };
         let want = Operation::Fetch { request: Box::new(request), is_response: false };
         bridge.start_op(body.ctx(), ticket, want)
     });
@@ -201,7 +207,11 @@ fn define_requests<'js>(host: &Object<'js>, bridge: &Rc<Bridge>) -> Result<()> {
     define!(host, bridge, "useCache", move |ticket, call: Object<'js>| {
         let parse_response = |response: Object<'js>| -> Result<WireResponse> {
             let body = bridge.parse_body(&response.get("body")?)?;
-            Ok(WireResponse { status: response.get("status")?, headers: response.get("headers")?, body })
+            Ok(WireResponse {
+                status: response.get("status")?,
+                headers: response.get("headers")?,
+                body,
+            })
         };
         let want = WireCacheCall {
             name: call.get("name")?,

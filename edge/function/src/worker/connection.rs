@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::wire::{Event, PREFIX_LEN, MAX_TURN_BYTES, Ticket, ToWorker, Turn, encode_frame, decode_frame};
+use crate::wire::{
+    Event, MAX_TURN_BYTES, PREFIX_LEN, Ticket, ToWorker, Turn, decode_frame, encode_frame,
+};
 use crate::worker::sandbox::CpuRlimit;
 
 /// Large enough to read most batches with one system call.
@@ -86,7 +88,8 @@ impl EdgeConnection {
         let total_cpu_time = read_cpu_time();
         let cpu_time = total_cpu_time.saturating_sub(self.cpu.replace(total_cpu_time));
         self.cpu_rlimit.borrow_mut().extend(total_cpu_time)?;
-        let mut turn = Turn { cpu_time, total_cpu_time, is_paused, is_retiring, events: self.events.take() };
+        let mut turn =
+            Turn { cpu_time, total_cpu_time, is_paused, is_retiring, events: self.events.take() };
         let frame = encode_frame(&turn)?;
         turn.events.clear();
         self.events.replace(turn.events);
@@ -104,7 +107,8 @@ impl EdgeConnection {
 
     /// Returns whether the turn has time left.
     pub(super) fn end_task(&self) -> bool {
-        let (now, mut events) = (Instant::now(), self.events.borrow_mut());
+        let now = Instant::now();
+        let mut events = self.events.borrow_mut();
         if let Some(Event::Task { elapsed, .. }) = events.get_mut(self.task_index.get()) {
             *elapsed = now - self.task_start.replace(now);
         }

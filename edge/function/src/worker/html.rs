@@ -158,8 +158,9 @@ fn handle_element(element: &mut Element<'_, '_>, pass: &Rc<Pass>, rule: usize) -
         element.set_user_data(number);
         if let Some(handlers) = element.end_tag_handlers() {
             let pass = Rc::clone(pass);
-            handlers
-                .push(Box::new(move |end: &mut EndTag<'_>| handle_end_tag(end, &pass, rule, number)));
+            handlers.push(Box::new(move |end: &mut EndTag<'_>| {
+                handle_end_tag(end, &pass, rule, number)
+            }));
         }
     }
     Ok(())
@@ -244,13 +245,13 @@ impl Rules {
         for kind in self.kinds.get(rule).into_iter().flat_map(|kinds| kinds.split(' ')) {
             let pass = Rc::clone(pass);
             handlers = match kind {
-                "element" => {
-                    handlers.element(move |node: &mut Element<'_, '_>| handle_element(node, &pass, rule))
+                "element" => handlers
+                    .element(move |node: &mut Element<'_, '_>| handle_element(node, &pass, rule)),
+                "comments" => handlers
+                    .comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule)),
+                "text" => {
+                    handlers.text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule))
                 }
-                "comments" => {
-                    handlers.comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule))
-                }
-                "text" => handlers.text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule)),
                 _ => handlers,
             };
         }
@@ -259,20 +260,22 @@ impl Rules {
 
     /// The handlers for the document.
     fn document_handlers<'h>(&self, pass: &Rc<Pass>) -> DocumentContentHandlers<'h> {
-        let (rule, mut handlers) = (self.selectors.len(), DocumentContentHandlers::default());
+        let rule = self.selectors.len();
+        let mut handlers = DocumentContentHandlers::default();
         for kind in self.kinds.get(rule).into_iter().flat_map(|kinds| kinds.split(' ')) {
             let pass = Rc::clone(pass);
-            handlers = match kind {
-                "doctype" => {
-                    handlers.doctype(move |node: &mut Doctype<'_>| handle_doctype(node, &pass, rule))
-                }
-                "comments" => {
-                    handlers.comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule))
-                }
-                "text" => handlers.text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule)),
-                "end" => handlers.end(move |node: &mut DocumentEnd<'_>| handle_end(node, &pass, rule)),
-                _ => handlers,
-            };
+            handlers =
+                match kind {
+                    "doctype" => handlers
+                        .doctype(move |node: &mut Doctype<'_>| handle_doctype(node, &pass, rule)),
+                    "comments" => handlers
+                        .comments(move |node: &mut Comment<'_>| handle_comment(node, &pass, rule)),
+                    "text" => handlers
+                        .text(move |node: &mut TextChunk<'_>| handle_text(node, &pass, rule)),
+                    "end" => handlers
+                        .end(move |node: &mut DocumentEnd<'_>| handle_end(node, &pass, rule)),
+                    _ => handlers,
+                };
         }
         handlers
     }
@@ -311,7 +314,9 @@ impl Parser {
             return Err(Exception::throw_type(ctx, "the document has ended"));
         };
         let result = match base64 {
-            Some(base64) => parser.write(&decode_base64(ctx, &base64)?).map(|()| self.0.set(Some(parser))),
+            Some(base64) => {
+                parser.write(&decode_base64(ctx, &base64)?).map(|()| self.0.set(Some(parser)))
+            }
             None => parser.end(),
         };
         result.map_err(|error| Exception::throw_type(ctx, &error.to_string()))
@@ -326,7 +331,8 @@ fn open_rewriter<'js>(
     kinds: Vec<String>,
     charset: Option<String>,
 ) -> Result<Object<'js>> {
-    let (rules, rewriter) = (Rules::new(&ctx, &selectors, kinds)?, Object::new(ctx)?);
+    let rules = Rules::new(&ctx, &selectors, kinds)?;
+    let rewriter = Object::new(ctx)?;
     let pass = Pass::new(None);
     let parser = rules.build_parser(charset.as_deref(), &pass, |_unchanged| {});
     let scan = move |ctx: Ctx<'js>, chunk| {
@@ -335,7 +341,8 @@ fn open_rewriter<'js>(
     };
     rewriter.set("scan", Func::from(scan))?;
 
-    let (pass, output) = (Pass::new(Some(Vec::new())), Rc::new(RefCell::new(Vec::new())));
+    let pass = Pass::new(Some(Vec::new()));
+    let output = Rc::new(RefCell::new(Vec::new()));
     let sink = Rc::clone(&output);
     let parser = rules.build_parser(charset.as_deref(), &pass, move |part| {
         sink.borrow_mut().extend_from_slice(part);

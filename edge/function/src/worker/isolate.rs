@@ -14,7 +14,7 @@ use rquickjs::{
     Runtime, Value,
 };
 
-use crate::wire::{WireResponse, WireRequest, OpOutput, Load, Payload, Task, ThrownError};
+use crate::wire::{Load, OpOutput, Payload, Task, ThrownError, WireRequest, WireResponse};
 use crate::worker::bridge::{self, Bridge};
 use crate::worker::connection::{EdgeConnection, read_cpu_time};
 use crate::worker::{platform, text};
@@ -58,7 +58,8 @@ impl Isolate {
         let context = ManuallyDrop::new(Context::full(&runtime).map_err(no_engine)?);
         let web = context.with(|ctx| {
             let web = platform::load(&ctx, bridge::build_host(&ctx, &bridge)).catch(&ctx);
-            web.map(|web| Persistent::save(&ctx, web)).map_err(|error| convert_exception(&error, ""))
+            web.map(|web| Persistent::save(&ctx, web))
+                .map_err(|error| convert_exception(&error, ""))
         })?;
         let find_entry = |name: &str| {
             let entry = context.with(|ctx| {
@@ -67,9 +68,12 @@ impl Isolate {
             entry.map_err(no_engine)
         };
         watch_promises(&runtime, find_entry("trackRejection")?, find_entry("trackAdoption")?);
-        let (start, file) = (find_entry("start")?, load.file.clone());
+        let start = find_entry("start")?;
+        let file = load.file.clone();
         context.with(|ctx| {
-            load_module(&ctx, start, load).catch(&ctx).map_err(|error| convert_exception(&error, &file))
+            load_module(&ctx, start, load)
+                .catch(&ctx)
+                .map_err(|error| convert_exception(&error, &file))
         })?;
         let mut isolate = Self {
             serve: find_entry("serve")?,
@@ -219,13 +223,17 @@ fn convert_exception(error: &CaughtError<'_>, file: &str) -> ThrownError {
         CaughtError::Error(error) => matches!(error, Error::Allocation),
     };
     if is_memory {
-        return ThrownError { message: format!("{OUT_OF_MEMORY} (functions.memory)"), position: None };
+        return ThrownError {
+            message: format!("{OUT_OF_MEMORY} (functions.memory)"),
+            position: None,
+        };
     }
     let CaughtError::Exception(exception) = error else {
         return ThrownError { message: error.to_string().trim_end().to_owned(), position: None };
     };
     let name: Option<String> = exception.as_object().get("name").ok();
-    let (name, message) = (name.unwrap_or_default(), exception.message().unwrap_or_default());
+    let name = name.unwrap_or_default();
+    let message = exception.message().unwrap_or_default();
     let position = exception.stack().and_then(|stack| parse_position(&stack, file));
     ThrownError { message: format!("{name}: {message}"), position }
 }

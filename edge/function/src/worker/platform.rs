@@ -102,7 +102,8 @@ impl Resolver for Imports {
             let why = format!("cannot import {name:?}: the only Node.js module is node:buffer");
             return Err(Exception::throw_type(ctx, &why));
         }
-        let relative = name.strip_prefix("./").filter(|_| base == IMPORTER || find_source(base).is_some());
+        let relative =
+            name.strip_prefix("./").filter(|_| base == IMPORTER || find_source(base).is_some());
         relative.map(|name| format!("web/{name}")).ok_or_else(|| {
             let why = format!(
                 "cannot import {name:?}: a function is one file. Bundle it first, for example with \
@@ -120,6 +121,10 @@ impl Loader for Imports {
         name: &str,
         _attributes: Option<ImportAttributes<'js>>,
     ) -> Result<Module<'js, Declared>> {
-        Module::declare(ctx.clone(), name, find_source(name).ok_or_else(|| Error::new_loading(name))?)
+        Module::declare(
+            ctx.clone(),
+            name,
+            find_source(name).ok_or_else(|| Error::new_loading(name))?,
+        )
     }
 }

@@ -51,7 +51,10 @@ fn limit_resources(memory: usize) -> io::Result<()> {
     // The executable and its libraries are large, and count against the limit.
     if let Some(mapped) = sys::read_address_space() {
         let memory = u64::try_from(memory).unwrap_or(u64::MAX);
-        setrlimit(Resource::As, hard_limit(mapped.saturating_add(memory.saturating_mul(2)) + MEMORY_OVERHEAD))?;
+        setrlimit(
+            Resource::As,
+            hard_limit(mapped.saturating_add(memory.saturating_mul(2)) + MEMORY_OVERHEAD),
+        )?;
     }
     Ok(())
 }

@@ -84,7 +84,11 @@ mod tests {
         ];
         for (name, value, want) in rows {
             let url = "https://a.example:8443/p?q=1#h".to_owned();
-            assert_eq!(set_part(url, name.to_owned(), value.to_owned()).unwrap()[0], want, "{name}");
+            assert_eq!(
+                set_part(url, name.to_owned(), value.to_owned()).unwrap()[0],
+                want,
+                "{name}"
+            );
         }
         assert!(parse_url("/a".to_owned(), None).is_none());
         assert_eq!(

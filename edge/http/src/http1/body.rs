@@ -227,7 +227,10 @@ mod tests {
             &format!("0\r\nx: {endless}"),
             &format!("0\r\n{}\r\n", "x: y\r\n".repeat(MAX_TRAILERS + 1)),
         ] {
-            assert!(read(BodyDecoder::ChunkSize, bytes.as_bytes(), 1 << 20).is_err(), "{bytes:.30}");
+            assert!(
+                read(BodyDecoder::ChunkSize, bytes.as_bytes(), 1 << 20).is_err(),
+                "{bytes:.30}"
+            );
         }
     }
 

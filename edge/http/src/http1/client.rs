@@ -19,19 +19,19 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use memchr::memchr;
+use meridian_control_node::stream::Stream;
+use meridian_control_node::sys::lock_receive_buffer;
+use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
 };
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
-use meridian_control_tls::handshake::HandshakeError;
-use meridian_control_node::stream::Stream;
-use meridian_control_node::sys::lock_receive_buffer;
 
 use crate::http1::body::BodyDecoder;
 use crate::http1::head::{build_response, parse_head};
 use crate::http1::limits::{HeadLimits, ParseError};
-use crate::http1::writer::{MessageWriter, MAX_COPY, SendError, list_trailers, write_header};
+use crate::http1::writer::{MAX_COPY, MessageWriter, SendError, list_trailers, write_header};
 
 /// Size of a read if the amount of data is unknown.
 const READ_SIZE: usize = 16 << 10;
@@ -130,10 +130,12 @@ impl<B> ClientConnection<B> {
 
     /// The connection for reuse, without its buffers, if the exchange is complete and allows it.
     pub fn into_idle(mut self: Box<Self>) -> Option<Box<Self>> {
-        let is_complete = self.outgoing.is_none() && self.decoder.is_complete() && self.buffer.is_empty();
+        let is_complete =
+            self.outgoing.is_none() && self.decoder.is_complete() && self.buffer.is_empty();
         self.buffer = BytesMut::new();
         // The kernel does not grow a buffer again once it was set.
-        let has_autotuning = std::mem::replace(&mut self.buffers, BufferMode::Large) != BufferMode::Small;
+        let has_autotuning =
+            std::mem::replace(&mut self.buffers, BufferMode::Large) != BufferMode::Small;
         (is_complete && has_autotuning && !self.must_close).then_some(self)
     }
 
@@ -144,7 +146,8 @@ impl<B> ClientConnection<B> {
             self.buffer = BytesMut::from(&self.buffer[..]);
             self.buffers = BufferMode::SmallReads;
         }
-        let is_long = matches!(self.decoder, BodyDecoder::Length(left) if left > MIN_BODY_TO_LOCK_BUFFER);
+        let is_long =
+            matches!(self.decoder, BodyDecoder::Length(left) if left > MIN_BODY_TO_LOCK_BUFFER);
         if is_low_on_memory && is_long && self.buffers != BufferMode::Small {
             self.buffers = BufferMode::Small;
             if let Io::Duplex(stream) = &self.stream
@@ -214,7 +217,8 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         headers: impl Iterator<Item = (&'h HeaderName, &'h HeaderValue)>,
         body: B,
     ) {
-        let write = |head: &mut _| headers.for_each(|(name, value)| write_header(head, name, value));
+        let write =
+            |head: &mut _| headers.for_each(|(name, value)| write_header(head, name, value));
         self.start_request_with(method, target, TYPICAL_HEAD_SIZE, write, body);
     }
 
@@ -262,7 +266,9 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
                 return Poll::Ready(Ok(Some(response)));
             }
             let Some(outgoing) = &mut self.outgoing else { return Poll::Ready(Ok(None)) };
-            outgoing.poll_write_timeout(context, limit).map(|()| Err(ClientError::WriteTimeout(limit)))
+            outgoing
+                .poll_write_timeout(context, limit)
+                .map(|()| Err(ClientError::WriteTimeout(limit)))
         })
         .await
     }
@@ -469,9 +475,9 @@ impl<B: Unpin> AsyncWrite for ClientConnection<B> {
 mod tests {
     use std::sync::atomic::{AtomicU16, Ordering};
 
+    use meridian_control_node::sys;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::task::JoinSet;
-    use meridian_control_node::sys;
 
     use super::*;
 

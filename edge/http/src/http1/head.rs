@@ -335,7 +335,11 @@ mod tests {
                 false,
                 Some((BodyDecoder::Length(4), HOLD)),
             ),
-            ("1.0 200 OK\r\ntransfer-encoding: chunked", false, Some((BodyDecoder::ChunkSize, CLOSE))),
+            (
+                "1.0 200 OK\r\ntransfer-encoding: chunked",
+                false,
+                Some((BodyDecoder::ChunkSize, CLOSE)),
+            ),
             (
                 "1.0 200 OK\r\ntransfer-encoding: chunked\r\nconnection: keep-alive",
                 false,
@@ -345,7 +349,8 @@ mod tests {
         ];
         for (head, to_head, want) in rows {
             let taken = take(&format!("HTTP/{head}\r\n\r\n"), to_head);
-            let got = taken.ok().map(|head| head.unwrap()).map(|head| (head.decoder, !head.must_close));
+            let got =
+                taken.ok().map(|head| head.unwrap()).map(|head| (head.decoder, !head.must_close));
             assert_eq!(got, want, "{head}");
         }
     }

@@ -64,9 +64,16 @@ impl<B> Pools<B> {
     }
 
     /// Returns a connection to the pool for at most `keep_alive`, unless the pool is full.
-    pub fn put(&self, core: usize, connection: Box<ClientConnection<B>>, keep_alive: Duration, now: Instant) {
+    pub fn put(
+        &self,
+        core: usize,
+        connection: Box<ClientConnection<B>>,
+        keep_alive: Duration,
+        now: Instant,
+    ) {
         let Some(mut pool) = self.lock_pool(core) else { return };
-        let expires_at = (now + keep_alive.min(self.idle_timeout)).min(connection.opened_at() + MAX_CONNECTION_AGE);
+        let expires_at = (now + keep_alive.min(self.idle_timeout))
+            .min(connection.opened_at() + MAX_CONNECTION_AGE);
         if now < expires_at && pool.len() < self.max_idle {
             pool.push(Idle { connection, expires_at });
         }
@@ -116,9 +123,9 @@ pub fn parse_keep_alive(response: &HeaderMap) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpStream};
     use meridian_control_node::stream::Stream;
     use meridian_control_node::sys;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::http1::limits::HeadLimits;

@@ -49,7 +49,8 @@ pub enum SendError<E> {
 impl<B: Body<Data = Bytes> + Unpin> MessageWriter<B> {
     /// Starts with `head`. `chunks` makes the body chunked, and names its possible trailers.
     pub fn new(head: Vec<u8>, body: B, chunks: Option<Vec<HeaderName>>) -> Self {
-        let (lines, data) = (head, Bytes::new());
+        let lines = head;
+        let data = Bytes::new();
         Self {
             lines,
             data,

@@ -6,9 +6,9 @@ use std::task::Poll;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body::Body;
-use tokio::io::{AsyncRead, AsyncWrite};
-use meridian_edge_http2::Session;
 use meridian_control_node::sys::TcpStream;
+use meridian_edge_http2::Session;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client_body::ClientBody;
 use crate::head::complete_headers;

@@ -14,7 +14,7 @@ use bytes::{Buf as _, Bytes};
 use http::Request;
 use http_body::{Body, Frame};
 use meridian_edge_http2::priority::Priority;
-use meridian_edge_http2::{Code, BodyInfo, StreamInfo, Session};
+use meridian_edge_http2::{BodyInfo, Code, Session, StreamInfo};
 
 use crate::http2::queue::{Lane, Queue};
 use crate::http2::service::{HeadSender, Service, header_lines};
@@ -134,7 +134,8 @@ impl<S: Service> Stream<S> {
     ) -> PollOutcome {
         let waker = self.wakeup.get_or_insert_with(|| shared.wakeups.for_stream(id)).arm();
         let context = &mut Context::from_waker(&waker);
-        let (consumed, is_wanted) = self.upload().map_or((0, false), |upload| upload.take_progress(&waker));
+        let (consumed, is_wanted) =
+            self.upload().map_or((0, false), |upload| upload.take_progress(&waker));
         if consumed > 0 {
             session.release_capacity(id, consumed);
         }
@@ -155,14 +156,15 @@ impl<S: Service> Stream<S> {
             }
             let Poll::Ready(response) = polled else { return PollOutcome::Pending };
             let (mut head, mut body) = response.into_parts();
-            let (status, is_last) = (head.status, body.is_end_stream());
+            let status = head.status;
+            let is_last = body.is_end_stream();
             service.send_headers(
                 &mut head.headers,
                 &mut body,
                 HeadSender { session, id, status, is_last },
             );
-            let must_yield =
-                self.priority.is_some() && body.size_hint().upper().is_none_or(|size| size > SMALL_BODY);
+            let must_yield = self.priority.is_some()
+                && body.size_hint().upper().is_none_or(|size| size > SMALL_BODY);
             self.state = if is_last { State::Sent } else { State::Sending(body, Bytes::new()) };
             if must_yield && !is_last {
                 return PollOutcome::Again;
@@ -212,7 +214,8 @@ fn send_body_frame(
             None => has_ended = true,
             Some(Ok(Ok(bytes))) => *unsent = bytes,
             Some(Ok(Err(trailers))) => {
-                session.send_trailers(id, header_lines(&trailers.into_trailers().unwrap_or_default()));
+                session
+                    .send_trailers(id, header_lines(&trailers.into_trailers().unwrap_or_default()));
                 return PollOutcome::Done;
             }
             Some(Err(_error)) => {

@@ -29,7 +29,7 @@ use crate::head::complete_headers;
 use crate::http3::connection::Connection;
 use crate::http3::request_body;
 use crate::http3::service::{Handler, Limits};
-use crate::http3::streams::{Delivered, SendHalf, QuicAdapter, to_varint};
+use crate::http3::streams::{Delivered, QuicAdapter, SendHalf, to_varint};
 use crate::interim::Interims;
 use crate::listener::limits::TimeoutKind;
 
@@ -87,7 +87,9 @@ impl<H: Handler> ConnectionDriver<H> {
         builder.max_field_section_size(max_decoded).send_grease(false);
         let Ok(mut http3) = builder.build(streams).await else { return };
         let mut requests = JoinSet::new();
-        let (mut is_draining, mut drain_timer, mut has_unsent) = (false, None, false);
+        let mut is_draining = false;
+        let mut drain_timer = None;
+        let mut has_unsent = false;
         loop {
             tokio::select! {
                 biased;
@@ -145,8 +147,10 @@ impl<H: Handler> ConnectionDriver<H> {
             self.connection.start_drain();
         }
         let serving = async {
-            let (limit, interims) = (self.limits.head_timeout, Arc::default());
-            let Ok(opened) = timeout(limit, read_request(request, &self.limits, &interims)).await else {
+            let limit = self.limits.head_timeout;
+            let interims = Arc::default();
+            let Ok(opened) = timeout(limit, read_request(request, &self.limits, &interims)).await
+            else {
                 self.handler.record_timeout(TimeoutKind::Head);
                 return false;
             };

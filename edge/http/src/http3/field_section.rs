@@ -68,11 +68,14 @@ pub(super) struct Checked {
 /// Checks the headers (`is_head`) or the trailers of a request.
 pub(super) fn check_section(section: &[u8], is_head: bool) -> Result<Checked, ProtocolError> {
     let lines = &mut &*section;
-    let (inserted, _base) = (decode_integer(lines, 8), decode_integer(lines, 7));
+    let inserted = decode_integer(lines, 8);
+    let _base = decode_integer(lines, 7);
     if inserted != Some(0) || _base.is_none() {
         return Err(DECODE_ERROR);
     }
-    let (mut seen, mut has_regular, mut checked) = ([false; PSEUDO.len()], false, Checked::default());
+    let mut seen = [false; PSEUDO.len()];
+    let mut has_regular = false;
+    let mut checked = Checked::default();
     while !lines.is_empty() {
         let before = section.get(..section.len() - lines.len()).unwrap_or_default();
         let (name, value) = decode_line(lines).ok_or(DECODE_ERROR)?;
@@ -85,7 +88,9 @@ pub(super) fn check_section(section: &[u8], is_head: bool) -> Result<Checked, Pr
                 has_regular = true;
                 continue;
             }
-            HeaderKind::Pseudo(index) if is_head && !has_regular && !is_empty => seen.get_mut(index),
+            HeaderKind::Pseudo(index) if is_head && !has_regular && !is_empty => {
+                seen.get_mut(index)
+            }
             HeaderKind::Pseudo(_) | HeaderKind::InvalidPseudo => None,
         };
         match index {
@@ -93,7 +98,8 @@ pub(super) fn check_section(section: &[u8], is_head: bool) -> Result<Checked, Pr
             _ => return Err(ProtocolError::Message),
         }
         if let Some(path) = value.filter(|_| name == HeaderKind::Pseudo(PATH)) {
-            let path = Some(path.decode()?).filter(|path| is_path(path)).ok_or(ProtocolError::Message)?;
+            let path =
+                Some(path.decode()?).filter(|path| is_path(path)).ok_or(ProtocolError::Message)?;
             checked.escaped =
                 escape_target(&path).map(|path| [before, &encode_path(&path), lines].concat());
         }

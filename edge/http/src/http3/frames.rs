@@ -66,11 +66,23 @@ pub(super) struct FrameFilter {
 
 impl FrameFilter {
     pub(super) const fn for_request(max_len: usize) -> Self {
-        Self { phase: Phase::Head, state: State::FrameHeader, buffer: Vec::new(), max_len, priority: None }
+        Self {
+            phase: Phase::Head,
+            state: State::FrameHeader,
+            buffer: Vec::new(),
+            max_len,
+            priority: None,
+        }
     }
 
     pub(super) const fn for_uni_stream(max_len: usize) -> Self {
-        Self { phase: Phase::Control, state: State::StreamType, buffer: Vec::new(), max_len, priority: None }
+        Self {
+            phase: Phase::Control,
+            state: State::StreamType,
+            buffer: Vec::new(),
+            max_len,
+            priority: None,
+        }
     }
 
     /// Consumes `input` up to the next bytes for h3. `None`: more input is needed.
@@ -109,7 +121,10 @@ impl FrameFilter {
         match self.state {
             State::StreamType | State::Unframed => Ok(()),
             State::FrameHeader if self.buffer.is_empty() => Ok(()),
-            _ => Err(ProtocolError::Connection(Code::H3_FRAME_ERROR, "a stream ended within a frame")),
+            _ => Err(ProtocolError::Connection(
+                Code::H3_FRAME_ERROR,
+                "a stream ended within a frame",
+            )),
         }
     }
 
@@ -127,7 +142,8 @@ impl FrameFilter {
     fn read_frame_header(&mut self, byte: u8) -> Result<Option<Bytes>, ProtocolError> {
         self.buffer.push(byte);
         let mut head = self.buffer.as_slice();
-        let (Some(kind), Some(length)) = (decode_varint(&mut head), decode_varint(&mut head)) else {
+        let (Some(kind), Some(length)) = (decode_varint(&mut head), decode_varint(&mut head))
+        else {
             return Ok(None);
         };
         match (kind, self.phase) {
@@ -161,7 +177,10 @@ impl FrameFilter {
         let allowed = usize::try_from(length).ok().filter(|length| *length <= self.max_len);
         allowed.ok_or(match (kind, self.phase) {
             (HEADERS, Phase::Head) => ProtocolError::HeadTooLarge,
-            _ => ProtocolError::Connection(Code::H3_EXCESSIVE_LOAD, "a frame is longer than the limit"),
+            _ => ProtocolError::Connection(
+                Code::H3_EXCESSIVE_LOAD,
+                "a frame is longer than the limit",
+            ),
         })
     }
 
@@ -225,7 +244,11 @@ mod tests {
     const HEAD: &[u8] = &[1, 5, 0, 0, 0xd1, 0xd7, 0xc1];
 
     /// What h3 gets of a stream that comes in parts of this size, with its end.
-    fn passed(mut frames: FrameFilter, stream: &[u8], each: usize) -> Result<Vec<u8>, ProtocolError> {
+    fn passed(
+        mut frames: FrameFilter,
+        stream: &[u8],
+        each: usize,
+    ) -> Result<Vec<u8>, ProtocolError> {
         let mut passed = Vec::new();
         for part in stream.chunks(each) {
             let mut part = Bytes::copy_from_slice(part);
@@ -271,7 +294,10 @@ mod tests {
         fails(&HEAD[..4], Code::H3_FRAME_ERROR);
         fails(&after_head(&[0x40, 33, 0x80, 1, 0, 0]), Code::H3_EXCESSIVE_LOAD);
         let long = [1, 0x80, 1, 0, 0, 0];
-        assert_eq!(passed(FrameFilter::for_request(MAX_LENGTH), &long, 1), Err(ProtocolError::HeadTooLarge));
+        assert_eq!(
+            passed(FrameFilter::for_request(MAX_LENGTH), &long, 1),
+            Err(ProtocolError::HeadTooLarge)
+        );
     }
 
     #[test]

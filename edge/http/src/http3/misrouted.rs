@@ -155,7 +155,9 @@ impl CoreSocket {
         let mut misrouted = misrouted.lock();
         let mut count = 0;
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
-            let Poll::Ready(Some((datagram, source_meta))) = misrouted.poll_recv(context) else { break };
+            let Poll::Ready(Some((datagram, source_meta))) = misrouted.poll_recv(context) else {
+                break;
+            };
             *meta = source_meta;
             match buffer.get_mut(..datagram.len()) {
                 Some(slot) => slot.copy_from_slice(&datagram),
@@ -194,7 +196,11 @@ impl AsyncUdpSocket for CoreSocket {
             if received.is_ready() { received } else { self.poll_socket(context, buffers, metas) }
         } else {
             let received = self.poll_socket(context, buffers, metas);
-            if received.is_ready() { received } else { self.poll_misrouted(context, buffers, metas) }
+            if received.is_ready() {
+                received
+            } else {
+                self.poll_misrouted(context, buffers, metas)
+            }
         }
     }
 

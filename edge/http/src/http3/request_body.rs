@@ -27,8 +27,7 @@ pub(super) async fn build_request<C: Connection>(
     let left = check_request(&mut head, limits)?;
     let mut reader = RequestBody { stream, left, peeked: None, part: Part::Data };
     // The end of the stream usually arrives with the headers. If not, `client_body::detect_body` waits for it.
-    let has_ended =
-        poll_fn(|context| Poll::Ready(reader.poll_peek(context) == Poll::Ready(true)));
+    let has_ended = poll_fn(|context| Poll::Ready(reader.poll_peek(context) == Poll::Ready(true)));
     let body = if !has_ended.await {
         ClientBody::from_stream(reader, head.headers(), interims)
     } else if left.is_some_and(|left| left > 0) {

@@ -58,7 +58,8 @@ impl Http3Shared {
         }
         let mut server = ServerConfig::clone(&client_tls.config);
         server.alpn_protocols = vec![H3.to_vec()];
-        let no_suite = |no_suite: NoInitialCipherSuite| rustls::Error::General(no_suite.to_string());
+        let no_suite =
+            |no_suite: NoInitialCipherSuite| rustls::Error::General(no_suite.to_string());
         let alt_svc = HeaderValue::from_str(&format!("h3=\":{port}\"; ma={ALT_SVC_MAX_AGE}"));
         Ok(Some(Arc::new(Self {
             alt_svc: alt_svc.expect("digits and ASCII are valid in a field"),
@@ -75,7 +76,8 @@ impl Http3Shared {
 
     /// Counts an attempt to open a connection.
     pub(super) fn record_handshake(&self, outcome: HandshakeOutcome) {
-        let found = HandshakeOutcome::ALL.iter().zip(&self.handshakes).find(|(one, _)| **one == outcome);
+        let found =
+            HandshakeOutcome::ALL.iter().zip(&self.handshakes).find(|(one, _)| **one == outcome);
         if let Some((_, count)) = found {
             count.fetch_add(1, Ordering::Relaxed);
         }

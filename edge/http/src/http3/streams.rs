@@ -104,13 +104,15 @@ impl<C: Connection> QuicAdapter<C> {
     }
 
     fn wrap_send(&self, stream: quinn::SendStream) -> SendHalf<C> {
-        let (quic, connection) = (self.quic.clone(), Arc::clone(&self.connection));
+        let quic = self.quic.clone();
+        let connection = Arc::clone(&self.connection);
         let state = SendState::NotStarted;
         SendHalf { stream, quic, connection, writing: None, written: 0, state }
     }
 
     fn wrap_recv(&self, stream: quinn::RecvStream, frames: FrameFilter) -> RecvHalf<C> {
-        let (quic, connection) = (self.quic.clone(), Arc::clone(&self.connection));
+        let quic = self.quic.clone();
+        let connection = Arc::clone(&self.connection);
         RecvHalf { stream, frames, quic, connection, input: Bytes::new(), is_closed: false }
     }
 }
@@ -300,7 +302,9 @@ enum RecvError {
 impl<C: Connection> RecvHalf<C> {
     fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RecvError>> {
         loop {
-            if let Some(next) = self.frames.next_bytes(&mut self.input).map_err(RecvError::Protocol)? {
+            if let Some(next) =
+                self.frames.next_bytes(&mut self.input).map_err(RecvError::Protocol)?
+            {
                 return Poll::Ready(Ok(Some(next)));
             }
             match ready!(pin!(self.stream.read_chunk(READ_SIZE, true)).poll(context)) {

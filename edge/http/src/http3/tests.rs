@@ -8,22 +8,22 @@ use std::thread;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
-use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, TransportConfig};
-use tokio::runtime::Builder;
 use meridian_config::tls::{CertificateFiles, Tls};
+use meridian_control_node::sys;
 use meridian_control_tls::authority::{Authority, Scope};
 use meridian_control_tls::client_tls::ClientTls;
 use meridian_control_tls::config::{H3, for_origins};
 use meridian_control_tls::roots;
-use meridian_control_node::sys;
+use quinn::crypto::rustls::QuicClientConfig;
+use quinn::{ClientConfig, TransportConfig};
+use tokio::runtime::Builder;
 
 use super::*;
 use crate::client_body::ClientBody;
-use crate::listener::service::HttpService;
 use crate::listener::connection::Connection as State;
 use crate::listener::limits::Limits as ListenerLimits;
 use crate::listener::quic::QuicListener;
+use crate::listener::service::HttpService;
 
 const CORES: u8 = 4;
 /// Time for an answer, which a lost connection does not give.

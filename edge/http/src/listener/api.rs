@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use http::Request;
-use tokio_util::sync::CancellationToken;
 use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::response::{ApiResponse, Body};
 use meridian_control_node::sys::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 use crate::client_body::ClientBody;
-use crate::listener::service::HttpService;
 use crate::listener::connection::Connection;
 use crate::listener::limits::Limits;
 use crate::listener::serve;
+use crate::listener::service::HttpService;
 
 /// Handles the requests of an API.
 pub trait ApiHandler: Send + Sync + 'static {

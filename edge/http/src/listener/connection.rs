@@ -18,15 +18,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::HeaderValue;
+use meridian_control_node::stream::Handshake;
+use meridian_control_node::sys;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
-use meridian_control_node::stream::Handshake;
-use meridian_control_node::sys;
 
 use crate::http1_framing::BodyFraming;
 use crate::interim::Http1Interims;
-use crate::listener::idle::{Entry, FIRST_REQUEST_GRACE, IdleConnections, CLOSE_TIMEOUT};
+use crate::listener::idle::{CLOSE_TIMEOUT, Entry, FIRST_REQUEST_GRACE, IdleConnections};
 use crate::listener::limits::{Limits, TimeoutKind};
 
 /// The protocol of a client.
@@ -101,7 +101,8 @@ struct State {
 
 impl Connection {
     pub(super) fn new(peer_ip: IpAddr, idle: Arc<IdleConnections>) -> Arc<Self> {
-        let (now, drain) = (sys::now(), Arc::new(Notify::new()));
+        let now = sys::now();
+        let drain = Arc::new(Notify::new());
         let state = State {
             protocol: Protocol::Http1,
             requests: 0,

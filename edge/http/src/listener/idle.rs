@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep_until;
-use meridian_control_node::sys;
 
 /// How long a new connection may take for its first request while others wait for a permit.
 pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
@@ -72,7 +72,9 @@ impl IdleConnections {
         let mut entries = self.entries();
         match entries.first_entry() {
             None => Eviction::AllBusy,
-            Some(longest) if longest.key().closable_at > now => Eviction::Waiting(longest.key().closable_at),
+            Some(longest) if longest.key().closable_at > now => {
+                Eviction::Waiting(longest.key().closable_at)
+            }
             Some(longest) => {
                 longest.remove().notify_one();
                 Eviction::Closing(now + CLOSE_TIMEOUT)
@@ -81,7 +83,10 @@ impl IdleConnections {
     }
 
     /// Waits for a permit, and closes idle connections until there is one.
-    pub(super) async fn acquire_permit(&self, permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn acquire_permit(
+        &self,
+        permits: &Arc<Semaphore>,
+    ) -> Option<OwnedSemaphorePermit> {
         loop {
             if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
                 return Some(permit);

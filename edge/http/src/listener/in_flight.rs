@@ -8,14 +8,14 @@ use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::{Body, Frame, SizeHint};
-use meridian_edge_http2::request::TooManyHeaders;
 use meridian_control_node::boxed::pin_in_place;
+use meridian_edge_http2::request::TooManyHeaders;
 
 use crate::ambiguous_request::find_ambiguity;
 use crate::client_body::{ClientBody, detect_body, needs_body_detection};
 use crate::interim::Interims;
-use crate::listener::service::HttpService;
 use crate::listener::connection::Connection;
+use crate::listener::service::HttpService;
 
 /// The future of a response.
 pub(super) type ResponseFuture<B> = Pin<Box<dyn Future<Output = Response<TrackedBody<B>>> + Send>>;
@@ -42,7 +42,8 @@ pub(super) fn dispatch<S: HttpService>(
         *rejection.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         return Box::pin(std::future::ready(rejection));
     }
-    let (service, connection) = (service.clone(), Arc::clone(connection));
+    let service = service.clone();
+    let connection = Arc::clone(connection);
     pin_in_place(|| async move {
         if S::IS_PUBLIC && needs_body_detection(&request) {
             Box::pin(detect_body(&mut request)).await; // boxed, as few requests need its timer

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use meridian_edge_http2::HeaderLimits;
 use meridian_control_node::server_tls::Tls;
+use meridian_edge_http2::HeaderLimits;
 
 /// Limits of the connections of a listener.
 #[derive(Debug, Clone)]

@@ -41,7 +41,9 @@ pub async fn read_proxy_header(
             continue;
         }
         let (client, length) = match ProxyHeader::parse(buffer, ParseConfig::default()) {
-            Ok((header, length)) => (header.proxied_address().map(|addresses| addresses.source), length),
+            Ok((header, length)) => {
+                (header.proxied_address().map(|addresses| addresses.source), length)
+            }
             Err(Error::BufferTooShort) if buffer.len() < MAX_LEN => continue,
             Err(error) => return Err(io::Error::new(io::ErrorKind::InvalidData, error)),
         };

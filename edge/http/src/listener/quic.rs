@@ -10,22 +10,22 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use http::{Request, Response};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::CancellationToken;
 use meridian_config::network::ProxyProtocol;
 use meridian_control_node::stream::Handshake;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 use crate::client_body::ClientBody;
-use crate::http3::{self, Server};
-use crate::http3::shared::Http3Shared;
-use crate::http3::service::{Accepted, Handler, Listener};
 use crate::http3::misrouted::MisroutedQueues;
+use crate::http3::service::{Accepted, Handler, Listener};
+use crate::http3::shared::Http3Shared;
+use crate::http3::{self, Server};
 use crate::interim::Interims;
-use crate::listener::service::HttpService;
 use crate::listener::connection::{Connection, Protocol};
-use crate::listener::idle::{IdleConnections, CLOSE_TIMEOUT};
+use crate::listener::idle::{CLOSE_TIMEOUT, IdleConnections};
 use crate::listener::in_flight::{self, TrackedBody};
 use crate::listener::limits::{Limits, TimeoutKind};
+use crate::listener::service::HttpService;
 
 /// Serves HTTP/3 at `socket` until `stop`, then drains. `node` is the name of this node.
 ///
@@ -39,7 +39,8 @@ pub async fn serve(
     node: String,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let (listener, misrouted) = (QuicListener::new(service, limits), MisroutedQueues::new(0));
+    let listener = QuicListener::new(service, limits);
+    let misrouted = MisroutedQueues::new(0);
     let limits = listener.http3_limits();
     Server { listener, limits, http3, core: 0, misrouted, node }.run(socket, stop).await
 }
@@ -131,7 +132,8 @@ impl http3::connection::Connection for QuicConnection {
 
     fn on_handshake_done(&self, name: Option<&str>) {
         let server_name = name.map(str::to_ascii_lowercase);
-        let (peer_names, is_http2) = (Vec::new(), true); // HTTP/3 is used like HTTP/2
+        let peer_names = Vec::new();
+        let is_http2 = true; // HTTP/3 is used like HTTP/2
         self.state.on_handshake_done(Handshake { server_name, peer_names, is_http2 });
         self.state.set_protocol(Protocol::Http2);
     }

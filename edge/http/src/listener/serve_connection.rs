@@ -14,10 +14,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1::{self, UpgradeableConnection};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::task::JoinError;
-use tokio_util::sync::CancellationToken;
 use meridian_control_node::server_tls::Tls;
 use meridian_control_node::sys::TcpStream;
+use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
 
 use crate::client_body::ClientBody;
 use crate::http1_framing::BodyFraming;
@@ -25,13 +25,13 @@ use crate::http2::service::Service;
 use crate::http2::{self, Http2};
 use crate::interim::Interims;
 use crate::linger::LingerLimits;
-use crate::listener::service::HttpService;
 use crate::listener::connection::{Connection, Protocol};
 use crate::listener::detect::{Detected, detect_protocol};
 use crate::listener::idle::CLOSE_TIMEOUT;
 use crate::listener::in_flight::{self, ResponseFuture, TrackedBody};
 use crate::listener::limits::{Limits, TimeoutKind};
 use crate::listener::proxy_header::read_proxy_header;
+use crate::listener::service::HttpService;
 use crate::listener::socket::Socket;
 use crate::listener::tls::HandshakeLimiter;
 
@@ -84,7 +84,11 @@ impl<S: HttpService> ConnectionServer<S> {
 
     /// Reads what precedes the first request: the PROXY header of a trusted proxy, if it sends one,
     /// the TLS handshake, and enough to detect the protocol.
-    async fn negotiate_protocol(&self, socket: &mut Socket, connection: &Connection) -> io::Result<Protocol> {
+    async fn negotiate_protocol(
+        &self,
+        socket: &mut Socket,
+        connection: &Connection,
+    ) -> io::Result<Protocol> {
         if self.service.trusts_proxy(connection.client_ip()) {
             let mut prefix = BytesMut::new();
             let mode = self.service.proxy_protocol();
@@ -127,7 +131,8 @@ impl<S: HttpService> ConnectionServer<S> {
             let interims = has_interims.then(|| connection.interims.open());
             let request = request.map(ClientBody::from_http1);
             let future = in_flight::dispatch(&self.service, request, connection, interims.as_ref());
-            let (shared, connection) = (Arc::clone(self), Arc::clone(connection));
+            let shared = Arc::clone(self);
+            let connection = Arc::clone(connection);
             async move {
                 let mut response = connection.interims.await_response(future).await;
                 let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -161,9 +166,10 @@ impl<S: HttpService> ConnectionServer<S> {
             meridian_edge_http2::Limits { streams: limits.streams, headers: limits.headers() };
         // The end of a download may still be in the kernel.
         let linger = if S::IS_PUBLIC { self.limits.send_timeout } else { CLOSE_TIMEOUT };
-        let (protocol, streams) =
-            (http2::Http2State::new(limits), Http2Service { service: &self.service, connection });
-        let serving = Http2::new(socket, protocol, &[], streams, LingerLimits::for_download(linger));
+        let protocol = http2::Http2State::new(limits);
+        let streams = Http2Service { service: &self.service, connection };
+        let serving =
+            Http2::new(socket, protocol, &[], streams, LingerLimits::for_download(linger));
         // GOAWAY loses nothing: requests sent before it are still served.
         let shut_down = |mut serving: Pin<&mut Box<Http2<_, _>>>| serving.graceful_shutdown();
         self.drive(serving, shut_down, connection, &self.stop, linger).await;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use meridian_control_node::stream::{Handshake, Stream};
 use meridian_control_node::sys::{self, TcpStream};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::http1_framing::Framing;
 use crate::http2::service::Transport;
@@ -60,7 +60,8 @@ impl Socket {
         &mut self,
         config: Arc<ServerConfig>,
     ) -> io::Result<Option<Handshake>> {
-        let (stream, buffered) = (&mut self.stream, std::mem::take(&mut self.buffered));
+        let stream = &mut self.stream;
+        let buffered = std::mem::take(&mut self.buffered);
         *stream = std::mem::replace(stream, Stream::Closed).accept(buffered, config).await?;
         Ok(stream.handshake())
     }

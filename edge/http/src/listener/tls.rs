@@ -11,9 +11,9 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use meridian_control_node::server_tls::Tls;
 use meridian_control_node::sys;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::listener::idle::{Entry, FIRST_REQUEST_GRACE, IdleConnections};
 

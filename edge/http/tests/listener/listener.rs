@@ -10,18 +10,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
+use meridian_control_node::sys;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_http::listener::connection::Connection;
+use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_http::listener::serve;
+use meridian_edge_http::listener::service::HttpService;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::listener::service::HttpService;
-use meridian_edge_http::listener::connection::Connection;
-use meridian_edge_http::listener::limits::Limits;
-use meridian_edge_http::listener::serve;
-use meridian_control_node::sys;
 
 /// Longer than any step takes on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -10,10 +10,10 @@ use std::iter;
 use http::{HeaderMap, Request, StatusCode};
 
 use crate::decoder::{TOO_LARGE, decode_block};
-use crate::frame::{self, Code, ProtocolError, Frame};
+use crate::frame::{self, Code, Frame, ProtocolError};
 use crate::priority::Priority;
 use crate::request::HeaderBlock;
-use crate::session::{Shutdown, Expected, SHUTDOWN_PING, Session, Stream, PartialBlock};
+use crate::session::{Expected, PartialBlock, SHUTDOWN_PING, Session, Shutdown, Stream};
 use crate::window::RecvWindow;
 
 /// Cancelled or rejected requests allowed beyond the stream limit. Then the connection accepts no
@@ -22,13 +22,16 @@ pub(super) const MAX_WASTED: u32 = 1_000;
 /// A head that is too large gets 431 up to this size, or up to twice its limit.
 const MAX_REJECTED_HEAD: usize = 128 << 10;
 
-const NO_PREFACE: ProtocolError = ProtocolError::new(Code::Protocol, "invalid HTTP/2 connection preface");
+const NO_PREFACE: ProtocolError =
+    ProtocolError::new(Code::Protocol, "invalid HTTP/2 connection preface");
 const UNEXPECTED_FRAME: ProtocolError = ProtocolError::new(Code::Protocol, "unexpected frame");
-const INVALID_VALUE: ProtocolError = ProtocolError::new(Code::Protocol, "a frame has an invalid value");
+const INVALID_VALUE: ProtocolError =
+    ProtocolError::new(Code::Protocol, "a frame has an invalid value");
 const CLOSED: ProtocolError = ProtocolError::new(Code::Closed, "a request on a closed stream");
 const OVERFLOW: ProtocolError =
     ProtocolError::new(Code::FlowControl, "a flow control window is exceeded, or too large");
-const TOO_MANY_RESETS: ProtocolError = ProtocolError::new(Code::EnhanceYourCalm, "too many requests were cancelled or refused");
+const TOO_MANY_RESETS: ProtocolError =
+    ProtocolError::new(Code::EnhanceYourCalm, "too many requests were cancelled or refused");
 
 /// What the caller has to act on.
 #[derive(Debug)]
@@ -126,7 +129,9 @@ impl Session {
                 let id = u32::from_be_bytes(*id) & frame::MAX_U31;
                 Ok(Some(Event::Priority(id, Priority::parse(value))))
             }
-            (frame::SETTINGS, 0) if frame.has_flag(frame::ACK) => frame.fixed_payload::<0>().map(|_| None),
+            (frame::SETTINGS, 0) if frame.has_flag(frame::ACK) => {
+                frame.fixed_payload::<0>().map(|_| None)
+            }
             (frame::SETTINGS, 0) => self.handle_settings(frame),
             (frame::PING, 0) => self.handle_ping(frame),
             // It forbids new streams to its receiver, not to its sender (§6.8).
@@ -140,11 +145,13 @@ impl Session {
     }
 
     fn handle_headers<'b>(&mut self, frame: Frame<'_>) -> ReadResult<'b> {
-        let block = frame.unpadded_payload(if frame.has_flag(frame::HAS_PRIORITY) { 5 } else { 0 })?;
+        let block =
+            frame.unpadded_payload(if frame.has_flag(frame::HAS_PRIORITY) { 5 } else { 0 })?;
         if frame.has_flag(frame::HAS_PRIORITY) {
             check_dependency(frame.id, frame.unpadded_payload(0)?)?;
         }
-        let (id, is_last) = (frame.id, frame.has_flag(frame::END_STREAM));
+        let id = frame.id;
+        let is_last = frame.has_flag(frame::END_STREAM);
         if frame.has_flag(frame::END_HEADERS) {
             return self.handle_header_block(id, block, is_last);
         }
@@ -153,7 +160,11 @@ impl Session {
         Ok(None)
     }
 
-    fn handle_continuation<'b>(&mut self, mut partial: Box<PartialBlock>, frame: Frame<'_>) -> ReadResult<'b> {
+    fn handle_continuation<'b>(
+        &mut self,
+        mut partial: Box<PartialBlock>,
+        frame: Frame<'_>,
+    ) -> ReadResult<'b> {
         if (frame.kind, frame.id) != (frame::CONTINUATION, partial.id) {
             return Err(UNEXPECTED_FRAME);
         }
@@ -175,7 +186,8 @@ impl Session {
 
     /// Handles a complete header block.
     fn handle_header_block<'b>(&mut self, id: u32, block: &[u8], is_last: bool) -> ReadResult<'b> {
-        let (mut headers, max) = (HeaderBlock::new(self.limits.headers), self.max_block_size());
+        let mut headers = HeaderBlock::new(self.limits.headers);
+        let max = self.max_block_size();
         decode_block(&mut self.table, block, max, |name, value| headers.push(name, value))?;
         if id > self.last_id {
             self.last_id = id;
@@ -202,8 +214,15 @@ impl Session {
             return self.count_wasted();
         }
         let is_full = self.streams.len() >= self.limits.streams as usize;
-        let (send_window, recv_window) = (self.initial_window, RecvWindow::new());
-        let stream = Stream { send_window, recv_window, left: None, is_receiving: !is_last, is_sending: true };
+        let send_window = self.initial_window;
+        let recv_window = RecvWindow::new();
+        let stream = Stream {
+            send_window,
+            recv_window,
+            left: None,
+            is_receiving: !is_last,
+            is_sending: true,
+        };
         let stream = self.streams.entry(id).or_insert(stream);
         let code = if is_full {
             Code::Refused
@@ -213,7 +232,8 @@ impl Session {
             self.wasted = wasted; // this response does not offset a wasted request
             Code::NoError
         } else {
-            let (priority, memory_size) = (headers.priority, headers.memory_size());
+            let priority = headers.priority;
+            let memory_size = headers.memory_size();
             let info = |body| StreamInfo { body, priority, memory_size };
             match headers.into_request() {
                 Some((request, None | Some(0))) if is_last => {
@@ -231,7 +251,9 @@ impl Session {
     }
 
     fn handle_data<'b>(&mut self, frame: Frame<'b>) -> ReadResult<'b> {
-        let (id, bytes, is_last) = (frame.id, frame.unpadded_payload(0)?, frame.has_flag(frame::END_STREAM));
+        let id = frame.id;
+        let bytes = frame.unpadded_payload(0)?;
+        let is_last = frame.has_flag(frame::END_STREAM);
         let length = u32::try_from(frame.payload.len()).unwrap_or(u32::MAX);
         if !self.recv_window.consume(length) {
             return Err(OVERFLOW);
@@ -273,7 +295,8 @@ impl Session {
     }
 
     fn handle_window_update<'b>(&mut self, frame: Frame<'_>) -> ReadResult<'b> {
-        let (id, increment) = (frame.id, u32::from_be_bytes(frame.fixed_payload()?) & frame::MAX_U31);
+        let id = frame.id;
+        let increment = u32::from_be_bytes(frame.fixed_payload()?) & frame::MAX_U31;
         let send_window = match self.streams.get_mut(&id) {
             Some(stream) => &mut stream.send_window,
             None if id == 0 => &mut self.send_window,
@@ -293,7 +316,9 @@ impl Session {
         for (name, value) in frame.settings()? {
             match (name, value) {
                 (frame::HEADER_TABLE_SIZE, _) => self.encoder.resize(value as usize),
-                (frame::INITIAL_WINDOW_SIZE, ..=frame::MAX_U31) => self.initial_window = value.into(),
+                (frame::INITIAL_WINDOW_SIZE, ..=frame::MAX_U31) => {
+                    self.initial_window = value.into()
+                }
                 (frame::INITIAL_WINDOW_SIZE, _) => return Err(OVERFLOW),
                 (frame::ENABLE_PUSH, 2..) | (frame::MAX_FRAME_SIZE, ..0x4000 | 0x100_0000..) => {
                     return Err(INVALID_VALUE);

@@ -233,7 +233,10 @@ fn a_client_that_only_cancels_loses_its_connection() {
     let said = events(&mut session, &all);
     let taken = said.iter().filter(|event| event.starts_with("request")).count();
     assert_eq!((taken, said.last().unwrap().as_str()), (1_004, "Calm"));
-    assert_eq!(sent(&mut session), [away(2_007, Code::NoError), away(2_007, Code::EnhanceYourCalm)]);
+    assert_eq!(
+        sent(&mut session),
+        [away(2_007, Code::NoError), away(2_007, Code::EnhanceYourCalm)]
+    );
 }
 
 #[test]
@@ -310,8 +313,10 @@ fn long_heads_go_in_several_frames_without_fields_of_connections() {
     assert_eq!(kinds, [(HEADERS, END_STREAM), (CONTINUATION, 0), (CONTINUATION, END_HEADERS)]);
     let (block, mut read) =
         (Vec::from_iter(frames.into_iter().flat_map(|frame| frame.3)), Vec::new());
-    decode_block(&mut Table::new(), &block, usize::MAX, |name, value| read.push([name, value].concat()))
-        .unwrap();
+    decode_block(&mut Table::new(), &block, usize::MAX, |name, value| {
+        read.push([name, value].concat())
+    })
+    .unwrap();
     assert_eq!(read, [b":status302".to_vec(), [b"link".as_slice(), &long].concat()]);
 }
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode, header};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_access::cors::{Cors, CorsHeaders};
-use meridian_edge_base::message::header_edits::{HeaderAction, AccessEffects};
+use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::decision::AccessDecision;
 use crate::downstream::body::Body;
@@ -20,7 +20,8 @@ pub(crate) fn check_cors(
     rule: &Cors,
     request: &Request<ClientBody>,
 ) -> Option<AccessDecision> {
-    let (method, headers) = (request.method(), request.headers());
+    let method = request.method();
+    let headers = request.headers();
     let is_preflight = *method == Method::OPTIONS
         && headers.contains_key(header::ORIGIN)
         && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
@@ -29,7 +30,8 @@ pub(crate) fn check_cors(
     }
     let Some(preflight) = rule.preflight_headers(headers) else {
         let detail = "CORS: this origin is not allowed to read responses of this site";
-        let (edge, error) = (&core.edge.name, "http_request_denied");
+        let edge = &core.edge.name;
+        let error = "http_request_denied";
         let status = StatusCode::FORBIDDEN;
         let response = respond::proxy_error(edge, error, method, status, "wrong_origin", detail);
         return Some(AccessDecision::Respond(core.count_response(site, Outcome::Denied, response)));

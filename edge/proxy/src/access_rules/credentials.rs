@@ -77,7 +77,8 @@ impl Credentials {
         is_trusted: bool,
         address: IpAddr,
     ) -> Option<Country> {
-        self.country
-            .unwrap_or_else(|| core.edge.settings().geoip.find_country(headers, is_trusted, address))
+        self.country.unwrap_or_else(|| {
+            core.edge.settings().geoip.find_country(headers, is_trusted, address)
+        })
     }
 }

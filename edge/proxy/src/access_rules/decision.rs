@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::pin::Pin;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_http::forwarded::find_client_address;
 use meridian_edge_upstream::shield_protocol::VISITOR;
 
 use crate::downstream::body::Body;

@@ -45,7 +45,8 @@ pub fn describe_layers(rule: &SiteRule) -> Vec<String> {
         let pages = pages.iter().map(|(status, page)| format!("{page} for {status}"));
         prefix_or("error pages: ", &pages.collect::<Vec<_>>().join(", "), "no error pages")
     });
-    let (signed, passwords) = (signed::describe_rule(rule), passwords::describe_rule(rule));
+    let signed = signed::describe_rule(rule);
+    let passwords = passwords::describe_rule(rule);
     let respond = rule.respond.as_ref().map(|respond| {
         prefix_or(
             "responds with ",
@@ -59,8 +60,9 @@ pub fn describe_layers(rule: &SiteRule) -> Vec<String> {
         (Some(url), AuthScope::All) => format!("forward auth by {url}"),
         (Some(url), AuthScope::Misses) => format!("forward auth for misses by {url}"),
     });
-    let all =
-        [networks, cors, signed, passwords, auth, respond, table, redirect, rewrite, headers, pages];
+    let all = [
+        networks, cors, signed, passwords, auth, respond, table, redirect, rewrite, headers, pages,
+    ];
     all.into_iter().flatten().collect()
 }
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use meridian_config::site_rule::error_pages::find_page;
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_base::message::destination::Destination;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
@@ -64,7 +64,9 @@ impl ErrorPages {
     ) -> Option<Self> {
         let matched = progress.client_matched;
         site.error_pages(matched).filter(|pages| !pages.is_empty())?;
-        let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
+        let core = Arc::clone(core);
+        let site = Arc::clone(site);
+        let method = method.clone();
         Some(Self {
             core,
             site,
@@ -86,7 +88,8 @@ impl ErrorPages {
             for name in BODY_HEADERS {
                 headers.remove(&name);
             }
-            let page_headers = head.headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
+            let page_headers =
+                head.headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
             let copied = [
                 header::CONTENT_TYPE,
                 header::CONTENT_LENGTH,
@@ -99,12 +102,15 @@ impl ErrorPages {
 
     /// Whether the client has passed everything that protects the page at `target`.
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
-        let (site, target) = (&self.site, &Destination::resolve(target));
+        let site = &self.site;
+        let target = &Destination::resolve(target);
         let matched = evaluate::match_rules(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
         // An auth service decides for each URL.
-        let (limits, miss_auth, auth) = (RuleSet::NONE, RuleSet::NONE, required.auth);
+        let limits = RuleSet::NONE;
+        let miss_auth = RuleSet::NONE;
+        let auth = required.auth;
         let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
         let is_guarded = evaluate::find_function(site, &Method::GET, target, headers)
             .is_some_and(SiteFunction::may_guard);
@@ -122,7 +128,8 @@ impl ErrorPages {
         }
         let page = request.find_page()?;
         let view = RequestView { method, headers };
-        let (age, status) = (page.stored().head().current_age(core.now()), CacheStatus::default());
+        let age = page.stored().head().current_age(core.now());
+        let status = CacheStatus::default();
         Some(respond::from_stored(core, site, &view, page.stored(), age, &status))
     }
 }

@@ -11,19 +11,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use meridian_config::site_rule::forward_auth::OnAuthError;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::HeaderAction;
 use meridian_edge_base::message::unkeyed_input::list_method_overrides;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
-use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_upstream::request::OriginRequest;
+use meridian_edge_upstream::request_headers::RequestHeaderLines;
 use meridian_edge_upstream::subrequest::send_subrequest;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::access_rules::credentials::Credentials;
-use crate::access_rules::decision::{Grant, AccessDecision, client_address};
+use crate::access_rules::decision::{AccessDecision, Grant, client_address};
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
@@ -50,7 +50,10 @@ pub(super) fn check_request(
     let headers = credentials.restore(request.headers());
     let check = AuthCheck::new(core, site, Some(rule), request, &headers, state);
     AccessDecision::Wait(Box::pin(async move {
-        check.run().await.map_or_else(|rejection| AccessDecision::Respond(*rejection), AccessDecision::Granted)
+        check
+            .run()
+            .await
+            .map_or_else(|rejection| AccessDecision::Respond(*rejection), AccessDecision::Granted)
     }))
 }
 
@@ -87,16 +90,18 @@ impl AuthCheck {
         client_headers: &HeaderMap,
         state: &RequestState<'_>,
     ) -> Self {
-        let (method, target) = (request.method(), Destination::resolve(request.uri()));
-        let (scheme, client) =
-            (state.scheme(request.headers()), client_address(core, request.headers(), state));
+        let method = request.method();
+        let target = Destination::resolve(request.uri());
+        let scheme = state.scheme(request.headers());
+        let client = client_address(core, request.headers(), state);
         let host = target.authority(request.headers()).unwrap_or_default();
         let path = &*target.format_target();
         let methods = match target.is_ambiguous() {
             true => Err("the path is ambiguous, so the auth service cannot judge it"),
             false => list_methods(method, request.headers()),
         };
-        let (url, address) = (format!("{scheme}://{host}{path}"), client.to_string());
+        let url = format!("{scheme}://{host}{path}");
+        let address = client.to_string();
         let forwarded = [
             ("x-forwarded-proto", scheme),
             ("x-forwarded-host", host),
@@ -108,8 +113,9 @@ impl AuthCheck {
         ];
         let forwarded = forwarded
             .map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
-        let is_sent =
-            |name: &HeaderName| name == header::AUTHORIZATION || FORWARDED_HEADERS.contains(&name.as_str());
+        let is_sent = |name: &HeaderName| {
+            name == header::AUTHORIZATION || FORWARDED_HEADERS.contains(&name.as_str())
+        };
         let sent = client_headers.iter().filter(|(name, _)| is_sent(name));
         let mut headers: Vec<_> = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
         let cookies: Vec<_> =
@@ -119,12 +125,15 @@ impl AuthCheck {
         headers.extend(cookies.map(|line| (header::COOKIE, line)));
         headers.extend(forwarded.into_iter().flatten());
         let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
-        let (core, site, method) = (Arc::clone(core), Arc::clone(site), method.clone());
+        let core = Arc::clone(core);
+        let site = Arc::clone(site);
+        let method = method.clone();
         Self { core, site, service, client, method, methods, url, headers }
     }
 
     async fn run(self) -> AuthResult {
-        let service = self.service.as_ref().ok_or_else(|| self.report_failure("it is not configured"))?;
+        let service =
+            self.service.as_ref().ok_or_else(|| self.report_failure("it is not configured"))?;
         let methods = self.methods.as_ref().map_err(|reason| {
             let rejection =
                 respond::problem(&self.method, StatusCode::BAD_REQUEST, "bad_request", reason);
@@ -162,7 +171,8 @@ impl AuthCheck {
         service: &AuthService,
         method: &Method,
     ) -> Result<Response<Bytes>, String> {
-        let (core, AuthService { upstream, target, config, .. }) = (&self.core, service);
+        let core = &self.core;
+        let AuthService { upstream, target, config, .. } = service;
         let asked = upstream.guard.call_key(self.client, &self.url);
         let call = upstream.guard.admit(asked, self.site.resilience.is_enabled, true, core.mono());
         let call = call.map_err(|error| error.to_string())?;

@@ -16,38 +16,40 @@
 //! - The client's conditions and ranges are evaluated on the function's response: otherwise a
 //!   client could use them to bypass the function.
 
-mod response;
 mod bodies;
+mod body_headers;
 mod cache_api;
 pub mod decode;
 mod fetch_plan;
 mod headers;
-mod body_headers;
+mod invocation;
+mod response;
 pub(crate) mod subrequest;
 mod tee;
-mod invocation;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use parking_lot::Mutex;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_access::countries::Country;
-use meridian_edge_function::call::{FunctionRequest, FunctionBody, FunctionError, FetchOptions, CallOutcome as Ended};
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_function::call::{
+    CallOutcome as Ended, FetchOptions, FunctionBody, FunctionError, FunctionRequest,
+};
+use meridian_edge_http::client_body::ClientBody;
+use parking_lot::Mutex;
 
+use crate::access_rules::decision::client_address;
 use crate::access_rules::function::bodies::BodyTable;
 use crate::access_rules::function::headers::ClientHeaders;
-use crate::access_rules::function::subrequest::{SubrequestFuture, SubrequestHandler};
 use crate::access_rules::function::invocation::Invocation;
-use crate::access_rules::decision::client_address;
+use crate::access_rules::function::subrequest::{SubrequestFuture, SubrequestHandler};
 use crate::access_rules::progress::{AccessCheck, AccessContext};
 use crate::downstream::body::Body;
 use crate::downstream::function_subrequest::{FetchCounter, FunctionSubrequest};
 use crate::downstream::request_state::RequestState;
-use crate::functions::cache_sources::CacheSources;
 use crate::functions::activity::FunctionOutcome;
+use crate::functions::cache_sources::CacheSources;
 use crate::functions::request_cf::format_request_cf;
 use crate::functions::version::FunctionVersion;
 use crate::respond;
@@ -66,7 +68,8 @@ pub(super) fn select_function<'s>(
 ) -> Option<&'s SiteFunction> {
     site.function.as_ref()?;
     crate::access_rules::decision::count_access_check();
-    let has_run = state.inner.as_ref().is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
+    let has_run =
+        state.inner.as_ref().is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = state.child.is_none() && !has_run && has_url;
     if may_run { find_function(site, method, target, headers) } else { None }
@@ -84,10 +87,13 @@ pub(crate) fn handle(
 ) -> Option<SubrequestFuture> {
     let destination = Destination::resolve(request.uri());
     let function = select_function(site, request.method(), &destination, request.headers(), state)?;
-    let entered_sites = state.inner.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
+    let entered_sites =
+        state.inner.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
     let entered_sites = entered_sites.iter().chain([&site.name]).cloned().collect();
-    let fetches =
-        state.inner.as_ref().map_or_else(Arc::default, |subrequest| Arc::clone(&subrequest.fetches));
+    let fetches = state
+        .inner
+        .as_ref()
+        .map_or_else(Arc::default, |subrequest| Arc::clone(&subrequest.fetches));
     let access = access.cloned().unwrap_or_default();
     let begins = CallSetup { core, site, function, entered_sites, fetches, access, handler };
     Some(begins.start(std::mem::take(request), state))
@@ -120,9 +126,13 @@ impl CallSetup<'_> {
         let credentials =
             access.credentials.for_subrequests(request.uri(), &headers.visible, country);
         let version = function.select_version(client);
-        let (method, http) = (request.method().clone(), request.version());
-        let (bodies, body) =
-            BodyTable::with_client_body(request.into_body(), &headers.visible, core.edge.functions.max_body);
+        let method = request.method().clone();
+        let http = request.version();
+        let (bodies, body) = BodyTable::with_client_body(
+            request.into_body(),
+            &headers.visible,
+            core.edge.functions.max_body,
+        );
         let has_body = !matches!(body, FunctionBody::Empty);
         let call = FunctionRequest {
             method: method.clone(),
@@ -133,12 +143,14 @@ impl CallSetup<'_> {
             cf: Some(describe_client(function, &headers, state, http, country)),
             options: FetchOptions::default(),
         };
-        let sources = state.inner.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(|| {
-            let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
-            let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
-            let stamp = retired.map_or(stamp, |retired| core.edge.epochs.hold_stamp(retired.epoch()));
-            Some(Arc::new(CacheSources::new(stamp)))
-        });
+        let sources =
+            state.inner.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(|| {
+                let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
+                let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
+                let stamp =
+                    retired.map_or(stamp, |retired| core.edge.epochs.hold_stamp(retired.epoch()));
+                Some(Arc::new(CacheSources::new(stamp)))
+            });
         // Headers that the function of another site has set stay in the key.
         let subrequest = FunctionSubrequest {
             scheme,
@@ -187,7 +199,11 @@ fn describe_client(
 }
 
 /// Calls the function, and builds the response from its result.
-async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersion>>, call: FunctionRequest) -> Response<Body> {
+async fn call_function(
+    visit: Arc<Invocation>,
+    version: Option<Arc<FunctionVersion>>,
+    call: FunctionRequest,
+) -> Response<Body> {
     let core = &visit.core;
     let Some(version) = version else {
         let why = FunctionError::ProcessLost("the code of the function has not arrived yet");
@@ -196,7 +212,9 @@ async fn call_function(visit: Arc<Invocation>, version: Option<Arc<FunctionVersi
     let host = Arc::clone(&visit) as _;
     let Ended { result, cost } =
         core.edge.functions.runtime_for(core.index).call(&version.code, call, host).await;
-    let outcome = result.as_ref().map_or_else(FunctionOutcome::from_error, |_reply| FunctionOutcome::Answered);
+    let outcome = result
+        .as_ref()
+        .map_or_else(FunctionOutcome::from_error, |_reply| FunctionOutcome::Answered);
     core.meters.edge.record(|| version.counters.record_call(outcome, cost.cpu));
     visit.record_fetches();
     let reply = match result {
@@ -237,7 +255,8 @@ async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response
             (StatusCode::INTERNAL_SERVER_ERROR, "the function of this site has failed")
         }
     };
-    let (edge, error) = (&core.edge.name, "proxy_internal_error");
+    let edge = &core.edge.name;
+    let error = "proxy_internal_error";
     let response =
         respond::proxy_error(edge, error, &visit.method, status, "function_failed", detail);
     visit.count_response(response)

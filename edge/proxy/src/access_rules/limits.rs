@@ -4,12 +4,14 @@
 //! goes to an origin or a shield ([`check_miss`]): only then is it known to be a miss.
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_access::limit::decide::{Limit, Limits, LimitReason, LimitRejection, LimitInput, admit};
+use meridian_edge_access::limit::decide::{
+    Limit, LimitInput, LimitReason, LimitRejection, Limits, admit,
+};
 use meridian_edge_access::limit::headers::{admitted_headers, rejected_headers, retry_after};
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::header_edits::{HeaderAction, AccessEffects};
+use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
@@ -41,7 +43,8 @@ pub(crate) fn check_miss(
     if state.limited_by.is_empty() {
         return Ok(AccessEffects::default());
     }
-    apply_limits(core, site, &state.limited_by, request, state, false).map(Option::unwrap_or_default)
+    apply_limits(core, site, &state.limited_by, request, state, false)
+        .map(Option::unwrap_or_default)
 }
 
 /// The limits of these rules.
@@ -73,12 +76,14 @@ fn apply_limits(
         path,
         now: core.mono().saturating_duration_since(core.edge.started_at),
     };
-    let passed =
-        admit(limits, &input).map_err(|rejection| Box::new(build_rejection(core, site, request, &rejection)))?;
+    let passed = admit(limits, &input)
+        .map_err(|rejection| Box::new(build_rejection(core, site, request, &rejection)))?;
     let mut effects = AccessEffects::default();
     for (limit, remaining) in passed.remaining {
         for (name, value) in admitted_headers(limit, remaining) {
-            value.into_iter().for_each(|value| effects.push(name.clone(), HeaderAction::Add(value)));
+            value
+                .into_iter()
+                .for_each(|value| effects.push(name.clone(), HeaderAction::Add(value)));
         }
     }
     effects.hold_permits(passed.permits.into());
@@ -121,8 +126,10 @@ fn build_rejection(
             format!("the rate limit {} allows {max} concurrent requests", limit.name)
         }
     };
-    let (edge, error) = (&core.edge.name, "http_request_denied");
-    let (method, status) = (request.method(), StatusCode::TOO_MANY_REQUESTS);
+    let edge = &core.edge.name;
+    let error = "http_request_denied";
+    let method = request.method();
+    let status = StatusCode::TOO_MANY_REQUESTS;
     let mut response =
         respond::proxy_error(edge, error, method, status, "too_many_requests", &detail);
     let headers = response.headers_mut();

@@ -84,8 +84,14 @@ impl LinkMap {
         if link.authority.is_some_and(|authority| !is_site_host(site, authority, Some(host))) {
             return None;
         }
-        let (rewrite, destination) = (site.rewrite(self.matched)?, Destination::resolve(&self.target));
-        let url = RequestUrl { scheme: self.scheme, host, path: destination.path(), query: destination.query() };
+        let rewrite = site.rewrite(self.matched)?;
+        let destination = Destination::resolve(&self.target);
+        let url = RequestUrl {
+            scheme: self.scheme,
+            host,
+            path: destination.path(),
+            query: destination.query(),
+        };
         let prefix = self.public_url.prefix().unwrap_or_default().trim_end_matches('/');
         let origin_link = link.resolve(&format!("{prefix}{}", rewrite.target(&url)));
         let client_link = link.resolve(&format!("{prefix}{}", self.target.path_and_query()?));

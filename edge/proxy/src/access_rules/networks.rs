@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::{Request, StatusCode};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_access::networks::{Denial, Networks};
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, client_address};
@@ -30,7 +30,9 @@ pub(super) fn check_network(
         Denial::NotListed => "access is allowed only from other networks or countries",
         Denial::Unknown => "access is allowed only from some countries, and yours is unknown",
     };
-    let (edge, error, status) = (&core.edge.name, "http_request_denied", StatusCode::FORBIDDEN);
+    let edge = &core.edge.name;
+    let error = "http_request_denied";
+    let status = StatusCode::FORBIDDEN;
     let response =
         respond::proxy_error(edge, error, request.method(), status, "wrong_network", detail);
     Some(AccessDecision::Respond(core.count_response(site, Outcome::Denied, response)))

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use tokio::sync::OwnedSemaphorePermit;
 use meridian_config::site_rule::SiteRule;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::sys;
 use meridian_edge_access::basic_auth::credential_cache::CredentialDigest;
-use meridian_edge_access::basic_auth::{Credentials as BasicCredentials, BasicAuthUsers, hash};
+use meridian_edge_access::basic_auth::{BasicAuthUsers, Credentials as BasicCredentials, hash};
 use meridian_edge_base::message::header_edits::AccessEffects;
+use meridian_edge_http::client_body::ClientBody;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, client_address};
@@ -38,7 +38,8 @@ pub(super) fn check_basic_auth(
     presented: &mut Credentials,
 ) -> Option<AccessDecision> {
     let authorization = presented.take_authorization(request.headers_mut());
-    let (method, headers) = (request.method(), request.headers());
+    let method = request.method();
+    let headers = request.headers();
     let rejection = || Rejection::new(core, site, rule, method);
     let parsed = authorization.and_then(|value| BasicCredentials::parse(value.as_bytes()));
     let Some(credentials) = parsed else {
@@ -59,7 +60,9 @@ pub(super) fn check_basic_auth(
     let Ok(permit) = Arc::clone(&checks.queue).try_acquire_owned() else {
         return Some(rejection().queue_full());
     };
-    let (rejection, password, hash) = (rejection(), credentials.password, Arc::clone(hash));
+    let rejection = rejection();
+    let password = credentials.password;
+    let hash = Arc::clone(hash);
     let check = HashCheck { rejection, network, password, hash, is_user, fingerprint, permit };
     Some(AccessDecision::Wait(Box::pin(check.run())))
 }
@@ -126,7 +129,8 @@ struct Rejection {
 
 impl Rejection {
     fn new(core: &Arc<Core>, site: &Arc<Site>, rule: &BasicAuthUsers, method: &Method) -> Self {
-        let (core, site) = (Arc::clone(core), Arc::clone(site));
+        let core = Arc::clone(core);
+        let site = Arc::clone(site);
         Self { core, site, method: method.clone(), challenge: rule.challenge.clone() }
     }
 

@@ -115,7 +115,12 @@ impl AccessProgress {
     }
 
     /// Starts again for the URL that `from` was rewritten to, which matches these rules.
-    pub(super) fn follow_rewrite(&mut self, from: Uri, matched: RuleSet, client_targets: Arc<ClientTargets>) {
+    pub(super) fn follow_rewrite(
+        &mut self,
+        from: Uri,
+        matched: RuleSet,
+        client_targets: Arc<ClientTargets>,
+    ) {
         let credentials = &mut self.access.credentials;
         credentials.client_target.get_or_insert_with(|| from.clone());
         credentials.rewritten_from = Some(from);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::{Request, StatusCode, header};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::decision::AccessDecision;
 use crate::downstream::request_state::RequestState;
@@ -21,9 +21,10 @@ pub(crate) fn check_redirect(
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Option<AccessDecision> {
-    let (target, headers) = (Destination::resolve(request.uri()), request.headers());
-    let (status, location) =
-        site.find_redirect(matched, &evaluate::request_url(state.scheme(headers), &target, headers))?;
+    let target = Destination::resolve(request.uri());
+    let headers = request.headers();
+    let (status, location) = site
+        .find_redirect(matched, &evaluate::request_url(state.scheme(headers), &target, headers))?;
     let detail = "a rule of this site redirects to another URL";
     let mut response = respond::problem(request.method(), status, "redirected", detail);
     let headers = response.headers_mut();

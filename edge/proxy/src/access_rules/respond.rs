@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http::{Method, Response, StatusCode, header};
 use meridian_edge_access::respond::FixedResponse;
 
-use crate::access_rules::error_pages::HasCustomBody;
 use crate::access_rules::decision::AccessDecision;
+use crate::access_rules::error_pages::HasCustomBody;
 use crate::downstream::body::Body;
 use crate::site::Site;
 use crate::site::outcome::Outcome;

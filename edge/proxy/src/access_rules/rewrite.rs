@@ -3,8 +3,8 @@
 use std::mem;
 
 use http::Request;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::function::select_function;
 use crate::access_rules::progress::{AccessProgress, Stage};
@@ -22,9 +22,11 @@ pub(super) fn apply_rewrite(
     if progress.stage == Stage::Effective || site.rewrite(progress.matched).is_none() {
         return false;
     }
-    let (method, target, headers) =
-        (request.method(), &Destination::resolve(request.uri()), request.headers());
-    let (scheme, client_targets) = (state.scheme(headers), progress.client_targets.as_deref());
+    let method = request.method();
+    let target = &Destination::resolve(request.uri());
+    let headers = request.headers();
+    let scheme = state.scheme(headers);
+    let client_targets = progress.client_targets.as_deref();
     let rewritten = rewrite_target(site, progress.matched, scheme, target, headers, client_targets);
     let Some((to, client_targets)) = rewritten else { return false };
     // The function may guard the client's URL, so a rewrite must not lead past it.

@@ -7,10 +7,12 @@ use std::time::UNIX_EPOCH;
 use http::header::COOKIE;
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use meridian_config::site_rule::SiteRule;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_access::signature::{SignedRequest, SignatureError, SignaturePolicy, extract_from_cookies, extract_from_query};
+use meridian_edge_access::signature::{
+    SignatureError, SignaturePolicy, SignedRequest, extract_from_cookies, extract_from_query,
+};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::{OverriddenParts, remove_path_overrides};
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, client_address};
@@ -84,7 +86,8 @@ fn check_target(
 ) -> Result<(), SignatureError> {
     let destination = Destination::resolve(target);
     let input = SignedRequest {
-        is_safe: request.method().is_safe() && !OverriddenParts::from_headers(request.headers()).method,
+        is_safe: request.method().is_safe()
+            && !OverriddenParts::from_headers(request.headers()).method,
         path: target.path(),
         normalized: destination.path(),
         address: client_address(core, request.headers(), state),
@@ -93,8 +96,14 @@ fn check_target(
     rule.check(signatures, &input)
 }
 
-fn reject(core: &Core, site: &Arc<Site>, method: &Method, rejection: SignatureError) -> AccessDecision {
-    let (status, detail) = (StatusCode::FORBIDDEN, rejection.to_string());
+fn reject(
+    core: &Core,
+    site: &Arc<Site>,
+    method: &Method,
+    rejection: SignatureError,
+) -> AccessDecision {
+    let status = StatusCode::FORBIDDEN;
+    let detail = rejection.to_string();
     let response = respond::problem(method, status, rejection.code(), &detail);
     AccessDecision::Respond(core.count_response(site, Outcome::Denied, response))
 }
@@ -168,12 +177,14 @@ fn take_cookies(name: &str, request: &mut Request<ClientBody>, found: &mut Vec<S
     let mut remaining = Vec::new();
     for line in request.headers().get_all(COOKIE) {
         let text = std::str::from_utf8(line.as_bytes()).ok();
-        let Some((signatures, rest)) = text.and_then(|text| extract_from_cookies(text, name)) else {
+        let Some((signatures, rest)) = text.and_then(|text| extract_from_cookies(text, name))
+        else {
             remaining.push(line.clone());
             continue;
         };
         found.extend(signatures.into_iter().map(str::to_owned));
-        remaining.extend(HeaderValue::from_bytes(rest.as_bytes()).ok().filter(|rest| !rest.is_empty()));
+        remaining
+            .extend(HeaderValue::from_bytes(rest.as_bytes()).ok().filter(|rest| !rest.is_empty()));
     }
     if found.len() > before {
         request.headers_mut().remove(COOKIE);

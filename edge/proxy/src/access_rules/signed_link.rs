@@ -46,7 +46,8 @@ impl SignedLink {
                 }
             }
         }
-        let (url, headers) = (request.uri(), request.headers());
+        let url = request.uri();
+        let headers = request.headers();
         let (token, path) = split_token(url.path())?;
         let link = Self {
             signature: decode_token(token),

@@ -11,19 +11,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use http::{HeaderMap, Response, StatusCode};
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
-use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::partial::ContentRange;
-use meridian_edge_semantics::vary::Vary;
-use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::{Stamp, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::partial::ContentRange;
+use meridian_edge_semantics::vary::Vary;
+use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use crate::collapse::shared_body::SharedBody;
 
@@ -368,7 +368,7 @@ impl Drop for WaiterGuard {
 mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
-    use meridian_edge_cache::purge::epochs::{Epochs, EpochLimits};
+    use meridian_edge_cache::purge::epochs::{EpochLimits, Epochs};
 
     use super::*;
 

@@ -59,9 +59,9 @@ mod tests {
     use std::sync::Arc;
     use std::task::{Context, Waker};
 
-    use tokio::sync::oneshot;
-    use meridian_edge_cache::purge::epochs::{Epochs, EpochLimits};
     use meridian_edge_base::sys::clock::{Clock, SystemClock};
+    use meridian_edge_cache::purge::epochs::{EpochLimits, Epochs};
+    use tokio::sync::oneshot;
 
     use super::*;
 

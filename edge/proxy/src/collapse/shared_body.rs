@@ -21,10 +21,10 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use parking_lot::{Mutex, MutexGuard};
-use slab::Slab;
 use meridian_edge_base::error::BodyError;
 use meridian_edge_cache::store::memory::{MemoryTracker, Reservation};
+use parking_lot::{Mutex, MutexGuard};
+use slab::Slab;
 
 /// Bytes that a spilled body buffers for the slowest of several readers.
 pub(crate) const WINDOW: u64 = 256 * 1024;
@@ -82,7 +82,11 @@ pub(crate) enum PushResult {
 impl SharedBody {
     /// An announced `length` is reserved up front. Otherwise many large bodies would each get part
     /// of the memory, and none would be cached.
-    pub(crate) fn new(memory: &Arc<MemoryTracker>, max_buffered: u64, length: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(
+        memory: &Arc<MemoryTracker>,
+        max_buffered: u64,
+        length: Option<u64>,
+    ) -> Arc<Self> {
         let mut reservation = Reservation::new(Arc::clone(memory));
         let spilled =
             length.is_some_and(|length| length > max_buffered || !reservation.grow_to(length));

@@ -4,7 +4,7 @@
 use std::future::ready;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::collapse::{CollapseRole, LeaderGuard};
 
 /// Result of a cache lookup.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use http::HeaderMap;
-    use meridian_edge_cache::purge::epochs::{Epochs, EpochLimits};
+    use meridian_edge_cache::purge::epochs::{EpochLimits, Epochs};
     use meridian_edge_cache::store::key::CacheKey;
 
     use super::*;
@@ -159,7 +159,9 @@ mod tests {
     async fn requests_give_up_after_three_fetches() {
         let collapse = collapse();
         let mut request = Request::new(&collapse, LookupResult::Miss);
-        let Some(CollapseRole::Leader(other)) = request.join(&[]) else { panic!("nothing is under way") };
+        let Some(CollapseRole::Leader(other)) = request.join(&[]) else {
+            panic!("nothing is under way")
+        };
         assert_eq!(join_or_lead(&mut request).await, None);
         assert_eq!((request.started, request.waited_for[0]), (2, other.flight.id()));
         assert!(request.waited_for.is_sorted_by(|one, next| one < next), "each once");

@@ -11,16 +11,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use parking_lot::Mutex;
-use tokio::select;
-use tokio::sync::{Notify, oneshot};
-use meridian_edge_semantics::vary::Vary;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::vary::Vary;
+use parking_lot::Mutex;
+use tokio::select;
+use tokio::sync::{Notify, oneshot};
 
-use crate::collapse::shared_body::{SharedBody, SharedBodyReader};
 use crate::collapse::flight::Flight;
+use crate::collapse::shared_body::{SharedBody, SharedBodyReader};
 
 /// Why a slice cannot be fetched.
 #[derive(Debug, Clone)]

@@ -11,26 +11,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use parking_lot::Mutex;
-use tokio::task::{JoinError, JoinSet, yield_now};
-use tokio::time::{MissedTickBehavior, interval, timeout};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 use meridian_config::edge::Accept;
 use meridian_config::network::ProxyProtocol;
-use meridian_edge_http::listener::proxy_header::read_proxy_header;
 use meridian_control_node::sys::{ReservedListener, TcpStream, handover, millis};
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::min_rate::MinRate;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::idle_sockets::IdleSockets;
+use meridian_edge_http::listener::proxy_header::read_proxy_header;
+use parking_lot::Mutex;
+use tokio::task::{JoinError, JoinSet, yield_now};
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
 
-use crate::downstream::connection_limit::{ConnectionSlots, handle_accept_error, accept_with_permit};
-use crate::downstream::connection::{Connection, CoreLoad, TimeoutKind, ClientTimeouts};
-use crate::downstream::serve::{ConnectionService, Handler, HttpProtocol, serve_http, serve_tls};
-use crate::downstream::tls_acceptor::ClientTlsAcceptor;
+use crate::downstream::connection::{ClientTimeouts, Connection, CoreLoad, TimeoutKind};
+use crate::downstream::connection_limit::{
+    ConnectionSlots, accept_with_permit, handle_accept_error,
+};
 use crate::downstream::idle::{IdleState, ParkedConnection};
 use crate::downstream::node_acceptor::NodeTlsAcceptor;
+use crate::downstream::serve::{ConnectionService, Handler, HttpProtocol, serve_http, serve_tls};
+use crate::downstream::tls_acceptor::ClientTlsAcceptor;
 use crate::site::settings::SharedSettings;
 
 /// Interval of the timeout check; a timeout is exceeded by no more than this.
@@ -80,10 +82,12 @@ impl<H: Handler> Listener<H> {
     pub async fn run(self, socket: ReservedListener, stop: CancellationToken) -> io::Result<()> {
         let socket = socket.open().await?;
         let open: OpenConnections = Arc::default();
-        let (mut tasks, mut idle) = (JoinSet::new(), IdleSockets::new()?);
+        let mut tasks = JoinSet::new();
+        let mut idle = IdleSockets::new()?;
         let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut id, mut outcome) = (0_u64, Ok(()));
+        let mut id = 0_u64;
+        let mut outcome = Ok(());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -157,7 +161,8 @@ impl<H: Handler> Listener<H> {
 
     /// Closes connections that exceed a limit.
     pub(crate) fn sweep(&self, open: &OpenConnections) {
-        let (limits, stall) = (self.limits(), self.settings.load().stall_timeouts);
+        let limits = self.limits();
+        let stall = self.settings.load().stall_timeouts;
         let timeouts = ClientTimeouts {
             head: limits.header_timeout.get(),
             idle: self.slots.idle_timeout(limits.idle_timeout.get()),
@@ -179,7 +184,11 @@ impl<H: Handler> Listener<H> {
     }
 
     /// Parks the connection of a task that has ended because its client is idle.
-    fn park(&self, ended: Result<Option<ParkedConnection>, JoinError>, idle: &mut IdleSockets<IdleState>) {
+    fn park(
+        &self,
+        ended: Result<Option<ParkedConnection>, JoinError>,
+        idle: &mut IdleSockets<IdleState>,
+    ) {
         let Ok(Some(parked)) = ended else { return };
         match idle.add(parked.stream, parked.idle) {
             Ok(()) => self.handler.count_connections(1),
@@ -205,7 +214,11 @@ impl<H: Handler> Listener<H> {
     }
 
     /// Registers a connection for timeout checks, until the entry is dropped.
-    pub(crate) fn register(&self, id: u64, open: &OpenConnections) -> (Arc<Connection>, ConnectionEntry<H>) {
+    pub(crate) fn register(
+        &self,
+        id: u64,
+        open: &OpenConnections,
+    ) -> (Arc<Connection>, ConnectionEntry<H>) {
         let connection = Connection::new(
             Arc::clone(&self.clock),
             Arc::clone(&self.load),
@@ -229,9 +242,13 @@ impl<H: Handler> Listener<H> {
         let (connection, entry) = self.register(id, open);
         connection.set_request_count(served);
         let is_new = served == 0;
-        let protocol =
-            if is_new { HttpProtocol::Unknown } else { HttpProtocol::resume(http2, idle_since, &connection) };
-        let (limits, tls_acceptor) = (self.limits(), self.tls_acceptor.clone());
+        let protocol = if is_new {
+            HttpProtocol::Unknown
+        } else {
+            HttpProtocol::resume(http2, idle_since, &connection)
+        };
+        let limits = self.limits();
+        let tls_acceptor = self.tls_acceptor.clone();
         let node_acceptor = self.node_acceptor.clone().filter(|_| tls_acceptor.is_none() && is_new);
         async move {
             let serving = async {
@@ -243,7 +260,8 @@ impl<H: Handler> Listener<H> {
                     peer
                 };
                 let handler = entry.handler.clone();
-                let service = ConnectionService { handler, connection: Arc::clone(&connection), peer };
+                let service =
+                    ConnectionService { handler, connection: Arc::clone(&connection), peer };
                 let mut node = node_acceptor.as_deref();
                 if let Some(node_acceptor) = node {
                     let is_tls = node_acceptor.detect_tls(&mut stream, &mut peeked);
@@ -276,7 +294,8 @@ impl<H: Handler> Listener<H> {
             };
             drop(entry);
             let ((stream, http2), client) = parked?;
-            let (idle_since, served) = (connection.phase_start(), connection.request_count());
+            let idle_since = connection.phase_start();
+            let served = connection.request_count();
             let idle = IdleState { served, http2, ..IdleState::new(client, permit, idle_since) };
             Some(ParkedConnection { stream, idle })
         }
@@ -301,7 +320,10 @@ impl<H: Handler> Drop for ConnectionEntry<H> {
 
 /// Lets each client send one last request before it moves to the new process. Closing an idle
 /// connection immediately could lose a request that is in transit.
-async fn await_last_requests(open: &OpenConnections, tasks: &mut JoinSet<Option<ParkedConnection>>) {
+async fn await_last_requests(
+    open: &OpenConnections,
+    tasks: &mut JoinSet<Option<ParkedConnection>>,
+) {
     open.lock().values().for_each(|connection| connection.close_after_next_request());
     drop(timeout(HANDOVER_GRACE, async { while tasks.join_next().await.is_some() {} }).await);
 }

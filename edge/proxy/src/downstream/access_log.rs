@@ -27,18 +27,18 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::time::timeout;
-use tracing::warn;
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::shared::Log;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::timeout;
+use tracing::warn;
 
 use crate::downstream::access_log::line::LogTargets;
 use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
-use crate::downstream::access_log::writer::{WriterContext, LogSink, Writer};
+use crate::downstream::access_log::writer::{LogSink, Writer, WriterContext};
 
 const THREAD: &str = "access-log";
 
@@ -69,8 +69,15 @@ impl AccessLog {
     fn new(cores: usize, clock: &SharedClock) -> Self {
         let shared = Arc::new(QueueShared::default());
         let queues = (0..cores).map(|_| CoreQueue::new(&shared)).collect();
-        let (next_sink, signatures) = (Mutex::default(), ArcSwap::default());
-        let context = WriterContext { shared, queues, next_sink, signatures, clock: SharedClock::clone(clock) };
+        let next_sink = Mutex::default();
+        let signatures = ArcSwap::default();
+        let context = WriterContext {
+            shared,
+            queues,
+            next_sink,
+            signatures,
+            clock: SharedClock::clone(clock),
+        };
         Self {
             is_traced: AtomicBool::new(false),
             sample_rate: AtomicU64::new(0),
@@ -143,7 +150,8 @@ impl AccessLog {
         if !is_traced && sample_rate <= 0.0 {
             return None; // runs for each hit, and most edges have no log
         }
-        let is_sampled = sample_rate > 0.0 && (sample_rate >= 1.0 || rand::random::<f64>() < sample_rate);
+        let is_sampled =
+            sample_rate > 0.0 && (sample_rate >= 1.0 || rand::random::<f64>() < sample_rate);
         let queue = self.context.queues.get(core).filter(|_| is_sampled).cloned();
         (is_traced || queue.is_some()).then_some(LogTargets { is_traced, queue, sample: None })
     }

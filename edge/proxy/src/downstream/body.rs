@@ -19,12 +19,12 @@ use bytes::Bytes;
 use http::{HeaderName, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_function::stream::BodyStream;
-use meridian_edge_semantics::ranges::{ByteRange, BodySegment};
 use meridian_edge_base::error::BodyError;
 use meridian_edge_base::message::min_rate::ClientWaitGuard;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::head_contains;
+use meridian_edge_function::stream::BodyStream;
+use meridian_edge_semantics::ranges::{BodySegment, ByteRange};
 use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::collapse::shared_body::SharedBodyReader;
@@ -205,7 +205,8 @@ impl Body {
 
     /// Limits a complete body to `range`. The bytes before it are read and discarded.
     pub(crate) fn slice(self, range: ByteRange) -> Self {
-        let range_body = RangeBody { inner: Box::new(self.kind), skip: range.first, remaining: range.length() };
+        let range_body =
+            RangeBody { inner: Box::new(self.kind), skip: range.first, remaining: range.length() };
         Self { kind: Kind::Range(range_body), ..self }
     }
 
@@ -300,7 +301,9 @@ impl HttpBody for Body {
             Kind::Empty => SizeHint::with_exact(0),
             Kind::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Kind::Cached(stored) => SizeHint::with_exact(stored.body().len()),
-            Kind::Chunks { remaining, .. } | Kind::Segmented { remaining, .. } => SizeHint::with_exact(*remaining),
+            Kind::Chunks { remaining, .. } | Kind::Segmented { remaining, .. } => {
+                SizeHint::with_exact(*remaining)
+            }
             Kind::Arriving(arriving) => {
                 arriving.remaining.map_or_else(SizeHint::new, SizeHint::with_exact)
             }
@@ -335,7 +338,9 @@ impl Kind {
                 Ok(Frame::data(data))
             })),
             Self::Arriving(arriving) => arriving.poll_frame(context),
-            Self::Segmented { remaining, current, rest } => poll_segmented(remaining, current, &mut **rest, context),
+            Self::Segmented { remaining, current, rest } => {
+                poll_segmented(remaining, current, &mut **rest, context)
+            }
             Self::Upstream(body) => Pin::new(body).poll_frame(context),
             Self::Function(stream) => {
                 let chunk = stream.poll_chunk(context).map(Result::transpose);
@@ -451,7 +456,11 @@ impl ArrivingBody {
                 }
             };
             let mut unlimited = u64::MAX;
-            trim_to_range(&mut chunk, &mut self.skip, self.remaining.as_mut().unwrap_or(&mut unlimited));
+            trim_to_range(
+                &mut chunk,
+                &mut self.skip,
+                self.remaining.as_mut().unwrap_or(&mut unlimited),
+            );
             if !chunk.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }

@@ -7,14 +7,6 @@ use std::time::{Duration, Instant};
 use http::header::{HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
-use parking_lot::Mutex;
-use meridian_edge_http::forwarded::find_client_address;
-use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::interim::Interims;
-use meridian_edge_http::trailers::accepts_trailers;
-use meridian_edge_semantics::authority::is_authority;
-use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_semantics::identity::Identity;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_base::message::host;
@@ -24,7 +16,15 @@ use meridian_edge_base::message::unkeyed_input::is_override;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
+use meridian_edge_http::forwarded::find_client_address;
+use meridian_edge_http::header_pool::recycle_map;
+use meridian_edge_http::interim::Interims;
+use meridian_edge_http::trailers::accepts_trailers;
+use meridian_edge_semantics::authority::is_authority;
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::identity::Identity;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
+use parking_lot::Mutex;
 
 use crate::downstream::function_subrequest::FunctionSubrequest;
 use crate::downstream::login::Login;
@@ -206,7 +206,8 @@ impl ClientRequest {
 
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
     pub(crate) fn with_interims(mut self, site: &Site, state: &RequestState<'_>) -> Self {
-        let is_same_site = state.inner.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
+        let is_same_site =
+            state.inner.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
         if site.forwards_interims && is_same_site && self.version >= Version::HTTP_11 {
             self.interims = Some(state.peer.open_interims());
         }
@@ -263,7 +264,8 @@ impl ClientRequest {
     /// The client's address, or for IPv6 its /64, since one customer has all of those addresses.
     /// `is_proxy`: whether an address is that of a trusted proxy.
     pub(crate) fn client_network(&self, is_proxy: impl Fn(IpAddr) -> bool) -> IpAddr {
-        let forwarded = self.trusted.then(|| find_client_address(&self.headers, is_proxy)).flatten();
+        let forwarded =
+            self.trusted.then(|| find_client_address(&self.headers, is_proxy)).flatten();
         match forwarded.unwrap_or(self.address) {
             IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
                 IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64))
@@ -274,7 +276,11 @@ impl ClientRequest {
 
     /// The values of rule variables.
     pub(crate) fn variable_values(&self) -> VariableValues<'_> {
-        VariableValues { visitor: &self.visitor, scheme: self.scheme, host: self.authority.as_deref() }
+        VariableValues {
+            visitor: &self.visitor,
+            scheme: self.scheme,
+            host: self.authority.as_deref(),
+        }
     }
 
     /// The `X-Real-IP` of a trusted proxy.

@@ -16,18 +16,18 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
-use rustls::ProtocolVersion;
-use meridian_edge_http::http1_framing::BodyFraming;
-use meridian_edge_http::http2_frames::IoProgress;
-use meridian_edge_http::interim::Http1Interims;
 use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
 use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_base::message::min_rate::{MinRate, ConnectionRate, ClientWaitGuard};
+use meridian_edge_base::message::min_rate::{ClientWaitGuard, ConnectionRate, MinRate};
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::latch::Latch;
 use meridian_edge_base::sys::net::CAN_PARK_IDLE;
+use meridian_edge_http::http1_framing::BodyFraming;
+use meridian_edge_http::http2_frames::IoProgress;
+use meridian_edge_http::interim::Http1Interims;
+use parking_lot::Mutex;
+use rustls::ProtocolVersion;
 
 use crate::downstream::login::ConnectionLogins;
 use crate::downstream::tunnel::Tunnel;
@@ -179,7 +179,11 @@ impl Connection {
         if self.served.fetch_add(1, Ordering::Relaxed) + 1 >= self.max_requests {
             self.shutdown_gracefully();
         }
-        RequestGuard { connection: Arc::clone(self), is_stream: false, permits: InFlightPermits::NONE }
+        RequestGuard {
+            connection: Arc::clone(self),
+            is_stream: false,
+            permits: InFlightPermits::NONE,
+        }
     }
 
     /// Records whether hyper waits for the first byte of a request.
@@ -205,7 +209,8 @@ impl Connection {
     /// plaintext connection can be parked, and HTTP/2 can free memory. The task checks again that
     /// it is still idle.
     pub(crate) fn park_if_idle(&self, millis: u64) {
-        let (phase, now) = (self.phase.load(Ordering::Relaxed), self.clock.millis());
+        let phase = self.phase.load(Ordering::Relaxed);
+        let now = self.clock.millis();
         let is_idle = phase & 3 == IDLE && (phase >> 2) + millis <= now;
         let has_served = self.request_count() > 0 && self.can_use_fast_path() && !self.is_blocked();
         // Only once per phase: after a request with a body the task cannot park, and would wake at
@@ -304,7 +309,8 @@ impl Connection {
     /// Sends an idle client a GOAWAY (RFC 9113 §6.8) and restarts its idle timer. `false`: HTTP/1
     /// has no such message.
     pub(crate) fn send_goaway(&self) -> bool {
-        let can_send = self.is_http2.load(Ordering::Relaxed) && !self.is_closing.load(Ordering::Relaxed);
+        let can_send =
+            self.is_http2.load(Ordering::Relaxed) && !self.is_closing.load(Ordering::Relaxed);
         if can_send {
             self.enter_phase(IDLE);
             self.shutdown_gracefully();
@@ -484,7 +490,10 @@ impl Connection {
         match phase & 3 {
             HEAD if elapsed(phase >> 2) > timeouts.head => Some(TimeoutKind::Head),
             IDLE if blocked == 0 && elapsed(phase >> 2) > timeouts.idle => Some(TimeoutKind::Idle),
-            SERVING if elapsed(self.last_byte.load(Ordering::Relaxed)) > self.stall_timeout(timeouts) => {
+            SERVING
+                if elapsed(self.last_byte.load(Ordering::Relaxed))
+                    > self.stall_timeout(timeouts) =>
+            {
                 Some(TimeoutKind::Stall)
             }
             _ => None,
@@ -508,8 +517,7 @@ pub enum TimeoutKind {
 }
 
 impl TimeoutKind {
-    pub const ALL: [Self; 5] =
-        [Self::Head, Self::Idle, Self::Send, Self::Rate, Self::Stall];
+    pub const ALL: [Self; 5] = [Self::Head, Self::Idle, Self::Send, Self::Rate, Self::Stall];
 
     /// Its name in metrics and logs.
     pub const fn as_str(self) -> &'static str {

@@ -25,8 +25,7 @@ pub enum RecheckResult {
 }
 
 impl RecheckResult {
-    pub const ALL: [Self; 4] =
-        [Self::Restored, Self::Confirmed, Self::Failed, Self::Skipped];
+    pub const ALL: [Self; 4] = [Self::Restored, Self::Confirmed, Self::Failed, Self::Skipped];
 
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -19,12 +19,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
-use tokio::time::{Sleep, sleep};
-use meridian_edge_disk::FileRange;
-use meridian_edge_semantics::ranges::{ByteRange, BodySegment};
 use meridian_edge_base::error::BodyError;
 use meridian_edge_cache::store::disk_body::{CHECK_WINDOW, DiskBody};
+use meridian_edge_disk::FileRange;
+use meridian_edge_semantics::ranges::{BodySegment, ByteRange};
+use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
 
 use crate::downstream::body::{Body, FallbackSource, Segment, Segments};
 
@@ -69,9 +69,15 @@ fn total_length(segments: &VecDeque<BodySegment>) -> u64 {
 
 impl DiskSegments {
     /// Reads these segments of `body`. Also returns their total length.
-    pub(crate) fn new(body: &DiskBody, segments: impl IntoIterator<Item = BodySegment>) -> (u64, Self) {
+    pub(crate) fn new(
+        body: &DiskBody,
+        segments: impl IntoIterator<Item = BodySegment>,
+    ) -> (u64, Self) {
         let segments: VecDeque<BodySegment> = segments.into_iter().collect();
-        (total_length(&segments), Self { file: body.file(), segments, pending: None, fallback: None })
+        (
+            total_length(&segments),
+            Self { file: body.file(), segments, pending: None, fallback: None },
+        )
     }
 
     /// Starts reading the next chunk, if the next segment is a body range.
@@ -108,7 +114,8 @@ impl Segments for DiskSegments {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Segment, BodyError>>> {
         if self.pending.is_none() {
             if let Some(BodySegment::Head(_) | BodySegment::Tail(_)) = self.segments.front()
-                && let Some(BodySegment::Head(text) | BodySegment::Tail(text)) = self.segments.pop_front()
+                && let Some(BodySegment::Head(text) | BodySegment::Tail(text)) =
+                    self.segments.pop_front()
             {
                 return Poll::Ready(Some(Ok(Segment::InMemory([Bytes::from(text)].into()))));
             }
@@ -137,7 +144,10 @@ impl Segments for DiskSegments {
 }
 
 /// A response body with these segments of `body`.
-pub(crate) fn disk_ranges_body(body: &DiskBody, segments: impl IntoIterator<Item = BodySegment>) -> Body {
+pub(crate) fn disk_ranges_body(
+    body: &DiskBody,
+    segments: impl IntoIterator<Item = BodySegment>,
+) -> Body {
     let (length, parts) = DiskSegments::new(body, segments);
     Body::from_segments(length, Box::new(parts))
 }
@@ -180,7 +190,8 @@ impl DiskSendfile {
         if self.offset == self.verified {
             self.verified = self.file.len().min(self.offset + CHECK_WINDOW);
             let (sender, receiver) = oneshot::channel();
-            self.file.prefetch(self.offset..self.verified, move |checked| drop(sender.send(checked)));
+            self.file
+                .prefetch(self.offset..self.verified, move |checked| drop(sender.send(checked)));
             self.verifying = Some(receiver);
         }
         if let Some(verifying) = &mut self.verifying {

@@ -59,7 +59,9 @@ impl ErrorWindow {
         if errors > 0 {
             self.last_error = Some((now, counters.total));
         }
-        let Some((error_time, error_total)) = self.last_error else { return ErrorCounts::default() };
+        let Some((error_time, error_total)) = self.last_error else {
+            return ErrorCounts::default();
+        };
         let age = |time: Instant| now.saturating_duration_since(time);
         let has_recovered =
             age(error_time) >= RECOVERY_TIME && counters.total - error_total >= RECOVERY_COUNT;

@@ -10,8 +10,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::HeaderMap;
 use http_body::Frame;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use meridian_edge_base::error::BodyError;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Concurrent streams of a process, at about 300 KiB each. Further responses are sent as they are.
 static STREAMS: Semaphore = Semaphore::const_new(128);

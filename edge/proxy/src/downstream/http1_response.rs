@@ -13,16 +13,20 @@ use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::Body as _;
 use hyper::ext::ReasonPhrase;
-use tokio::io::AsyncWrite;
-use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::http1::writer::{self, MessageWriter, MAX_COPY, SendError, set_content_length, write_header};
-use meridian_edge_semantics::lookup::{has_header, list_lines};
 use meridian_edge_base::message::header_value_cache;
 use meridian_edge_base::sys::net::Socket;
+use meridian_edge_http::header_pool::recycle_map;
+use meridian_edge_http::http1::writer::{
+    self, MAX_COPY, MessageWriter, SendError, set_content_length, write_header,
+};
+use meridian_edge_semantics::lookup::{has_header, list_lines};
+use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::http1_socket::{FastPathHandler, PendingResponse, UnsentBody, Http1Socket, DirectWrite};
+use crate::downstream::http1_socket::{
+    DirectWrite, FastPathHandler, Http1Socket, PendingResponse, UnsentBody,
+};
 
 /// Spare capacity for additional headers.
 const EXTRA_HEAD_CAPACITY: usize = 128;
@@ -63,7 +67,8 @@ pub(crate) async fn send_response<S: Socket, A: FastPathHandler>(
     let is_last = ends_connection(&response, connection);
     let (head, length) = write_head(&mut response, connection, is_last);
     let length = length.map(|length| length + head.len() as u64);
-    let mut writer = MessageWriter::new(head, response.into_body(), length.is_none().then(Vec::new));
+    let mut writer =
+        MessageWriter::new(head, response.into_body(), length.is_none().then(Vec::new));
     poll_fn(|context| match writer.poll_write(socket, context) {
         Poll::Ready(sent) => Poll::Ready(sent.map_err(|failure| match failure {
             SendError::Io(error) => error,
@@ -150,7 +155,9 @@ fn begin_head(
     }
     let small = length.filter(|length| *length <= MAX_COPY as u64).unwrap_or_default();
     let mut lines = Vec::with_capacity(
-        writer::encoded_len(headers) + EXTRA_HEAD_CAPACITY + usize::try_from(small).unwrap_or_default(),
+        writer::encoded_len(headers)
+            + EXTRA_HEAD_CAPACITY
+            + usize::try_from(small).unwrap_or_default(),
     );
     let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
     let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();

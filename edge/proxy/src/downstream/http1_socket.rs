@@ -20,15 +20,15 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use http::Response;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use meridian_edge_access::limit::in_flight::InFlightPermits;
+use meridian_edge_base::sys::memory_file::MemoryFile;
+use meridian_edge_base::sys::net::Socket;
 use meridian_edge_http::batch::{JoinBatch, join_batch};
 use meridian_edge_http::http1_framing::{BodyFraming, Framing};
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::linger::{Linger, LingerLimits};
-use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_base::sys::memory_file::MemoryFile;
-use meridian_edge_base::sys::net::Socket;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
 use crate::downstream::access_log::line::PendingLine;
 use crate::downstream::body::Body;
@@ -160,7 +160,9 @@ impl<S, A: FastPathHandler> Http1Socket<S, A> {
     fn record_write(&self, written: &Poll<io::Result<usize>>) {
         self.connection.record_write(match written {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(written) => Poll::Ready(IoProgress::from_len(written.as_ref().map_or(0, |bytes| *bytes))),
+            Poll::Ready(written) => {
+                Poll::Ready(IoProgress::from_len(written.as_ref().map_or(0, |bytes| *bytes)))
+            }
         });
     }
 
@@ -224,8 +226,11 @@ impl DirectWrite {
     /// Adds the record of its request, for a body of `length` bytes.
     pub(crate) fn with_record(self, mut record: RequestRecord, length: u64) -> Self {
         // A small body is sent with its head; the bytes of others are counted when they are sent.
-        record.bytes_sent =
-            if matches!(&self.body, UnsentBody::Bytes(rest) if rest.is_empty()) { length } else { 0 };
+        record.bytes_sent = if matches!(&self.body, UnsentBody::Bytes(rest) if rest.is_empty()) {
+            length
+        } else {
+            0
+        };
         Self { record: Some(record), ..self }
     }
 
@@ -285,8 +290,12 @@ impl DirectWrite {
                 let (file, part) = ready!(rest.poll_ready(context))?;
                 socket.poll_send_disk(context, heads, file, part)
             }
-            UnsentBody::Bytes(bytes) if bytes.is_empty() => Pin::new(socket).poll_write(context, heads),
-            UnsentBody::Bytes(bytes) if heads.is_empty() => Pin::new(socket).poll_write(context, bytes),
+            UnsentBody::Bytes(bytes) if bytes.is_empty() => {
+                Pin::new(socket).poll_write(context, heads)
+            }
+            UnsentBody::Bytes(bytes) if heads.is_empty() => {
+                Pin::new(socket).poll_write(context, bytes)
+            }
             UnsentBody::Bytes(bytes) => {
                 let both = [IoSlice::new(heads), IoSlice::new(bytes)];
                 Pin::new(socket).poll_write_vectored(context, &both)
@@ -344,7 +353,10 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
     /// Whether nothing is left to send, and nothing of the next request is buffered.
     pub(crate) fn is_idle(&self) -> bool {
         let is_sent = self.direct.is_done() && !self.needs_flush;
-        is_sent && self.buffered.is_empty() && self.framing.is_between_messages() && !self.is_half_closed
+        is_sent
+            && self.buffered.is_empty()
+            && self.framing.is_between_messages()
+            && !self.is_half_closed
     }
 
     /// Whether [`Self::send_direct`] may be called: the response has not begun, and no interim one is left to send.
@@ -369,7 +381,10 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
 
 impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
     /// Serves requests until one has to wait or needs hyper.
-    pub(crate) fn poll_fast_path(&mut self, context: &mut Context<'_>) -> Poll<io::Result<NextStep>> {
+    pub(crate) fn poll_fast_path(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<NextStep>> {
         loop {
             ready!(Pin::new(&mut self.batch).poll(context));
             ready!(self.poll_direct(context))?;
@@ -403,7 +418,9 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
 
     /// After a half-close: resolves when the client has disconnected.
     fn poll_half_closed(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        if self.connection.is_from_node.load(Ordering::Relaxed) || self.socket.take_socket_error().is_none() {
+        if self.connection.is_from_node.load(Ordering::Relaxed)
+            || self.socket.take_socket_error().is_none()
+        {
             return Poll::Ready(io::ErrorKind::UnexpectedEof.into());
         }
         // During a response only unsent bytes show whether the client still reads.
@@ -423,7 +440,12 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
             if let Some(Err(error)) = self.socket.take_socket_error() {
                 return Poll::Ready(error);
             }
-            ready!(self.probe_timer.get_or_insert_with(|| Box::pin(sleep(PROBE_INTERVAL))).as_mut().poll(context));
+            ready!(
+                self.probe_timer
+                    .get_or_insert_with(|| Box::pin(sleep(PROBE_INTERVAL)))
+                    .as_mut()
+                    .poll(context)
+            );
             self.probe_timer = None;
         }
     }

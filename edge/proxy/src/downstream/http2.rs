@@ -8,6 +8,8 @@ use std::task::Poll;
 use http::{HeaderMap, Request, Response, header};
 use http_body::Body as _;
 use meridian_config::edge::Accept;
+use meridian_edge_base::message::header_value_cache;
+use meridian_edge_cache::store::header_lines::iter_headers;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http2::service::{HeadSender, Service, Transport, header_lines};
 use meridian_edge_http::http2::{Http2, Http2State};
@@ -15,8 +17,6 @@ use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::linger::LingerLimits;
 use meridian_edge_http2::{HeaderLimits, Limits};
-use meridian_edge_base::message::header_value_cache;
-use meridian_edge_cache::store::header_lines::iter_headers;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
@@ -45,10 +45,14 @@ where
 {
     let state = state.unwrap_or_else(|| {
         connection.set_http2();
-        Http2State::new(Limits { streams: limits.max_streams.get(), headers: header_limits(limits) })
+        Http2State::new(Limits {
+            streams: limits.max_streams.get(),
+            headers: header_limits(limits),
+        })
     });
     let linger = LingerLimits::for_download(limits.send_timeout.get());
-    let mut http2 = Http2::new(socket, state, buffered, Http2Service { connection, handle }, linger);
+    let mut http2 =
+        Http2::new(socket, state, buffered, Http2Service { connection, handle }, linger);
     async move {
         loop {
             tokio::select! {
@@ -93,7 +97,9 @@ where
                 headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
             }
         }
-        head.send(iter_headers(serialized.as_deref().unwrap_or_default()).chain(header_lines(headers)));
+        head.send(
+            iter_headers(serialized.as_deref().unwrap_or_default()).chain(header_lines(headers)),
+        );
     }
 
     fn on_read(&self, progress: IoProgress) {

@@ -6,9 +6,9 @@
 
 use std::net::SocketAddr;
 
-use tokio::sync::OwnedSemaphorePermit;
-use meridian_edge_http::http2::Http2State;
 use meridian_control_node::sys::TcpStream;
+use meridian_edge_http::http2::Http2State;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// A connection that no task serves.
 pub(super) struct ParkedConnection {
@@ -33,7 +33,11 @@ pub(super) struct IdleState {
 
 impl IdleState {
     /// For a connection without a request so far.
-    pub(super) const fn new(client: SocketAddr, permit: OwnedSemaphorePermit, idle_since: u64) -> Self {
+    pub(super) const fn new(
+        client: SocketAddr,
+        permit: OwnedSemaphorePermit,
+        idle_since: u64,
+    ) -> Self {
         Self { client, permit, idle_since, served: 0, is_expired: false, http2: None }
     }
 

@@ -62,7 +62,9 @@ impl NodeTlsAcceptor {
     ) -> Option<DownstreamTls> {
         connection.begin_handshake();
         let config = self.identity.server_config()?;
-        let result = timeout(HANDSHAKE_TIMEOUT, self.run_handshake(stream, peeked, config, connection)).await;
+        let result =
+            timeout(HANDSHAKE_TIMEOUT, self.run_handshake(stream, peeked, config, connection))
+                .await;
         match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(tls_stream) => Some(tls_stream),
             Err(error) => {

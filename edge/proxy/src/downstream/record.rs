@@ -14,7 +14,7 @@ use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::message::min_rate::ConnectionRate;
 use meridian_edge_base::sys::meter::Meter;
 
-use crate::downstream::access_log::line::{RequestSummary, PendingLine};
+use crate::downstream::access_log::line::{PendingLine, RequestSummary};
 use crate::site::counters::SiteCounters;
 use crate::site::outcome::Outcome;
 
@@ -64,7 +64,8 @@ impl RequestRecord {
     /// The record of a request that has just arrived.
     pub(crate) fn begin(clock: &Arc<ConnectionRate>, line: Option<Box<PendingLine>>) -> Self {
         let start = RequestStart { clock: Arc::clone(clock), at: clock.now() };
-        let (site, outcome) = (None, None);
+        let site = None;
+        let outcome = None;
         Self {
             bytes_sent: 0,
             site,
@@ -112,7 +113,12 @@ impl RequestRecord {
     }
 
     /// Attaches this 200 response to a client request that arrived at `at`.
-    pub(crate) fn attach_client(&mut self, clock: &Arc<ConnectionRate>, at: Instant, line: Option<Box<PendingLine>>) {
+    pub(crate) fn attach_client(
+        &mut self,
+        clock: &Arc<ConnectionRate>,
+        at: Instant,
+        line: Option<Box<PendingLine>>,
+    ) {
         self.start = Some(RequestStart { clock: Arc::clone(clock), at });
         (self.status, self.line) = (StatusCode::OK.as_u16(), line);
     }
@@ -126,11 +132,19 @@ impl RequestRecord {
 
     /// A function's response is counted with the summary of its last fetch.
     pub(crate) const fn upstream_summary(&self) -> UpstreamSummary {
-        UpstreamSummary { outcome: self.outcome, cause: self.cause, upstream_time: self.upstream_time }
+        UpstreamSummary {
+            outcome: self.outcome,
+            cause: self.cause,
+            upstream_time: self.upstream_time,
+        }
     }
 
     /// Records why and how long the request has waited for an origin or a shield.
-    pub(crate) const fn set_upstream(&mut self, cause: Option<Cause>, upstream_time: Option<Duration>) {
+    pub(crate) const fn set_upstream(
+        &mut self,
+        cause: Option<Cause>,
+        upstream_time: Option<Duration>,
+    ) {
         (self.cause, self.upstream_time) = (cause, upstream_time);
     }
 

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Uri};
-use meridian_edge_http::interim::Interims;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_http::interim::Interims;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::downstream::connection::Connection;
@@ -147,7 +147,11 @@ impl<'c> RequestState<'c> {
     }
 
     /// What the variables of rules stand for in this request.
-    pub(crate) fn values<'r>(&'r self, target: &'r Uri, headers: &'r HeaderMap) -> VariableValues<'r> {
+    pub(crate) fn values<'r>(
+        &'r self,
+        target: &'r Uri,
+        headers: &'r HeaderMap,
+    ) -> VariableValues<'r> {
         VariableValues {
             visitor: &self.visitor,
             scheme: self.scheme(headers),

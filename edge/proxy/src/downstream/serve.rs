@@ -17,23 +17,25 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tracing::debug;
 use meridian_config::edge::Accept;
+use meridian_edge_base::sys::net::Socket;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1_framing::BodyFraming;
 use meridian_edge_http::http2::Http2State;
 use meridian_edge_http::interim::Interims;
 use meridian_edge_http::trailers::{PackedTrailersBody, wants_packed};
-use meridian_edge_base::sys::net::Socket;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tracing::debug;
 
 use crate::downstream::body::Body;
 use crate::downstream::connection::{Connection, TimeoutKind};
-use crate::downstream::hyper_future::InfallibleFuture;
 use crate::downstream::http1_response::{poll_response, send_response};
+use crate::downstream::http1_socket::{
+    FastPathHandler, FastPathResult, Http1Socket, NextStep, try_close_notify,
+};
 use crate::downstream::http2;
+use crate::downstream::hyper_future::InfallibleFuture;
 use crate::downstream::tls_stream::DownstreamTls;
-use crate::downstream::http1_socket::{FastPathHandler, NextStep, FastPathResult, Http1Socket, try_close_notify};
 
 /// The client connection preface of HTTP/2 (RFC 9113 §3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -60,7 +62,12 @@ pub trait Handler: Clone + Send + Sync + Unpin + 'static {
     ) -> Self::Future;
 
     /// Handles the request in `message`, if that is possible without hyper.
-    fn try_fast_path(&self, _message: &[u8], _connection: &Arc<Connection>, _peer: SocketAddr) -> FastPathResult {
+    fn try_fast_path(
+        &self,
+        _message: &[u8],
+        _connection: &Arc<Connection>,
+        _peer: SocketAddr,
+    ) -> FastPathResult {
         FastPathResult::UseHyper
     }
 
@@ -95,7 +102,11 @@ pub(super) enum HttpProtocol {
 
 impl HttpProtocol {
     /// For a parked `connection` that has been idle `idle_since` that time.
-    pub(super) fn resume(http2: Option<Box<Http2State>>, idle_since: u64, connection: &Connection) -> Self {
+    pub(super) fn resume(
+        http2: Option<Box<Http2State>>,
+        idle_since: u64,
+        connection: &Connection,
+    ) -> Self {
         if http2.is_none() {
             return Self::Http1;
         }
@@ -262,7 +273,10 @@ async fn detect_protocol(
         let n = buf.len().min(PREFACE.len());
         let same = buf.get(..n) == PREFACE.get(..n);
         if !same || n == PREFACE.len() {
-            return Ok((buf.freeze(), if same { HttpProtocol::Http2(None) } else { HttpProtocol::Http1 }));
+            return Ok((
+                buf.freeze(),
+                if same { HttpProtocol::Http2(None) } else { HttpProtocol::Http1 },
+            ));
         }
     }
 }

@@ -26,7 +26,7 @@ use tracing::debug;
 use crate::downstream::connection::Connection;
 use crate::downstream::tls_stream::{DownstreamTls, RawSocket};
 use crate::site::Sites;
-use crate::tls::{TlsHandshakeOutcome, Tls};
+use crate::tls::{Tls, TlsHandshakeOutcome};
 
 /// How long a client may hold its permit while the edge waits for it: longer than a round trip.
 const PERMIT_HOLD_TIME: Duration = Duration::from_secs(1);
@@ -104,12 +104,13 @@ impl ClientTlsAcceptor {
             Some(_) | None => return Err(TlsHandshakeOutcome::Failed),
         }
         let socket = RawSocket::new(stream, peeked.freeze(), connection);
-        let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await.map_err(classify_error)?;
+        let hello =
+            LazyConfigAcceptor::new(Acceptor::default(), socket).await.map_err(classify_error)?;
         let has_certificate = self.tls.names.has_certificate(hello.client_hello().server_name());
         let (config, site) = self.select_config(hello.client_hello().server_name())?;
-        let stream = complete_handshake(hello, config, &self.permits)
-            .await
-            .map_err(|error| if has_certificate { classify_error(error) } else { TlsHandshakeOutcome::NoCertificate })?;
+        let stream = complete_handshake(hello, config, &self.permits).await.map_err(|error| {
+            if has_certificate { classify_error(error) } else { TlsHandshakeOutcome::NoCertificate }
+        })?;
         if let Some(site) = site {
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             connection.client_chain.get_or_init(|| Box::new(ClientChain::new(site, chain)));
@@ -128,8 +129,11 @@ impl ClientTlsAcceptor {
         let Some((site, roots)) = site.zip(site.and_then(|site| site.client_roots.as_ref())) else {
             return Ok((self.tls.config(), None));
         };
-        let config =
-            self.tls.client_tls.mtls_config(roots).map_err(|_versions| TlsHandshakeOutcome::Failed)?;
+        let config = self
+            .tls
+            .client_tls
+            .mtls_config(roots)
+            .map_err(|_versions| TlsHandshakeOutcome::Failed)?;
         Ok((config, Some(site.name.clone())))
     }
 }

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::server::TlsStream;
-use meridian_edge_http::http2::service::Transport;
 use meridian_control_node::sys::TcpStream;
 use meridian_control_tls::config::H2;
 use meridian_edge_base::sys::memory_file::MemoryFile;
 use meridian_edge_base::sys::net::Socket;
+use meridian_edge_http::http2::service::Transport;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::server::TlsStream;
 
 use crate::downstream::connection::Connection;
 use crate::tls::TlsConnectionGuard;
@@ -76,8 +76,12 @@ impl DownstreamTls {
 }
 
 /// The first `length` bytes of `slices`, and the rest.
-fn split_slices<'a>(slices: &'a [IoSlice<'a>], mut length: usize) -> (Vec<IoSlice<'a>>, Vec<IoSlice<'a>>) {
-    let (mut first, mut rest) = (Vec::with_capacity(2), Vec::with_capacity(slices.len()));
+fn split_slices<'a>(
+    slices: &'a [IoSlice<'a>],
+    mut length: usize,
+) -> (Vec<IoSlice<'a>>, Vec<IoSlice<'a>>) {
+    let mut first = Vec::with_capacity(2);
+    let mut rest = Vec::with_capacity(slices.len());
     for slice in slices {
         let slice: &[u8] = slice;
         let (head, tail) = slice.split_at_checked(length).unwrap_or((slice, &[]));
@@ -181,7 +185,12 @@ pub(super) struct RawSocket {
 impl RawSocket {
     pub(super) fn new(stream: TcpStream, peeked: Bytes, connection: &Arc<Connection>) -> Self {
         let connection = Arc::clone(connection);
-        Self { stream, peeked, read_budget: MAX_HANDSHAKE_SIZE + FIRST_MESSAGE_ALLOWANCE, connection }
+        Self {
+            stream,
+            peeked,
+            read_budget: MAX_HANDSHAKE_SIZE + FIRST_MESSAGE_ALLOWANCE,
+            connection,
+        }
     }
 
     fn record_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {

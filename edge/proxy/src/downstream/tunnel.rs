@@ -21,15 +21,15 @@ use http::{HeaderMap, Method, Request, Version, header};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use meridian_edge_access::limit::in_flight::InFlightPermits;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_upstream::exchange::ConnectionLease;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_upstream::exchange::ConnectionLease;
 
 use crate::downstream::record::RequestRecord;
 
@@ -72,20 +72,26 @@ pub(crate) fn find_upgrade_protocol<'s>(
     let is_upgrade = *request.method() == Method::GET
         && request.version() == Version::HTTP_11
         && request.body().is_end_stream()
-        && list_tokens(request.headers(), &header::CONNECTION).any(|option| option.eq_ignore_ascii_case("upgrade"));
+        && list_tokens(request.headers(), &header::CONNECTION)
+            .any(|option| option.eq_ignore_ascii_case("upgrade"));
     // In the client's order of preference.
-    is_upgrade.then(|| {
-        list_tokens(request.headers(), &header::UPGRADE).find_map(|name| {
-            offered.iter().map(AsRef::<str>::as_ref).find(|offer| offer.eq_ignore_ascii_case(name))
+    is_upgrade
+        .then(|| {
+            list_tokens(request.headers(), &header::UPGRADE).find_map(|name| {
+                offered
+                    .iter()
+                    .map(AsRef::<str>::as_ref)
+                    .find(|offer| offer.eq_ignore_ascii_case(name))
+            })
         })
-    })
-    .flatten()
+        .flatten()
 }
 
 /// Whether a response switches the connection to `protocol`.
 pub(crate) fn is_upgrade_to(headers: &HeaderMap, protocol: &str) -> bool {
     let mut protocols = list_tokens(headers, &header::UPGRADE);
-    protocols.next().is_some_and(|name| name.eq_ignore_ascii_case(protocol)) && protocols.next().is_none()
+    protocols.next().is_some_and(|name| name.eq_ignore_ascii_case(protocol))
+        && protocols.next().is_none()
 }
 
 fn list_tokens<'h>(
@@ -114,7 +120,14 @@ impl OriginEnd {
     ) -> Option<Tunnel> {
         let origin = self.0.lock().take()?;
         let tunnels = Arc::clone(tunnels);
-        let ends = TunnelEnds { client, origin, _permit: permit, tunnels, permits: InFlightPermits::NONE, record: None };
+        let ends = TunnelEnds {
+            client,
+            origin,
+            _permit: permit,
+            tunnels,
+            permits: InFlightPermits::NONE,
+            record: None,
+        };
         Some(Tunnel(Arc::new(Mutex::new(Some(ends)))))
     }
 }
@@ -158,7 +171,8 @@ impl Tunnel {
     /// Copies bytes in both directions until the end.
     pub(crate) async fn run(self, stop: &CancellationToken) {
         let ends = self.0.lock().take();
-        let Some(TunnelEnds { client, origin, _permit, tunnels, permits: _permits, record }) = ends else {
+        let Some(TunnelEnds { client, origin, _permit, tunnels, permits: _permits, record }) = ends
+        else {
             return;
         };
         let traffic = TunnelTraffic { bytes: Default::default(), record };
@@ -191,14 +205,21 @@ impl Drop for TunnelTraffic {
     }
 }
 
-async fn relay(client: OnUpgrade, origin: ConnectionLease, tunnels: &Tunnels, traffic: &TunnelTraffic) {
+async fn relay(
+    client: OnUpgrade,
+    origin: ConnectionLease,
+    tunnels: &Tunnels,
+    traffic: &TunnelTraffic,
+) {
     let Some(origin) = origin.into_http1() else { return };
     let client = match client.await {
         Ok(client) => client,
         Err(error) => return debug!(%error, "tunnel setup failed"),
     };
-    let ([up, down], [tunnel_up, tunnel_down]) = (&tunnels.bytes, &traffic.bytes);
-    let mut client = CountingStream { io: TokioIo::new(client), total: up, tunnel_total: tunnel_up };
+    let [up, down] = &tunnels.bytes;
+    let [tunnel_up, tunnel_down] = &traffic.bytes;
+    let mut client =
+        CountingStream { io: TokioIo::new(client), total: up, tunnel_total: tunnel_up };
     let mut origin = CountingStream { io: origin, total: down, tunnel_total: tunnel_down };
     tokio::select! {
         result = copy_bidirectional(&mut client, &mut origin) => {
@@ -214,7 +235,8 @@ async fn relay(client: OnUpgrade, origin: ConnectionLease, tunnels: &Tunnels, tr
 
 /// Resolves when no byte was transferred for `idle_timeout`, up to a quarter of it late.
 async fn wait_until_idle(traffic: &TunnelTraffic, idle_timeout: Duration) {
-    let (mut before, mut idle_checks) = (0, 0);
+    let mut before = 0;
+    let mut idle_checks = 0;
     while idle_checks <= IDLE_CHECKS {
         sleep(idle_timeout / IDLE_CHECKS).await;
         let now = traffic.total();

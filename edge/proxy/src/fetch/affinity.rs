@@ -5,10 +5,10 @@
 
 use http::header::SET_COOKIE;
 use http::{Extensions, HeaderValue, Response};
-use xxhash_rust::xxh3::xxh3_64;
 use meridian_edge_base::message::cookies::find_cookies;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_upstream::server::Upstream;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
@@ -30,7 +30,8 @@ pub(super) fn is_chosen(
     origin: &Upstream,
 ) -> bool {
     let Some(name) = &site.config.affinity_cookie else { return false };
-    let (headers, token) = (withheld.restore(&client.headers), format_token(origin));
+    let headers = withheld.restore(&client.headers);
+    let token = format_token(origin);
     find_cookies(&headers, name).any(|value| value == token.as_bytes())
 }
 

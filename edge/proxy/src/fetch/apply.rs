@@ -1,13 +1,13 @@
 //! Judges an upstream response, and applies the verdict to what is cached already.
 
 use http::HeaderMap;
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::storable::NotStorable;
-use meridian_edge_semantics::verdict::{Draft, UrlFinding, Source, Storable, Verdict};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verdict};
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::recheck::start_recheck;
@@ -34,7 +34,11 @@ impl Fetch {
 
     /// Outdates or withdraws older responses, and returns the head to cache. `fill`: set if the response came
     /// through a shield.
-    pub(crate) fn apply(&self, verdict: Verdict, fill: Option<ShieldFill>) -> Result<Draft, Uncacheable> {
+    pub(crate) fn apply(
+        &self,
+        verdict: Verdict,
+        fill: Option<ShieldFill>,
+    ) -> Result<Draft, Uncacheable> {
         let Self { context, key, leader, .. } = self;
         if let Some(fill) = fill {
             leader.flight.set_fill_stamp(fill.stamp());
@@ -88,7 +92,8 @@ pub(super) fn apply_finding(
     if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(|fill| fill.is_last_resort) {
         return;
     }
-    let (store, identity) = (&core.edge.store, context.identity());
+    let store = &core.edge.store;
+    let identity = context.identity();
     let withdrawn =
         store.apply_finding(key, ticket, finding, &client.headers, identity, core.now());
     let is_worth_a_recheck = |old: &CacheObject| {

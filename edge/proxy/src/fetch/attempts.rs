@@ -12,16 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version, header};
-use tokio::select;
-use tokio::time::sleep;
-use tracing::debug;
 use meridian_control_client::traces::span::Span;
 use meridian_control_wire::cursor::Cursor;
-use meridian_edge_semantics::derived::find_client_tag;
-use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
-use meridian_edge_semantics::time::Now;
-use meridian_edge_semantics::validate::Validators;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
@@ -29,35 +21,47 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::unkeyed_input::{is_override, vary_by_origin};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::key::strip_unkeyed;
-use meridian_edge_upstream::server::Upstream;
+use meridian_edge_semantics::derived::find_client_tag;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::validate::Validators;
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::exchange::{ExchangeFailure, ConnectionLease, send_request};
-use meridian_edge_upstream::shield_protocol::{ShieldCounters, REHEARSAL, VISITOR, is_from_shield, remove_internal};
+use meridian_edge_upstream::exchange::{ConnectionLease, ExchangeFailure, send_request};
 use meridian_edge_upstream::idempotency::is_repeatable;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::resilience::bulkhead::{BulkheadFull, RequestKind};
 use meridian_edge_upstream::resilience::deadline::Deadline;
 use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::resilience::permit::BulkheadPermit;
-use meridian_edge_upstream::resilience::retry::{AttemptResult, RetryDecision, RetryContext, decide_retry};
+use meridian_edge_upstream::resilience::retry::{
+    AttemptResult, RetryContext, RetryDecision, decide_retry,
+};
 use meridian_edge_upstream::resilience::slow_call::CallTimer;
 use meridian_edge_upstream::s3::fetch::fetch_object;
 use meridian_edge_upstream::s3::filter_request_headers;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::{
+    REHEARSAL, ShieldCounters, VISITOR, is_from_shield, remove_internal,
+};
 use meridian_edge_upstream::shield_response::ShieldFill;
 use meridian_edge_upstream::shields::wait_until_abandoned;
+use tokio::select;
+use tokio::time::sleep;
+use tracing::debug;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, is_upgrade_to};
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::fetch::affinity::offer_cookie;
 use crate::fetch::origin_path::{OriginPath, reject_for_bucket};
-use crate::fetch::priority::{Urgency, Priority};
-use crate::fetch::request_head::{Purpose, ProxyIdentity, build_request_head};
+use crate::fetch::priority::{Priority, Urgency};
+use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::span;
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams, pin_key};
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
-use crate::state::{RequestSource, Core};
+use crate::state::{Core, RequestSource};
 
 /// A response head with its unread body.
 pub(crate) struct UpstreamResponse {
@@ -109,7 +113,8 @@ pub(super) async fn try_upstreams(
     let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_streaming();
     let mut body = buffer_body(core, site, body).await?;
-    let (is_timed, settings) = (!body.is_streaming(), core.edge.settings.load_full());
+    let is_timed = !body.is_streaming();
+    let settings = core.edge.settings.load_full();
     let order = order_upstreams(core, &settings.shields, site, client, withheld, purpose);
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
@@ -125,12 +130,14 @@ pub(super) async fn try_upstreams(
     }
     let mut attempt = attempts.admit_next(0, attempts.order.len(), now)?;
     attempts.upstream_of(&attempt)?.guard.record_request(core.meters.edge, now);
-    let (mut retries, mut prior_attempts) = (0, 0);
+    let mut retries = 0;
+    let mut prior_attempts = 0;
     loop {
         let upstream = Arc::clone(attempts.upstream_of(&attempt)?);
         let index = attempt.index;
         let body_copy = body.try_clone();
-        let outcome = attempts.run_attempt(&upstream, attempt, body, deadline, prior_attempts).await;
+        let outcome =
+            attempts.run_attempt(&upstream, attempt, body, deadline, prior_attempts).await;
         prior_attempts += 1;
         let (outcome, unsent) = match outcome {
             Ok(response) => (Ok(response), None),
@@ -143,7 +150,8 @@ pub(super) async fn try_upstreams(
         let with_upstream = |outcome: Result<_, _>| {
             outcome.map(|response| UpstreamResponse { response, upstream: Arc::clone(&upstream) })
         };
-        let next = choose_next_step(&upstream, &attempts.retry_context(&upstream, index, retries), result);
+        let next =
+            choose_next_step(&upstream, &attempts.retry_context(&upstream, index, retries), result);
         let Some(retry_body) = body_copy.or(unsent).filter(|_| next != RetryDecision::Stop) else {
             return with_upstream(outcome);
         };
@@ -152,7 +160,8 @@ pub(super) async fn try_upstreams(
         let following = attempts.admit_next(index + 1, count, core.mono());
         let Ok(mut following) = following else { return with_upstream(outcome) };
         if next == RetryDecision::Retry {
-            let Some(delay) = attempts.retry_delay(&upstream, &following, &outcome, retries, deadline)
+            let Some(delay) =
+                attempts.retry_delay(&upstream, &following, &outcome, retries, deadline)
             else {
                 return with_upstream(outcome);
             };
@@ -187,7 +196,11 @@ async fn buffer_body(
 
 /// Applies the retry policy. A failed shield is skipped for the next one or the origin, if the
 /// request can be repeated or did not reach the shield.
-fn choose_next_step(upstream: &Upstream, retry: &RetryContext, result: AttemptResult<'_>) -> RetryDecision {
+fn choose_next_step(
+    upstream: &Upstream,
+    retry: &RetryContext,
+    result: AttemptResult<'_>,
+) -> RetryDecision {
     match result {
         AttemptResult::Failed(error)
             if upstream.is_shield
@@ -197,7 +210,9 @@ fn choose_next_step(upstream: &Upstream, retry: &RetryContext, result: AttemptRe
         {
             RetryDecision::Failover
         }
-        AttemptResult::Failed(_) | AttemptResult::Response(..) => decide_retry(&upstream.guard.retry, retry, result),
+        AttemptResult::Failed(_) | AttemptResult::Response(..) => {
+            decide_retry(&upstream.guard.retry, retry, result)
+        }
     }
 }
 
@@ -210,16 +225,19 @@ impl<'a> Attempts<'a> {
         if !site.rules.has_conditional_request_effects() {
             return;
         }
-        let at_shield = self.build_request(shield, RequestBody::Empty, None).ok().and_then(|request| {
-            Some(evaluate::match_rules(
-                site,
-                &request.method,
-                &Destination::resolve(&request.target.parse().ok()?),
-                &request.headers.to_map()?,
-                &client.visitor,
-            ))
-        });
-        if !at_shield.is_some_and(|matched| site.rules.have_same_request_effects(matched, client.matched)) {
+        let at_shield =
+            self.build_request(shield, RequestBody::Empty, None).ok().and_then(|request| {
+                Some(evaluate::match_rules(
+                    site,
+                    &request.method,
+                    &Destination::resolve(&request.target.parse().ok()?),
+                    &request.headers.to_map()?,
+                    &client.visitor,
+                ))
+            });
+        if !at_shield
+            .is_some_and(|matched| site.rules.have_same_request_effects(matched, client.matched))
+        {
             self.order.retain(|upstream| !upstream.is_shield);
         }
     }
@@ -233,19 +251,34 @@ impl<'a> Attempts<'a> {
     ///
     /// # Errors
     /// That of the last breaker, if none admits the call.
-    fn admit_next(&self, from: usize, count: usize, now: Instant) -> Result<NextAttempt, FetchError> {
+    fn admit_next(
+        &self,
+        from: usize,
+        count: usize,
+        now: Instant,
+    ) -> Result<NextAttempt, FetchError> {
         let mut last_error = FetchError::ProxyInternalError;
         for index in from..from + count {
             let Some(upstream) = self.order.get(index % self.order.len().max(1)) else { continue };
             if upstream.guard.is_hung() {
                 continue; // a shield, so an origin follows
             }
-            let client = self.client.client_network(|address| self.core.edge.is_trusted_proxy(address));
+            let client =
+                self.client.client_network(|address| self.core.edge.is_trusted_proxy(address));
             let call_key = upstream.guard.call_key(client, &self.client.target);
             if self.core.is_rehearsal() {
-                return Ok(NextAttempt { index, call: upstream.guard.admit_unreported(call_key), since: now });
+                return Ok(NextAttempt {
+                    index,
+                    call: upstream.guard.admit_unreported(call_key),
+                    since: now,
+                });
             }
-            match upstream.guard.admit(call_key, self.site.resilience.is_enabled, self.is_timed, now) {
+            match upstream.guard.admit(
+                call_key,
+                self.site.resilience.is_enabled,
+                self.is_timed,
+                now,
+            ) {
                 Ok(call) => return Ok(NextAttempt { index, call, since: now }),
                 Err(error) => {
                     let meter = self.core.meters.edge;
@@ -284,8 +317,13 @@ impl<'a> Attempts<'a> {
         let headers = outcome.as_ref().ok().map(Response::headers);
         let delay = failed.guard.retry.delay(retries, headers, now.wall)?;
         let fits = delay < deadline.remaining(now.mono);
-        (fits && self.upstream_of(following).ok()?.guard.try_spend_retry(self.core.meters.edge, now.mono))
-            .then_some(delay)
+        (fits
+            && self
+                .upstream_of(following)
+                .ok()?
+                .guard
+                .try_spend_retry(self.core.meters.edge, now.mono))
+        .then_some(delay)
     }
 
     /// Makes one attempt, and reports the result to the guard of the origin. `prior_attempts`: attempts before it.
@@ -302,7 +340,8 @@ impl<'a> Attempts<'a> {
         }
         let NextAttempt { mut call, since, index } = attempt;
         let retry = upstream.is_shield.then(|| self.retry_context(upstream, index, 0));
-        let can_fail_over = retry.is_some_and(|retry| retry.is_repeatable) && body.try_clone().is_some();
+        let can_fail_over =
+            retry.is_some_and(|retry| retry.is_repeatable) && body.try_clone().is_some();
         let span = span::start_span(self.client, upstream, prior_attempts);
         let span_ref = span.as_ref();
         let exchanged = select! {
@@ -379,16 +418,20 @@ impl<'a> Attempts<'a> {
         let interims =
             |status: StatusCode, headers: &HeaderMap| self.client.forward_interim(status, headers);
         // Held until the response: a gRPC call stays a stream after its request has ended.
-        let (upload, upload_failed) = (request.body.open_ended_rate(), request.body.watch_failure());
-        let (core_index, tasks) = (core.index, &core.tasks);
+        let upload = request.body.open_ended_rate();
+        let upload_failed = request.body.watch_failure();
+        let core_index = core.index;
+        let tasks = &core.tasks;
         core.meters.edge.increment(&upstream.counters.requests);
-        let slow_at = started_at.checked_add(upstream.guard.slow_call_threshold()).filter(|_| is_timed);
+        let slow_at =
+            started_at.checked_add(upstream.guard.slow_call_threshold()).filter(|_| is_timed);
         let mut timer = CallTimer { started_at, deadline, slow_at, call, clock: &*core.edge.clock };
         let (response, lease) = if let Some(bucket) = &upstream.bucket {
             Box::pin(fetch_object(bucket, upstream, core_index, permit, request, &mut timer, tasks))
                 .await?
         } else {
-            send_request(upstream, core_index, permit, request, &interims, &mut timer, tasks).await?
+            send_request(upstream, core_index, permit, request, &interims, &mut timer, tasks)
+                .await?
         };
         let now = core.mono();
         let latency = now.saturating_duration_since(started_at);
@@ -420,8 +463,8 @@ impl<'a> Attempts<'a> {
                     Ok(build_upgrade_response(core, head, OriginEnd::new(lease)))
                 }
                 _ => {
-                    let (upstream, reason) =
-                        (upstream.name.clone(), "it switched protocols unasked");
+                    let upstream = upstream.name.clone();
+                    let reason = "it switched protocols unasked";
                     Err(FetchError::HttpProtocolError { upstream, reason })
                 }
             };
@@ -473,7 +516,8 @@ impl<'a> Attempts<'a> {
         headers: &HeaderMap,
         need: Option<&Cursor>,
     ) -> Result<Option<ShieldFill>, FetchError> {
-        let Some(protocol) = self.core.edge.shield_protocol.as_ref().filter(|_| upstream.is_shield) else {
+        let Some(protocol) = self.core.edge.shield_protocol.as_ref().filter(|_| upstream.is_shield)
+        else {
             return Ok(None);
         };
         if is_from_shield(headers) {
@@ -492,7 +536,8 @@ impl<'a> Attempts<'a> {
     /// The client's target. A shared response must not depend on anything outside the cache key.
     fn find_target(&self) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
-        let key_query = self.purpose.is_shared().then(|| evaluate::query_policy(site, client.matched));
+        let key_query =
+            self.purpose.is_shared().then(|| evaluate::query_policy(site, client.matched));
         let target = key_query.and_then(|query| strip_unkeyed(&client.target, query));
         target.map_or(Cow::Borrowed(&client.target), Cow::Owned)
     }
@@ -503,7 +548,9 @@ impl<'a> Attempts<'a> {
         body: RequestBody,
         need: Option<&Cursor>,
     ) -> Result<OriginRequest<'a>, FetchError> {
-        let (edge, site, client) = (&self.core.edge, self.site, self.client);
+        let edge = &self.core.edge;
+        let site = self.site;
+        let client = self.client;
         let sender = ProxyIdentity {
             via: &edge.via,
             cdn_loop: &edge.cdn_loop,
@@ -522,7 +569,10 @@ impl<'a> Attempts<'a> {
         let mut request =
             build_request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
         // Deltas are made from unencoded bodies.
-        let targets = client.client_targets.as_ref().map_or(&*client.target, |client_targets| client_targets.as_str());
+        let targets = client
+            .client_targets
+            .as_ref()
+            .map_or(&*client.target, |client_targets| client_targets.as_str());
         if self.purpose.is_shared()
             && site.rules.find_delta_pattern(targets).is_some()
             && !client.is_signed()
@@ -534,8 +584,15 @@ impl<'a> Attempts<'a> {
         }
         match edge.shield_protocol.as_ref().filter(|_| upstream.is_shield) {
             Some(protocol) => {
-                let (client_targets, function_key) = (client.client_targets.as_deref(), client.function_key.as_deref());
-                protocol.add_shield_headers(&mut request.headers, &site.name, need, client_targets, function_key);
+                let client_targets = client.client_targets.as_deref();
+                let function_key = client.function_key.as_deref();
+                protocol.add_shield_headers(
+                    &mut request.headers,
+                    &site.name,
+                    need,
+                    client_targets,
+                    function_key,
+                );
                 request.headers.extend(site.stage.as_ref().map(|stage| stage.to_header()));
                 let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
                 request.headers.extend(visitor.map(|visitor| (VISITOR, visitor)));
@@ -544,7 +601,11 @@ impl<'a> Attempts<'a> {
                     request.headers.set(&mark, &HeaderValue::from_static("yes"));
                 }
             }
-            None => site.rules.edit_upstream_headers(client.matched, &mut request.headers, &client.variable_values()),
+            None => site.rules.edit_upstream_headers(
+                client.matched,
+                &mut request.headers,
+                &client.variable_values(),
+            ),
         }
         // Credentials that a rule sets are the site's: the client must not inherit their login.
         let own =
@@ -574,13 +635,19 @@ impl<'a> Attempts<'a> {
 
 /// Adapts the limit of concurrent requests to the latency of `upstream`, if configured.
 fn adapt_limit(upstream: &Upstream, latency: Duration) {
-    if let Some(limit) = upstream.guard.update_adaptive_limit(latency, upstream.bulkhead.in_flight()) {
+    if let Some(limit) =
+        upstream.guard.update_adaptive_limit(latency, upstream.bulkhead.in_flight())
+    {
         upstream.bulkhead.set_adaptive_limit(limit);
     }
 }
 
 /// The head of a 101 for the client, with the origin's end of the tunnel.
-fn build_upgrade_response(core: &Core, mut head: Parts, origin_end: OriginEnd) -> Response<UpstreamBody> {
+fn build_upgrade_response(
+    core: &Core,
+    mut head: Parts,
+    origin_end: OriginEnd,
+) -> Response<UpstreamBody> {
     let protocol = head.headers.get(header::UPGRADE).cloned();
     let received = std::mem::replace(&mut head.version, Version::HTTP_11);
     remove_hop_by_hop(&mut head.headers);

@@ -9,11 +9,6 @@ use bytes::Bytes;
 use http::header;
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
-use tokio::time::timeout;
-use tracing::debug;
-use meridian_edge_http::http1::writer::has_content_length;
-use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_base::error::{BodyError, FetchError};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
@@ -22,14 +17,19 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
-use meridian_edge_upstream::server::Upstream;
+use meridian_edge_http::http1::writer::has_content_length;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
+use tokio::time::timeout;
+use tracing::debug;
 
-use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
-use crate::collapse::flight::{FetchResult, ArrivingResponse};
-use crate::collapse::{LeaderGuard, FetchPurpose};
+use crate::collapse::flight::{ArrivingResponse, FetchResult};
+use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
+use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::fetch::fallback::has_stale_fallback;
-use crate::fetch::storing::{prepare_head, build_entry};
+use crate::fetch::storing::{build_entry, prepare_head};
 use crate::fetch::task::Fetch;
 use crate::respond::negotiate::{self, announce_dictionary, vary_if_compressible};
 use crate::state::Core;
@@ -81,7 +81,8 @@ impl Fetch {
         let edge = &core.edge;
         // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
-            && (head.ttl(times.received) > 0 || head.validators.conditional_headers().next().is_some())
+            && (head.ttl(times.received) > 0
+                || head.validators.conditional_headers().next().is_some())
         {
             transfer.expect_end(upstream, &head.headers);
         }
@@ -119,7 +120,8 @@ impl Fetch {
                     shared.switch_to_stored(body.chunks());
                 }
                 let mark = PurgeMark::new(leader.flight.fill_stamp(), partial.tags.clone());
-                let entry = build_entry(site, key, partial.head.clone(), &partial.surrogate, body, mark);
+                let entry =
+                    build_entry(site, key, partial.head.clone(), &partial.surrogate, body, mark);
                 self.insert_complete(entry);
             }
             // The next response will be too large as well; lack of memory is temporary.
@@ -127,7 +129,9 @@ impl Fetch {
                 edge.not_stored.record_reason(key, NotStoredReason::MAX_BODY, core.mono());
                 edge.collapse.mark_uncacheable(key, core.mono());
             }
-            (Ok(()), None) => edge.not_stored.record_reason(key, NotStoredReason::NO_MEMORY, core.mono()),
+            (Ok(()), None) => {
+                edge.not_stored.record_reason(key, NotStoredReason::NO_MEMORY, core.mono())
+            }
             (Err(error), _) => self.record_incomplete(upstream, error),
         }
         // Readers see the end only now: a client that requests it again then finds it cached.
@@ -142,7 +146,8 @@ impl Fetch {
         core.edge.not_stored.record_reason(key, NotStoredReason::INCOMPLETE, core.mono());
         debug!(error = %source, %key, "incomplete response body");
         let is_remembered = !site.resilience.failure_ttl.is_zero();
-        if source.is_upstream_error() && is_remembered && has_stale_fallback(context, key, forward) {
+        if source.is_upstream_error() && is_remembered && has_stale_fallback(context, key, forward)
+        {
             let upstream = upstream.name.clone();
             let error = FetchError::HttpResponseIncomplete { upstream, source };
             self.remember_failure();
@@ -168,7 +173,10 @@ pub(crate) async fn pump_body(
         let data = match frame.into_data() {
             Ok(data) => data,
             Err(frame) => {
-                frame.into_trailers().into_iter().for_each(|trailers| shared.set_trailers(trailers));
+                frame
+                    .into_trailers()
+                    .into_iter()
+                    .for_each(|trailers| shared.set_trailers(trailers));
                 continue;
             }
         };
@@ -181,11 +189,15 @@ pub(crate) async fn pump_body(
                 return Err(BodyError::Abandoned);
             }
         }
-        if leader.purpose == FetchPurpose::Background || leader.flight.has_waiters() || shared.reader_count() > 0 {
+        if leader.purpose == FetchPurpose::Background
+            || leader.flight.has_waiters()
+            || shared.reader_count() > 0
+        {
             abandoned = None;
             continue;
         }
-        let (now, received) = (core.mono(), shared.received());
+        let now = core.mono();
+        let received = shared.received();
         let (since, received_before) = *abandoned.get_or_insert((now, received));
         let may_finish = match length {
             Some(length) => length.saturating_sub(received) <= max_abandoned,

@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Response, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
-use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::storable::NotStorable;
-use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::storable::NotStorable;
+use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
 use crate::site::traffic::findings::MissDetail;
@@ -30,7 +30,11 @@ const MAX_COOKIES: usize = 4;
 
 /// Records whether the last response for `key` was evicted, purged or has expired. Call it before
 /// the new one is cached.
-pub(super) fn record_removal(context: &RequestContext, key: &CacheKey, forward: &Forward<CacheObject>) {
+pub(super) fn record_removal(
+    context: &RequestContext,
+    key: &CacheKey,
+    forward: &Forward<CacheObject>,
+) {
     let store = &context.core.edge.store;
     let miss = match (forward.reason, forward.validate.as_ref().or(forward.stale.as_ref())) {
         (Fwd::UriMiss | Fwd::Miss, None) => match store.removal_cause(key.as_str()) {
@@ -52,7 +56,11 @@ pub(super) fn record_removal(context: &RequestContext, key: &CacheKey, forward: 
 /// Records that the expired response was unchanged.
 pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
     if reason == Fwd::Stale {
-        context.client.miss.lock().get_or_insert_with(|| MissDetail::new(Cause::Expired, UNCHANGED));
+        context
+            .client
+            .miss
+            .lock()
+            .get_or_insert_with(|| MissDetail::new(Cause::Expired, UNCHANGED));
     }
 }
 
@@ -185,7 +193,9 @@ fn compare_bodies(
     report: impl FnOnce(&RequestContext, bool) + Send + Sync + 'static,
 ) {
     let RequestContext { core, site, client, .. } = context;
-    let (core, site, client) = (Arc::clone(core), Arc::clone(site), Arc::clone(client));
+    let core = Arc::clone(core);
+    let site = Arc::clone(site);
+    let client = Arc::clone(client);
     let context = RequestContext { core, site, client, withheld: Default::default() };
     body.on_digest(head, move |digest| {
         context.core.edge.traffic.recent_paths.set_digest(&entry, digest);

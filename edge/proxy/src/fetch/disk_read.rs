@@ -8,19 +8,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Method, StatusCode};
-use tokio::time::timeout;
-use meridian_edge_semantics::decide::Decision;
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::partial::if_range;
-use meridian_edge_semantics::ranges::RangeSelection;
-use meridian_edge_semantics::validate::Precondition;
 use meridian_edge_cache::disk::pending_reads::PendingRead;
-use meridian_edge_cache::disk::{LoadedVariants, Disk};
+use meridian_edge_cache::disk::{Disk, LoadedVariants};
 use meridian_edge_cache::purge::disk_validity::DiskUsability;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::disk_body::{DiskBody, precheck_range};
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::Decision;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::partial::if_range;
+use meridian_edge_semantics::ranges::RangeSelection;
+use meridian_edge_semantics::validate::Precondition;
+use tokio::time::timeout;
 
 use crate::respond::{self, negotiate};
 use crate::site::Site;
@@ -94,7 +94,12 @@ pub(crate) fn look_up(
 
 /// Reads a small response from the page cache without adding it to a full memory cache: most URLs
 /// are not requested again before they would be evicted, and evicting costs more than reading.
-fn read_without_promoting(core: &Core, site: &Site, disk: &Disk, key: &str) -> Option<LoadedVariants> {
+fn read_without_promoting(
+    core: &Core,
+    site: &Site,
+    disk: &Disk,
+    key: &str,
+) -> Option<LoadedVariants> {
     if !core.edge.store.is_full() || disk.recent_keys.check_and_record(key) {
         return None;
     }
@@ -117,7 +122,8 @@ pub(crate) fn start_read(core: &Arc<Core>, site: &Arc<Site>, key: &str) -> DiskL
         return DiskLookup::Pending(read);
     }
     let mut guard = ReadGuard { disk: Arc::clone(disk), key, read, found: None };
-    let (edge, language) = (&core.edge, site.policy.language);
+    let edge = &core.edge;
+    let language = site.policy.language;
     let loaded = disk.try_read(&guard.key, language, &edge.disk_validity);
     if let Some(loaded) = loaded {
         guard.restore(core, loaded);
@@ -210,9 +216,11 @@ pub(crate) async fn read_prefix(core: &Core, site: &Site, matched: RuleSet, pref
 fn disk_timeout(site: &Site, matched: RuleSet, now: Instant) -> Duration {
     match site.origins_for(matched).first() {
         Some(origin) if !origin.guard.is_up(now) => OUTAGE_DISK_WAIT,
-        Some(origin) => {
-            origin.guard.latency(0.9).unwrap_or(DEFAULT_DISK_WAIT).clamp(MIN_DISK_WAIT, MAX_DISK_WAIT)
-        }
+        Some(origin) => origin
+            .guard
+            .latency(0.9)
+            .unwrap_or(DEFAULT_DISK_WAIT)
+            .clamp(MIN_DISK_WAIT, MAX_DISK_WAIT),
         None => DEFAULT_DISK_WAIT,
     }
 }
@@ -227,7 +235,8 @@ struct ReadGuard {
 
 impl ReadGuard {
     async fn run(mut self, core: Arc<Core>, site: Arc<Site>) {
-        let (edge, language) = (&core.edge, site.policy.language);
+        let edge = &core.edge;
+        let language = site.policy.language;
         if let Some(loaded) = self.disk.read(&self.key, language, &edge.disk_validity).await {
             self.restore(&core, loaded);
         }

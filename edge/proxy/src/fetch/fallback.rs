@@ -2,11 +2,11 @@
 
 use http::HeaderMap;
 use http::header::COOKIE;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Forward};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::CacheKey;
 
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
@@ -69,7 +69,11 @@ fn look_up(context: &RequestContext, key: &CacheKey, headers: &HeaderMap) -> Opt
     }
 }
 
-fn check_fallback(context: &RequestContext, stored: &CacheObject, failure: FallbackCause) -> Option<Fallback> {
+fn check_fallback(
+    context: &RequestContext,
+    stored: &CacheObject,
+    failure: FallbackCause,
+) -> Option<Fallback> {
     let RequestContext { core, site, client, .. } = context;
     Fallback::check(site, client.matched, &core.edge.store, stored, failure, core.now())
 }

@@ -47,7 +47,8 @@ pub(super) fn tag_response<B>(
         // It may have had no lookup, and so no key.
         sources.add_key(&widen_to_path(&format!("{} http  {}", site.name, client.target)));
     }
-    let (headers, mut surrogate) = (response.headers(), HeaderMap::new());
+    let headers = response.headers();
+    let mut surrogate = HeaderMap::new();
     for name in list_surrogate_headers(site, HeaderKinds::classify(headers)) {
         surrogate.extend(headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
     }

@@ -11,22 +11,22 @@ use std::time::Duration;
 
 use http::{HeaderValue, Response, header};
 use http_body::Body as _;
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView};
-use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body_copy::BodyCopy;
 use meridian_edge_cache::store::commit::MergeAction;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::{MAX_LAST_RESORT_SIZE, CacheObject};
+use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView};
+use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_protocol::{LAST_RESORT, LIFETIME};
 
-use crate::collapse::{LeaderGuard, FetchPurpose};
+use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::downstream::body::Body;
-use crate::fetch::storing::{prepare_head, build_entry};
+use crate::fetch::storing::{build_entry, prepare_head};
 use crate::fetch::task::Fetch;
 use crate::respond;
 use crate::state::request_context::RequestContext;
@@ -45,16 +45,16 @@ pub(super) fn take_copy(
     let RequestContext { core, client, .. } = context;
     let store = &core.edge.store;
     let is_recent = |old: &CacheObject| {
-        let (head, interval) =
-            (old.head(), REFRESH_INTERVAL.min(old.head().last_resort.get() / 10));
+        let head = old.head();
+        let interval = REFRESH_INTERVAL.min(old.head().last_resort.get() / 10);
         head.is_last_resort_only()
             && !old.is_withdrawn()
             && head.vary.matches(&client.headers)
             && times.received.mono.saturating_duration_since(head.arrived) < interval
             && store.purge_state(key.as_str(), old) == PurgeState::Current
     };
-    let has_recent_copy =
-        leader.purpose == FetchPurpose::Clients && store.variants(key.as_str()).iter().any(is_recent);
+    let has_recent_copy = leader.purpose == FetchPurpose::Clients
+        && store.variants(key.as_str()).iter().any(is_recent);
     if !has_recent_copy && !is_event_stream(response.headers()) {
         store_when_read(context, key, leader, head, response.body_mut(), times);
     }
@@ -80,7 +80,8 @@ pub(crate) fn store_when_read(
     // The body outlives its flight, and purges since its start must not be forgotten.
     let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
     let ticket = leader.flight.ticket().clone();
-    let (context, key) = (context.clone(), key.clone());
+    let context = context.clone();
+    let key = key.clone();
     body.copy_to(BodyCopy::new(&edge.memory, max, move |body| {
         let copy = build_entry(&context.site, &key, head, &surrogate, body, mark);
         let arrived = copy.head().arrived;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
-use meridian_edge_semantics::time::Now;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::not_stored::{NotStoredReason, NotStoredEntry};
-use meridian_edge_upstream::server::Upstream;
+use meridian_edge_cache::store::not_stored::{NotStoredEntry, NotStoredReason};
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 
 use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::record_not_stored;
@@ -48,7 +48,12 @@ pub(crate) fn deliver_to_leader(
 }
 
 /// Gives a cached body with the uncacheable headers of a 304 to the leader only.
-pub(super) fn deliver_validated(task: &Fetch, personal: CacheObject, reason: NotStoredReason, received: Now) {
+pub(super) fn deliver_validated(
+    task: &Fetch,
+    personal: CacheObject,
+    reason: NotStoredReason,
+    received: Now,
+) {
     let Fetch { context, key, leader, .. } = task;
     record_reason(task, reason, personal.head().status, received);
     record_not_stored(context, reason);

@@ -10,8 +10,8 @@ use meridian_edge_access::target::{RequestUrl, split_query};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use meridian_edge_base::message::unkeyed_input::is_ambiguous;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
@@ -24,7 +24,8 @@ pub(super) fn reject_for_bucket(
     origin: &Upstream,
 ) -> Option<Response<UpstreamBody>> {
     let bucket = origin.bucket.as_ref()?;
-    let routed = OriginPath::for_origin(site, client, origin).map(|path| path.map_target(&client.target));
+    let routed =
+        OriginPath::for_origin(site, client, origin).map(|path| path.map_target(&client.target));
     let rejection = bucket.reject_request(
         &client.method,
         routed.transpose().ok()?.as_ref().unwrap_or(&client.target),
@@ -72,7 +73,8 @@ impl<'a> OriginPath<'a> {
         let routed = self.route.map(|route| route.target(&self.url_parts(target)));
         let routed = routed.as_deref().unwrap_or(target);
         let path = split_query(routed).0;
-        let is_parent_segment = |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
+        let is_parent_segment =
+            |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
         if is_ambiguous(path) || path.split('/').any(is_parent_segment) {
             return Err(FetchError::HttpRequestError {
                 reason: "its path may lead out of the origin's prefix",
@@ -97,9 +99,11 @@ impl<'a> OriginPath<'a> {
 
     /// `None`: the link is unchanged.
     fn map_link(&self, target: &str, text: &str) -> Option<String> {
-        let (link, client_host) = (Link::parse(text)?, self.client.authority.as_deref());
+        let link = Link::parse(text)?;
+        let client_host = self.client.authority.as_deref();
         let is_ours = |authority| {
-            is_origin_host(self.origin, authority) || is_site_host(self.site, authority, client_host)
+            is_origin_host(self.origin, authority)
+                || is_site_host(self.site, authority, client_host)
         };
         if !link.authority.is_none_or(is_ours) {
             return None;
@@ -111,10 +115,11 @@ impl<'a> OriginPath<'a> {
             _ => return None,
         };
         let mapped = match self.route {
-            Some(route) => route
-                .guess_sources(&self.url_parts(target), &relative)
-                .into_iter()
-                .find(|source| normalise_target(&route.target(&self.url_parts(source))) == relative)?,
+            Some(route) => {
+                route.guess_sources(&self.url_parts(target), &relative).into_iter().find(
+                    |source| normalise_target(&route.target(&self.url_parts(source))) == relative,
+                )?
+            }
             None => relative,
         };
         (mapped != link.resolve(target)).then(|| link.replace_target(&mapped))

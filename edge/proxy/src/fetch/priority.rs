@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use meridian_edge_upstream::server::Upstream;
 
-use crate::collapse::{LeaderGuard, FetchPurpose};
+use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::downstream::client_request::ClientRequest;
 
 /// How urgently the response is needed.
@@ -52,7 +52,12 @@ impl<'a> Priority<'a> {
             FetchPurpose::Clients => Urgency::Client,
         };
         let cancellable = (urgency == Urgency::Client).then_some(leader);
-        Self { urgency, since: leader.flight.started_at(), timeout: Duration::MAX, leader: cancellable }
+        Self {
+            urgency,
+            since: leader.flight.started_at(),
+            timeout: Duration::MAX,
+            leader: cancellable,
+        }
     }
 
     /// Waits until no client needs the response any more, and another request waits for a permit of

@@ -12,16 +12,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use http::header::{HeaderMap, HeaderValue, USER_AGENT};
 use http::{Response, StatusCode};
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::identity::is_credential_header;
-use meridian_edge_semantics::verdict::Source;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::identity::is_credential_header;
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
 
-use crate::collapse::{LeaderGuard, CollapseRole, FetchPurpose};
+use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
@@ -54,7 +54,9 @@ pub(super) fn start_recheck(rejected: &RequestContext, key: &CacheKey) {
 
 fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard> {
     let required = context.core.edge.epochs.required_epoch();
-    let CollapseRole::Leader(mut leader) = context.join_fetch(&key.subkey("recheck"), &[], required) else {
+    let CollapseRole::Leader(mut leader) =
+        context.join_fetch(&key.subkey("recheck"), &[], required)
+    else {
         return None;
     };
     leader.purpose = FetchPurpose::Background;
@@ -84,7 +86,8 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
     let mut first = Some(first);
     for _ in 0..MAX_ATTEMPTS {
         let Some(leader) = first.take().or_else(|| lead_recheck(context, key)) else { break };
-        let (ticket, sent) = (core.issue_ticket(key), core.now());
+        let ticket = core.issue_ticket(key);
+        let sent = core.now();
         let priority = Priority::for_flight(&leader, false);
         let received = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
         // From here on, a refusal either voids the ticket or starts its own recheck.

@@ -9,15 +9,6 @@ use std::borrow::Cow;
 
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method};
-use meridian_edge_http::trailers::TE_PACKED;
-use meridian_edge_semantics::derived::{restore_origin_tags, has_derived_tag};
-use meridian_edge_semantics::dictionary::is_dictionary_header;
-use meridian_edge_semantics::forwarded::{Hop, write_list};
-use meridian_edge_semantics::hop_by_hop::max_forwards;
-use meridian_edge_semantics::lookup::has_header;
-use meridian_edge_semantics::partial::if_range;
-use meridian_edge_semantics::validate::{Validators, has_range_condition};
-use meridian_edge_semantics::vary::Codings;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_base::message::proxy_headers::X_REAL_IP;
@@ -26,10 +17,19 @@ use meridian_edge_base::message::signed::must_keep_accept_encoding;
 use meridian_edge_base::message::unkeyed_input::{SENSITIVE, is_forwarding_header, is_override};
 use meridian_edge_base::message::via::{CdnLoop, Via};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
-use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::request_headers::RequestHeaderLines;
-use meridian_edge_upstream::shield_protocol::is_internal;
+use meridian_edge_http::trailers::TE_PACKED;
+use meridian_edge_semantics::derived::{has_derived_tag, restore_origin_tags};
+use meridian_edge_semantics::dictionary::is_dictionary_header;
+use meridian_edge_semantics::forwarded::{Hop, write_list};
+use meridian_edge_semantics::hop_by_hop::max_forwards;
+use meridian_edge_semantics::lookup::has_header;
+use meridian_edge_semantics::partial::if_range;
+use meridian_edge_semantics::validate::{Validators, has_range_condition};
+use meridian_edge_semantics::vary::Codings;
 use meridian_edge_upstream::request::OriginRequest;
+use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::is_internal;
 
 use crate::downstream::client_request::{ClientRequest, is_range_or_condition};
 
@@ -129,7 +129,9 @@ pub(crate) fn build_request_head<'a>(
                 Condition::IfUnchanged(validators, _) => {
                     headers.extend(if_range(validators).map(|same| (header::IF_RANGE, same)));
                 }
-                Condition::IfChanged(validators) => headers.extend(validators.conditional_headers()),
+                Condition::IfChanged(validators) => {
+                    headers.extend(validators.conditional_headers())
+                }
             }
             headers.push(&header::RANGE, range);
         }
@@ -151,10 +153,12 @@ fn copy_headers(
     withheld: Option<&WithheldHeaders>,
     is_shared: bool,
 ) {
-    let sets_codings = is_shared && !(client.has_credentials() && must_keep_accept_encoding(&client.headers));
+    let sets_codings =
+        is_shared && !(client.has_credentials() && must_keep_accept_encoding(&client.headers));
     let mut cookies = 0;
     let mut copy = |(name, value): (&HeaderName, &HeaderValue)| {
-        let is_replaced = is_replaced_by_edge(name) || sets_codings && *name == header::ACCEPT_ENCODING;
+        let is_replaced =
+            is_replaced_by_edge(name) || sets_codings && *name == header::ACCEPT_ENCODING;
         if !(is_replaced || is_shared && is_omitted_if_shared(name)) {
             cookies += usize::from(*name == header::COOKIE);
             headers.push(name, value);

@@ -29,7 +29,8 @@ pub(crate) async fn send_upstream(
     let mut received = try_upstreams(context, body, purpose, priority)
         .await
         .inspect_err(|error| record_failure(context, error))?;
-    let (client, response) = (&context.client, &mut received.response);
+    let client = &context.client;
+    let response = &mut received.response;
     tag_response(context, purpose, response);
     if let Some(shadow) = &client.shadow {
         shadow.set_fetched(response);

@@ -2,20 +2,20 @@
 //! then judged like a full response.
 
 use http::{HeaderMap, Response};
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
+use meridian_edge_cache::store::encodings::Encodings;
+use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::update::Update;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
-use meridian_edge_cache::purge::epochs::PurgeMark;
-use meridian_edge_cache::purge::tags::hash_labels;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::commit::{NewEntry, MergeAction};
-use meridian_edge_cache::store::encodings::Encodings;
-use meridian_edge_cache::store::header_lines::unpack_head;
-use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
@@ -65,8 +65,13 @@ impl Fetch {
                     self.leader.flight.fill_stamp(),
                     times,
                 );
-                let personal =
-                    CacheObject::new(key, &head, &parts.surrogate, stored.body().clone(), parts.mark);
+                let personal = CacheObject::new(
+                    key,
+                    &head,
+                    &parts.surrogate,
+                    stored.body().clone(),
+                    parts.mark,
+                );
                 let reason = NotStoredReason(uncacheable.reason.token());
                 return not_storable::deliver_validated(
                     self,
@@ -93,7 +98,8 @@ impl Fetch {
         times: &ExchangeTimes,
     ) {
         let Self { context, key, leader, .. } = self;
-        let (store, request) = (&context.core.edge.store, &context.client.headers);
+        let store = &context.core.edge.store;
+        let request = &context.client.headers;
         let Some(tag) = Validators::from_headers(headers).etag else { return };
         for other in store.list_usable(key, times.received) {
             let head = other.head();
@@ -108,7 +114,8 @@ impl Fetch {
             let verdict = self.judge(Source::Update(&update), &update.view(), times);
             if let Ok(draft) = self.apply(verdict, fill) {
                 let head = draft.finish(|| update.view().headers.clone());
-                let entry = renew_entry(context, key, head, &other, leader.flight.fill_stamp(), times);
+                let entry =
+                    renew_entry(context, key, head, &other, leader.flight.fill_stamp(), times);
                 store.commit(leader.flight.ticket(), entry, request);
             }
         }
@@ -125,7 +132,8 @@ pub(crate) fn refresh_by_head<B>(
     times: &ExchangeTimes,
 ) -> bool {
     let RequestContext { core, client, .. } = context;
-    let (store, fill) = (&core.edge.store, ShieldFill::from_response(response));
+    let store = &core.edge.store;
+    let fill = ShieldFill::from_response(response);
     let is_newer = |stored: &CacheObject| stored.head().arrived > times.sent.mono;
     let mut described = store.list_usable(key, times.received);
     described.retain(|stored| {
@@ -146,7 +154,9 @@ pub(crate) fn refresh_by_head<B>(
         fill.inspect(|fill| fill.limit_lifetime(&mut head));
         // The HEAD has not validated the body, so the purge stamp stays.
         let entry = renew_entry(context, key, head, stored, stored.mark().stamp(), times);
-        let keep_newer = |old: &CacheObject| if is_newer(old) { MergeAction::KeepOld } else { MergeAction::Replace };
+        let keep_newer = |old: &CacheObject| {
+            if is_newer(old) { MergeAction::KeepOld } else { MergeAction::Replace }
+        };
         store.commit_with(client.ticket(), entry, &client.headers, keep_newer);
     }
     !described.is_empty()
@@ -187,7 +197,8 @@ impl Renewal {
         let surrogate = prepare_head(site, head, times);
         set_length(head, old.body().len());
         let empty_encodings = init_encodings(site, key, head, old.body());
-        let encodings = empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
+        let encodings =
+            empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
         let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
         let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
         let mark = PurgeMark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);

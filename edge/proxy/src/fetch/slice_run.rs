@@ -11,12 +11,6 @@ use http::header::{ACCEPT_RANGES, TRAILER};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use tracing::debug;
-use meridian_edge_semantics::exchange::ExchangeTimes;
-use meridian_edge_semantics::groups::CACHE_GROUPS;
-use meridian_edge_semantics::partial::if_range;
-use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::verdict::{Draft, Storable};
 use meridian_edge_base::error::BodyError;
 use meridian_edge_cache::purge::epochs::{PurgeMark, Tags};
 use meridian_edge_cache::purge::tags::hash_labels;
@@ -24,10 +18,16 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::exchange::ExchangeTimes;
+use meridian_edge_semantics::groups::CACHE_GROUPS;
+use meridian_edge_semantics::partial::if_range;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::verdict::{Draft, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
+use tracing::debug;
 
-use crate::collapse::shared_body::{EndGuard, SharedBody, PushResult};
 use crate::collapse::flight::FetchResult;
+use crate::collapse::shared_body::{EndGuard, PushResult, SharedBody};
 use crate::collapse::slice_runs::SliceRun;
 use crate::fetch::storing::{prepare_head, set_length};
 use crate::fetch::task::Fetch;
@@ -81,7 +81,8 @@ impl Fetch {
         let has_ranges = headers.get(ACCEPT_RANGES)?.as_bytes().eq_ignore_ascii_case(b"bytes");
         let settings = site.compression.as_ref();
         let is_compressed = length <= core.edge.settings().cache.max_body.get()
-            && settings.is_some_and(|settings| settings.applies_to(head.status, headers, Some(length)));
+            && settings
+                .is_some_and(|settings| settings.applies_to(head.status, headers, Some(length)));
         (has_ranges && !is_compressed && core.edge.memory.can_reserve(site.ranges.slice_size))
             .then_some(length)
     }
@@ -102,8 +103,8 @@ impl Fetch {
         head.headers.remove(TRAILER);
         head.headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes")); // nginx omits it in a 206
         let slice_head = SliceHead::new(self, head.clone(), surrogate.clone());
-        let (size, mark) =
-            (site.ranges.slice_size, PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone()));
+        let size = site.ranges.slice_size;
+        let mark = PurgeMark::new(leader.flight.fill_stamp(), slice_head.tags.clone());
         let entry =
             NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
         let run = SliceRun::new(CacheObject::clone(&entry), size, first.slices, &leader.flight);
@@ -164,7 +165,8 @@ impl Drop for RunTask {
 impl RunTask {
     /// After its last client has left, a run continues only if its rest is within `cache.finish_abandoned`.
     pub(crate) async fn receive_slices(self, head: SliceHead, mut body: RunBody, may_store: bool) {
-        let (run, edge) = (&self.run, &self.context.core.edge);
+        let run = &self.run;
+        let edge = &self.context.core.edge;
         let vary = Arc::new(head.head.vary.clone());
         while let Some(index) = run.remaining().next() {
             let rest = (run.remaining().end - index).saturating_mul(run.slice_size);
@@ -174,8 +176,10 @@ impl RunTask {
             let length = run.slice_size.min(run.object.body().len() - index * run.slice_size);
             if let Some(disk) = &edge.disk {
                 // Evicted slices use `cache.in_flight` until they are written.
-                disk.wait_for_writer(|| edge.memory.can_reserve(length) || disk.queued_bytes() == 0)
-                    .await;
+                disk.wait_for_writer(|| {
+                    edge.memory.can_reserve(length) || disk.queued_bytes() == 0
+                })
+                .await;
             }
             let shared = SharedBody::new(&edge.memory, length, Some(length));
             let _end_guard = EndGuard(&shared);

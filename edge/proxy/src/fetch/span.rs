@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE, TraceContext, parse_tracestate};
 use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::tracer;
+use meridian_control_node::trace_context::{
+    TRACEPARENT, TRACESTATE, TraceContext, parse_tracestate,
+};
 use meridian_edge_base::error::FetchError;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
 

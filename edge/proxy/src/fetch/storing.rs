@@ -1,17 +1,17 @@
 //! Turns a received head and body into a cached response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_cache::purge::epochs::PurgeMark;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::commit::NewEntry;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_semantics::lookup::has_header;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::targeted::SURROGATE_CONTROL;
 use meridian_edge_semantics::verdict::Storable;
-use meridian_edge_base::message::header_kinds::HeaderKinds;
-use meridian_edge_cache::purge::epochs::PurgeMark;
-use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::commit::NewEntry;
-use meridian_edge_cache::store::key::CacheKey;
 
 use crate::respond::negotiate::init_encodings;
 use crate::site::Site;

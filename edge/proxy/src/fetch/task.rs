@@ -5,13 +5,13 @@
 
 use http::header::{LAST_MODIFIED, RANGE};
 use http::{Method, Response, StatusCode};
-use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::exchange::ExchangeTimes;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::exchange::ExchangeTimes;
 
 use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
@@ -68,10 +68,14 @@ impl Fetch {
             let takes_conditions = client.method == Method::GET && !client.is_signed();
             // A 304 would restore a response that was purged since the lookup.
             let purge_state = core.edge.store.purge_state(self.key.as_str(), stored);
-            takes_conditions && purge_state != PurgeState::Purged && may_confirm(&self.context, stored)
+            takes_conditions
+                && purge_state != PurgeState::Purged
+                && may_confirm(&self.context, stored)
         });
-        let priority =
-            Priority::for_flight(&self.leader, has_stale_fallback(&self.context, &self.key, &self.forward));
+        let priority = Priority::for_flight(
+            &self.leader,
+            has_stale_fallback(&self.context, &self.key, &self.forward),
+        );
         let send = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
         let mut reply = send(purpose(validated)).await;
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
@@ -138,7 +142,8 @@ fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
     if site.resilience.failure_ttl.is_zero() {
         return;
     }
-    let (collapse, now) = (&core.edge.collapse, core.mono());
+    let collapse = &core.edge.collapse;
+    let now = core.mono();
     leader.flight.set_failure_expiry(now + site.resilience.failure_ttl);
     if collapse.is_uncacheable(leader.key(), now)
         && context.identity().is_anonymous()
@@ -149,7 +154,11 @@ fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
 }
 
 /// Remembers the 5xx of a GET that was forwarded with its own validators, because its URL is uncacheable.
-pub(crate) fn remember_passed_error(context: &RequestContext, key: &CacheKey, reply: &UpstreamResponse) {
+pub(crate) fn remember_passed_error(
+    context: &RequestContext,
+    key: &CacheKey,
+    reply: &UpstreamResponse,
+) {
     let RequestContext { core, client, .. } = context;
     let status = reply.response.status();
     // With these, the origin may have failed for this request only.

@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
-use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::pin_key::PinKey;
 use meridian_edge_upstream::resilience::load_balancing::{Candidate, rank_origins};
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shields::Shields;
+use smallvec::SmallVec;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::login::Login;
@@ -58,7 +58,8 @@ pub(super) fn order_upstreams<'a>(
         !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
     // A shield outside the rollout would apply the old rules, origins and cache keys.
     let is_in_rollout = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
-    if shields.is_empty() || !site.shielded || is_in_rollout || client.child.is_some() || is_direct {
+    if shields.is_empty() || !site.shielded || is_in_rollout || client.child.is_some() || is_direct
+    {
         return origins;
     }
     shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
@@ -98,9 +99,10 @@ fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> Ups
         latency: upstream.guard.latency(0.5),
     };
     let numbered = all.iter().enumerate();
-    let candidates =
-        numbered.map(|(index, upstream)| candidate(index >= site.resilience.primary_count, upstream));
+    let candidates = numbered
+        .map(|(index, upstream)| candidate(index >= site.resilience.primary_count, upstream));
     let candidates: Vec<_> = candidates.collect();
-    let order = rank_origins(&candidates, site.resilience.balancing, [rand::random(), rand::random()]);
+    let order =
+        rank_origins(&candidates, site.resilience.balancing, [rand::random(), rand::random()]);
     order.into_iter().filter_map(|index| all.get(index)).collect()
 }

@@ -6,28 +6,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode, header};
-use tokio::time::{timeout, timeout_at};
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::time::Now;
-use meridian_edge_semantics::validate::has_range_condition;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::time::Now;
+use meridian_edge_semantics::validate::has_range_condition;
 use meridian_edge_upstream::stale_timeout::StaleTimeout;
+use tokio::time::{timeout, timeout_at};
 
-use crate::collapse::flight::{FetchResult, Flight, ArrivingResponse, WaiterGuard};
+use crate::collapse::flight::{ArrivingResponse, FetchResult, Flight, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::downstream::body::Body;
-use crate::fetch::{self, last_resort};
 use crate::fetch::fallback::find_fallback;
+use crate::fetch::{self, last_resort};
 use crate::functions::cache_sources::STALE;
-use crate::respond::{self, shield_headers};
 use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::repeat_lookup;
+use crate::respond::{self, shield_headers};
 use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
@@ -53,7 +53,9 @@ const GRACE: Duration = Duration::from_millis(100);
 async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
     let result = flight.wait_for_result().await;
     match &result {
-        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => None,
+        FetchResult::Shared(arriving) if !arriving.body.wait_for_bytes(MIN_FIRST_BYTES).await => {
+            None
+        }
         _ => Some(result),
     }
 }
@@ -102,13 +104,17 @@ impl Waiter<'_> {
 
     /// The result of `flight`. If the client's timeout expires first, returns a stale response or a
     /// timeout error. The fetch continues.
-    pub(crate) async fn wait_for_result(&self, flight: &Flight) -> Result<FetchResult, Response<Body>> {
+    pub(crate) async fn wait_for_result(
+        &self,
+        flight: &Flight,
+    ) -> Result<FetchResult, Response<Body>> {
         let has_stale = || self.find_fallback(FallbackCause::Slow).is_some();
         if let Some(stale_after) =
             self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
         {
-            let result =
-                self.with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight)).await;
+            let result = self
+                .with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight))
+                .await;
             let reason = match result {
                 Some(Some(result)) => return Ok(result),
                 Some(None) => INCOMPLETE,
@@ -118,9 +124,9 @@ impl Waiter<'_> {
                 return Err(stale);
             }
         }
-        self.with_deadline(flight.wait_for_result())
-            .await
-            .map_err(|error| self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error)))
+        self.with_deadline(flight.wait_for_result()).await.map_err(|error| {
+            self.stale_for_error(&error).unwrap_or_else(|| self.serve_error(&error))
+        })
     }
 
     /// The result of `waiting`, or `None` once a client with a stale fallback should stop waiting
@@ -131,12 +137,15 @@ impl Waiter<'_> {
         since: Instant,
         waiting: impl Future<Output = T>,
     ) -> Option<T> {
-        let stale_timeout = StaleTimeout(self.context.site.origins_for(self.context.client.matched));
+        let stale_timeout =
+            StaleTimeout(self.context.site.origins_for(self.context.client.matched));
         let mut waiting = pin!(waiting);
         let remaining = |limit: Duration| {
             limit.saturating_sub(self.context.core.mono().saturating_duration_since(since))
         };
-        if let Ok(done) = timeout(remaining(stale_timeout.first_wait(stale_after)), waiting.as_mut()).await {
+        if let Ok(done) =
+            timeout(remaining(stale_timeout.first_wait(stale_after)), waiting.as_mut()).await
+        {
             return Some(done);
         }
         if !stale_timeout.is_silent(since)
@@ -167,7 +176,9 @@ impl Waiter<'_> {
         let mut sending = pin!(sending);
         if let Some(stale_after) = self.context.site.resilience.serve_stale_after {
             let since = self.context.core.mono();
-            if let Some(output) = self.with_stale_timeout(stale_after, since, sending.as_mut()).await {
+            if let Some(output) =
+                self.with_stale_timeout(stale_after, since, sending.as_mut()).await
+            {
                 return Ok(output);
             }
             if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(SLOW)) {
@@ -193,7 +204,11 @@ impl Waiter<'_> {
     }
 
     /// The response for this request; `None` if the result is not for it.
-    pub(crate) fn serve_result(&self, flight: &Flight, result: FetchResult) -> Option<Response<Body>> {
+    pub(crate) fn serve_result(
+        &self,
+        flight: &Flight,
+        result: FetchResult,
+    ) -> Option<Response<Body>> {
         let mut response = match result {
             FetchResult::Complete(stored) => self.serve_complete(flight, &stored),
             FetchResult::Shared(arriving) => self.serve_arriving(flight, &arriving),
@@ -216,10 +231,13 @@ impl Waiter<'_> {
             | FetchResult::Sliced { .. } => None,
             FetchResult::Private => return self.serve_private(flight),
             FetchResult::ServerError { upstream, status } => {
-                return self.stale_for_status(status).or_else(|| self.serve_private(flight)).or_else(|| {
-                    let upstream = upstream.to_string();
-                    Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
-                });
+                return self
+                    .stale_for_status(status)
+                    .or_else(|| self.serve_private(flight))
+                    .or_else(|| {
+                        let upstream = upstream.to_string();
+                        Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
+                    });
             }
             FetchResult::Failed(error) => {
                 return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
@@ -253,7 +271,11 @@ impl Waiter<'_> {
         Some(self.finish_response(self.serve_cached(stored, now, &status)))
     }
 
-    fn serve_arriving(&self, flight: &Flight, arriving: &ArrivingResponse) -> Option<Response<Body>> {
+    fn serve_arriving(
+        &self,
+        flight: &Flight,
+        arriving: &ArrivingResponse,
+    ) -> Option<Response<Body>> {
         if !flight.can_serve(&arriving.head.vary, &self.context.client.headers, self.forward)
             || !self.may_share(flight, &arriving.tags)
         {
@@ -274,16 +296,24 @@ impl Waiter<'_> {
             ..self.cache_status()
         };
         let age = arriving.head.current_age(now);
-        let (request, client) = (self.context.view(), &*self.context.client);
+        let request = self.context.view();
+        let client = &*self.context.client;
         let lines = arriving.header_lines.as_ref().filter(|_| !arriving.has_encodings);
         let head =
             lines.map(|lines| respond::write_head(client, &arriving.head, lines, 0, age, &status));
         let mut response = match head.flatten() {
-            Some(head) => Response::new(Body::arriving(reader, arriving.length, None).with_head(head)),
+            Some(head) => {
+                Response::new(Body::arriving(reader, arriving.length, None).with_head(head))
+            }
             None => respond::from_arriving(&request, arriving, reader, age, &status),
         };
         if let Some(child) = &client.child {
-            shield_headers::add_for_fetched(child, &arriving.head, &arriving.surrogate, &mut response);
+            shield_headers::add_for_fetched(
+                child,
+                &arriving.head,
+                &arriving.surrogate,
+                &mut response,
+            );
         }
         Some(self.finish_response(response))
     }
@@ -325,7 +355,8 @@ impl Waiter<'_> {
                 && !flight.ticket().is_void()
         };
         (self.is_leader || may_follow())
-            && (!flight.is_older_than_fetch() || flight.fill_stamp() >= epochs.newest(&resource(), tags).hard)
+            && (!flight.is_older_than_fetch()
+                || flight.fill_stamp() >= epochs.newest(&resource(), tags).hard)
     }
 
     fn cache_status(&self) -> CacheStatus<'_> {
@@ -339,8 +370,11 @@ impl Waiter<'_> {
 
     fn finish_response(&self, mut response: Response<Body>) -> Response<Body> {
         self.context.rewrite_shared_links(&mut response);
-        let outcome =
-            if self.is_leader { Outcome::Forwarded(self.forward.reason) } else { Outcome::Collapsed };
+        let outcome = if self.is_leader {
+            Outcome::Forwarded(self.forward.reason)
+        } else {
+            Outcome::Collapsed
+        };
         self.context.count_response(outcome, response)
     }
 
@@ -368,8 +402,12 @@ impl Waiter<'_> {
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
         let child = self.context.client.child.as_deref();
-        let response =
-            fetch::prepare_for_client(&self.context.site, self.context.client.matched, child, response);
+        let response = fetch::prepare_for_client(
+            &self.context.site,
+            self.context.client.matched,
+            child,
+            response,
+        );
         let RequestContext { site, client, .. } = self.context;
         Some(self.finish_response(respond::from_upstream(site, client, response, &status)))
     }
@@ -388,16 +426,22 @@ impl Waiter<'_> {
     ) -> Option<Response<Body>> {
         let fallback = self.find_fallback(failure)?;
         let RequestContext { core, site, client, .. } = self.context;
-        let (stored, now) = (fallback.stored(), core.now());
+        let stored = fallback.stored();
+        let now = core.now();
         let ttl = Some(stored.head().ttl(now));
         if let Some(sources) = client.cache_sources() {
             sources.forbid_puts(STALE);
         }
         if fallback.is_last_resort() {
-            let (ttl, detail) = (ttl.min(Some(0)), Some(NotStoredReason::LAST_RESORT.0));
+            let ttl = ttl.min(Some(0));
+            let detail = Some(NotStoredReason::LAST_RESORT.0);
             let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
             core.count_stale(site);
-            return Some(self.finish_response(last_resort::serve_copy(self.context, stored, &status)));
+            return Some(self.finish_response(last_resort::serve_copy(
+                self.context,
+                stored,
+                &status,
+            )));
         }
         if detail == Some(BREAKER_OPEN) {
             // No request was forwarded.
@@ -413,8 +457,14 @@ impl Waiter<'_> {
         Some(self.finish_response(self.serve_cached(stored, now, &status)))
     }
 
-    fn serve_cached(&self, stored: &CacheObject, now: Now, status: &CacheStatus<'_>) -> Response<Body> {
-        let (core, age) = (&self.context.core, stored.head().current_age(now));
+    fn serve_cached(
+        &self,
+        stored: &CacheObject,
+        now: Now,
+        status: &CacheStatus<'_>,
+    ) -> Response<Body> {
+        let core = &self.context.core;
+        let age = stored.head().current_age(now);
         let mut response = respond::from_stored(
             core,
             &self.context.site,

@@ -84,7 +84,11 @@ impl VersionCounters {
     }
 
     fn counter(&self, outcome: FunctionOutcome) -> Option<&AtomicU64> {
-        FunctionOutcome::ALL.iter().zip(&self.outcomes).find(|(candidate, _)| **candidate == outcome).map(|(_, n)| n)
+        FunctionOutcome::ALL
+            .iter()
+            .zip(&self.outcomes)
+            .find(|(candidate, _)| **candidate == outcome)
+            .map(|(_, n)| n)
     }
 
     pub fn get(&self, outcome: FunctionOutcome) -> u64 {
@@ -215,7 +219,10 @@ mod tests {
             record.counters(&name(n));
         }
         let counters = record.counters(&name(1));
-        assert_eq!((counters.get(FunctionOutcome::Threw), counters.cpu_time()), (1, Duration::from_millis(2)));
+        assert_eq!(
+            (counters.get(FunctionOutcome::Threw), counters.cpu_time()),
+            (1, Duration::from_millis(2))
+        );
         record.counters(&name(17));
         assert!(record.versions().iter().all(|(known, _)| *known != name(2)), "the oldest goes");
     }

@@ -7,11 +7,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode};
-use serde_json::{Map, Value};
 use meridian_control_wire::tag::normalize_tag;
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::policy::RuleOverrides;
 use meridian_edge_semantics::storable::NotStorable;
+use serde_json::{Map, Value};
 
 /// The max size of `cf` as JSON.
 const MAX_SIZE: usize = 16 << 10;
@@ -42,7 +42,10 @@ impl CacheOptions {
     ///
     /// # Errors
     /// If a value is invalid.
-    pub(crate) fn parse(call: &FunctionRequest, warn: &dyn Fn(&str)) -> Result<Option<Self>, String> {
+    pub(crate) fn parse(
+        call: &FunctionRequest,
+        warn: &dyn Fn(&str),
+    ) -> Result<Option<Self>, String> {
         if call.cf.is_none() && call.options.cache.is_none() {
             return Ok(None);
         }
@@ -81,10 +84,12 @@ impl CacheOptions {
                         Some(key.ok_or("cf.cacheKey must be a non-empty string")?.to_owned());
                 }
                 "cacheTtl" => {
-                    default_ttl = Some(value.as_f64().ok_or("cf.cacheTtl must be a number of seconds")?)
+                    default_ttl =
+                        Some(value.as_f64().ok_or("cf.cacheTtl must be a number of seconds")?)
                 }
                 "cacheTtlByStatus" => {
-                    let message = r#"cf.cacheTtlByStatus must look like { "200-299": 60, "404": 1 }"#;
+                    let message =
+                        r#"cf.cacheTtlByStatus must look like { "200-299": 60, "404": 1 }"#;
                     self.ttls = parse_statuses(value).ok_or(message)?;
                 }
                 "cacheTags" => {
@@ -98,7 +103,8 @@ impl CacheOptions {
             }
         }
         // Like the `ttl` of a rule, it does not cache errors.
-        self.ttls.extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
+        self.ttls
+            .extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
         Ok(())
     }
 

@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 
 use http::HeaderMap;
-use parking_lot::Mutex;
 use meridian_edge_cache::purge::epochs::{Epochs, PurgeMark, PurgeState, Stamp, Tags};
 use meridian_edge_cache::store::Store;
 use meridian_edge_cache::store::key::{CacheKey, resource};
+use parking_lot::Mutex;
 
 /// The max hashes of one entry, which a hit checks after each purge.
 const MAX_LABELS: usize = 4_096;
@@ -74,7 +74,8 @@ impl CacheSources {
                 }
                 labels.extend(stored.mark().tags().hashes());
             }
-            let targets = resource(source).split_targets().filter(|target| *target != key.resource());
+            let targets =
+                resource(source).split_targets().filter(|target| *target != key.resource());
             labels.extend(
                 targets.flat_map(|target| epochs.hash_selectors(&target)).take(2 * MAX_LABELS),
             );

@@ -59,7 +59,8 @@ pub fn list_parts(text: &str) -> Vec<CodeName> {
 
 /// The reverse of [`split_code`]. `None`: the parts are invalid, or the code is too large.
 pub(crate) fn join_parts(parts: &[impl AsRef<str>]) -> Option<String> {
-    let (mut compressed, mut source) = (Vec::new(), String::new());
+    let mut compressed = Vec::new();
+    let mut source = String::new();
     for part in parts {
         BASE64_STANDARD.decode_vec(part.as_ref().split_once(' ')?.1, &mut compressed).ok()?;
     }

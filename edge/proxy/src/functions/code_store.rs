@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use crate::functions::code_parts::{MAX_CODE_SIZE, join_parts, list_parts};
 use crate::functions::activity::FunctionActivity;
+use crate::functions::code_parts::{MAX_CODE_SIZE, join_parts, list_parts};
 use crate::functions::runtime::Runtime;
 use crate::functions::version::{SourceCode, short_name};
 
@@ -50,7 +50,11 @@ impl fmt::Display for CodeError {
 impl From<ScriptError> for CodeError {
     fn from(ScriptError { message, position }: ScriptError) -> Self {
         let location = position.as_ref().map(|position| (position.line, position.column));
-        Self { message, line: location.map(|location| location.0), column: location.map(|location| location.1) }
+        Self {
+            message,
+            line: location.map(|location| location.0),
+            column: location.map(|location| location.1),
+        }
     }
 }
 
@@ -115,11 +119,17 @@ pub fn suggest_bundling(file: &str) -> String {
 }
 
 fn log_load_error(activity: &FunctionActivity, code: &CodeName, error: &CodeError) {
-    activity.push_line(short_name(code), format!("error: not loaded: {error}"), UNIX_EPOCH + sys::wall());
+    activity.push_line(
+        short_name(code),
+        format!("error: not loaded: {error}"),
+        UNIX_EPOCH + sys::wall(),
+    );
 }
 
 fn read_source(path: &Path) -> io::Result<SourceCode> {
-    read_text_file(path, MAX_CODE_SIZE).map(|source_code| SourceCode::new(&source_code)).map_err(io::Error::other)
+    read_text_file(path, MAX_CODE_SIZE)
+        .map(|source_code| SourceCode::new(&source_code))
+        .map_err(io::Error::other)
 }
 
 impl WatchedFile {
@@ -157,11 +167,16 @@ impl WatchedFile {
         if self.last_checked.lock().replace(name.clone()).is_some_and(|last| last == name) {
             return None;
         }
-        let mut loaded =
-            runtime.check(&source_code.to_function_code("", &self.name(), None)).await.map_err(CodeError::from);
+        let mut loaded = runtime
+            .check(&source_code.to_function_code("", &self.name(), None))
+            .await
+            .map_err(CodeError::from);
         if let Err(error) = &mut loaded {
             error.message += &suggest_bundling(&self.name());
-            self.activity.lock().values().for_each(|activity| log_load_error(activity, &name, error));
+            self.activity
+                .lock()
+                .values()
+                .for_each(|activity| log_load_error(activity, &name, error));
         }
         *self.rejected.lock() = loaded.clone().err().map(|error| (name.clone(), error));
         if loaded.is_ok() {
@@ -174,7 +189,10 @@ impl WatchedFile {
 impl State {
     /// The parts of an index; empty for ordinary code. `None`: something has not arrived.
     fn find_parts(&self, name: &CodeName) -> Option<Vec<Arc<str>>> {
-        list_parts(self.received.get(name)?).iter().map(|part| self.received.get(part).cloned()).collect()
+        list_parts(self.received.get(name)?)
+            .iter()
+            .map(|part| self.received.get(part).cloned())
+            .collect()
     }
 }
 
@@ -195,11 +213,21 @@ impl CodeStore {
                 return (path.clone(), Arc::clone(existing));
             }
             let source_code = read_source(path).unwrap_or_else(|_unreadable| SourceCode::new(""));
-            let (source_code, rejected) = (ArcSwap::from_pointee(source_code), Mutex::default());
-            let (last_checked, read_error) = (Mutex::default(), Mutex::default());
-            let (modified, activity) = (Mutex::default(), Mutex::default());
-            let watched =
-                WatchedFile { path: path.clone(), source_code, rejected, last_checked, read_error, modified, activity };
+            let source_code = ArcSwap::from_pointee(source_code);
+            let rejected = Mutex::default();
+            let last_checked = Mutex::default();
+            let read_error = Mutex::default();
+            let modified = Mutex::default();
+            let activity = Mutex::default();
+            let watched = WatchedFile {
+                path: path.clone(),
+                source_code,
+                rejected,
+                last_checked,
+                read_error,
+                modified,
+                activity,
+            };
             (path.clone(), Arc::new(watched))
         });
         self.files.store(Arc::new(watched.collect()));
@@ -216,7 +244,9 @@ impl CodeStore {
 
     /// Applies the value of a code register from the control plane; `None`: it was removed.
     pub fn apply_register(&self, key: &str, source: Option<&str>) {
-        let Some(Ok(name)) = key.strip_prefix(CODE_PREFIX).map(str::parse::<CodeName>) else { return };
+        let Some(Ok(name)) = key.strip_prefix(CODE_PREFIX).map(str::parse::<CodeName>) else {
+            return;
+        };
         let mut state = self.state.lock();
         match source {
             Some(source) => drop(state.received.insert(name, source.into())),
@@ -244,7 +274,8 @@ impl CodeStore {
         if let Some(source) = state.assembled.get(name) {
             return Some(SourceCode { name: name.clone(), source: Arc::clone(source) });
         }
-        let (mut source, parts) = (Arc::clone(state.received.get(name)?), state.find_parts(name)?);
+        let mut source = Arc::clone(state.received.get(name)?);
+        let parts = state.find_parts(name)?;
         drop(state);
         if !parts.is_empty() {
             source = join_parts(&parts).as_deref().unwrap_or(INVALID_PARTS).into();
@@ -296,8 +327,12 @@ impl CodeStore {
             return;
         }
         // Joining and hashing would delay the heartbeats and purges of this thread.
-        let (store, wanted, owner) = (Arc::clone(self), name.clone(), site.to_owned());
-        let build = move || Some(store.get(&wanted)?.to_function_code(&owner, &format!("{owner}.js"), None));
+        let store = Arc::clone(self);
+        let wanted = name.clone();
+        let owner = site.to_owned();
+        let build = move || {
+            Some(store.get(&wanted)?.to_function_code(&owner, &format!("{owner}.js"), None))
+        };
         let Ok(Some(code)) = sys::blocking(build).await else { return };
         let error = runtime.check(&code).await.err().map(CodeError::from);
         if let Some(error) = &error {

@@ -7,8 +7,8 @@ use meridian_config::edge::functions::Functions as Config;
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options, Workers};
 
-use crate::functions::runtime::{MAX_FETCHES, Runtime};
 use crate::functions::code_store::CodeStore;
+use crate::functions::runtime::{MAX_FETCHES, Runtime};
 
 pub struct EdgeFunctions {
     /// One per core: workers belong to the thread that uses them.
@@ -49,8 +49,10 @@ impl EdgeFunctions {
     pub fn new(cores: usize, config: &Config, code_store: &Arc<CodeStore>) -> Self {
         let options = Options::new(build_limits(config)).require_sandbox(!config.allow_unsandboxed);
         let new_runtime = |_| Arc::new(FunctionPool::new(options.clone())) as Arc<dyn Runtime>;
-        let (code_store, workers) = (Arc::clone(code_store), options.workers.clone());
-        let (runtimes, max_body) = ((0..cores).map(new_runtime).collect(), config.body.to_usize());
+        let code_store = Arc::clone(code_store);
+        let workers = options.workers.clone();
+        let runtimes = (0..cores).map(new_runtime).collect();
+        let max_body = config.body.to_usize();
         Self { runtimes, loader: new_runtime(cores), code_store, workers, max_body }
     }
 

@@ -14,7 +14,10 @@ pub fn is_at_origin(url: &Uri, origin: &OriginUrl) -> bool {
         if origin.transport == Transport::Https { ("https", 443) } else { ("http", 80) };
     url.scheme_str() == Some(scheme)
         && origin.port() == Some(url.port_u16().unwrap_or(port))
-        && url.host().zip(origin.host()).is_some_and(|(host, expected)| host.eq_ignore_ascii_case(expected))
+        && url
+            .host()
+            .zip(origin.host())
+            .is_some_and(|(host, expected)| host.eq_ignore_ascii_case(expected))
 }
 
 /// Any other header may be a credential, such as `X-Api-Key`.
@@ -46,10 +49,11 @@ pub fn remove_client_headers(call: &mut FunctionRequest, client: &HeaderMap, war
     let mut removed = Vec::new();
     for name in client.keys().filter(|name| !is_harmless(name)) {
         // Scripts join several lines into one.
-        let is_copy = call.headers.get(name).zip(client.get(name)).is_some_and(|(outgoing, sent)| {
-            !is_assigned(name.as_str())
-                || is_bulk_copy && outgoing.as_bytes().starts_with(sent.as_bytes())
-        });
+        let is_copy =
+            call.headers.get(name).zip(client.get(name)).is_some_and(|(outgoing, sent)| {
+                !is_assigned(name.as_str())
+                    || is_bulk_copy && outgoing.as_bytes().starts_with(sent.as_bytes())
+            });
         if is_copy {
             call.headers.remove(name);
             removed.extend((!is_routine(name)).then(|| name.as_str()));

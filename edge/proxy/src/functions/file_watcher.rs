@@ -9,15 +9,18 @@ use meridian_control_node::sys;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
+use crate::functions::code_store::{CodeStore, WatchedFile, read_if_changed};
 use crate::functions::runtime::Runtime;
-use crate::functions::code_store::{WatchedFile, CodeStore, read_if_changed};
 use crate::functions::version::short_name;
 
 /// Short, because developers notice a longer wait after they save.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Reloads changed files, forever.
-pub async fn watch_function_files(code_store: Arc<CodeStore>, runtime: Arc<dyn Runtime>) -> Option<Infallible> {
+pub async fn watch_function_files(
+    code_store: Arc<CodeStore>,
+    runtime: Arc<dyn Runtime>,
+) -> Option<Infallible> {
     loop {
         for watched in code_store.files() {
             reload_file(&watched, &*runtime).await;

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
+use meridian_edge_cache::purge::client_targets::ClientTargets;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 
 /// More than an operator needs to inspect.
 const SLOTS: usize = 256;

@@ -46,7 +46,9 @@ pub fn format_request_cf(
     }
     if let Some(country) = country {
         json.extend([r#"","country":""#, country]);
-        if let Some((continent, countries)) = CONTINENTS.iter().find(|(_, countries)| countries.contains(country)) {
+        if let Some((continent, countries)) =
+            CONTINENTS.iter().find(|(_, countries)| countries.contains(country))
+        {
             json.extend([
                 r#"","continent":""#,
                 continent,

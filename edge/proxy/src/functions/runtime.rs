@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use meridian_edge_function::call::{FunctionRequest, FunctionCode, Host, HostFuture, CallOutcome, ScriptError};
+use meridian_edge_function::call::{
+    CallOutcome, FunctionCode, FunctionRequest, Host, HostFuture, ScriptError,
+};
 use meridian_edge_function::pool::FunctionPool;
 
 /// Requests that functions may make for one client's request.

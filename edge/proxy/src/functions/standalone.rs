@@ -6,7 +6,9 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use http::HeaderMap;
 use meridian_control_node::sys;
-use meridian_edge_function::call::{CacheAction, CacheCall, FunctionRequest, FunctionBody, FunctionResponse};
+use meridian_edge_function::call::{
+    CacheAction, CacheCall, FunctionBody, FunctionRequest, FunctionResponse,
+};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::policy::Policy;
@@ -14,7 +16,10 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Request, Source, judge};
 
-use crate::functions::cache_entry::{build_entry_policy, format_put_warning, explain_rejection, filter_entry_headers, remove_encodings};
+use crate::functions::cache_entry::{
+    build_entry_policy, explain_rejection, filter_entry_headers, format_put_warning,
+    remove_encodings,
+};
 use crate::functions::cache_options::CacheOptions;
 pub use crate::functions::external::{is_at_origin, remove_client_headers};
 pub use crate::functions::request_cf::format_request_cf;
@@ -38,8 +43,8 @@ impl LocalCache {
     /// Runs one operation.
     pub fn run(&mut self, call: CacheCall, warn: &dyn Fn(&str)) -> Option<FunctionResponse> {
         let now = Now { mono: sys::now(), wall: UNIX_EPOCH + sys::wall() };
-        let (variants, request) =
-            (self.0.entry((call.name, call.url)).or_default(), remove_encodings(call.headers));
+        let variants = self.0.entry((call.name, call.url)).or_default();
+        let request = remove_encodings(call.headers);
         match call.action {
             CacheAction::Match => {
                 let (head, body) =
@@ -71,7 +76,8 @@ fn build_entry_head(
     reply: FunctionResponse,
     now: Now,
 ) -> Result<StoredHead, &'static str> {
-    let (identity, policy) = (&Identity::default(), build_entry_policy(&Policy::cdn(), false));
+    let identity = &Identity::default();
+    let policy = build_entry_policy(&Policy::cdn(), false);
     let request =
         Request { headers: request, identity, keeps_codings: false, has_site_authorization: false };
     let headers = filter_entry_headers(reply.headers)?;

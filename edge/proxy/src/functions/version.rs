@@ -7,8 +7,8 @@ use meridian_config::units::CodeName;
 use meridian_edge_function::call::FunctionCode;
 use sha2::{Digest, Sha256};
 
+use crate::functions::activity::{FunctionActivity, VersionCounters};
 use crate::functions::code_parts::hash_code;
-use crate::functions::activity::{VersionCounters, FunctionActivity};
 
 /// Source code and its content hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,12 @@ impl SourceCode {
     }
 
     /// Builds the code for the runtime. `file` is its name in error messages.
-    pub(crate) fn to_function_code(&self, site: &str, file: &str, config: Option<&Function>) -> Arc<FunctionCode> {
+    pub(crate) fn to_function_code(
+        &self,
+        site: &str,
+        file: &str,
+        config: Option<&Function>,
+    ) -> Arc<FunctionCode> {
         let values = config.into_iter().flat_map(|config| config.env.iter().chain(&config.secrets));
         Arc::new(FunctionCode {
             site: site.to_owned(),

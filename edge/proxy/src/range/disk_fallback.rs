@@ -8,15 +8,15 @@ use std::ptr;
 use std::sync::Arc;
 
 use http::{Method, Request, StatusCode};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::partial::if_range;
-use meridian_edge_semantics::ranges::BodySegment;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::partial::if_range;
+use meridian_edge_semantics::ranges::BodySegment;
 
 use crate::downstream::body::FallbackSource;
 use crate::downstream::client_request::ClientRequest;
@@ -37,7 +37,8 @@ pub(crate) fn build_fallback(
     stored: &CacheObject,
     state: &RequestState<'_>,
 ) -> Option<FallbackSource> {
-    let (head, headers) = (stored.head(), request.headers());
+    let head = stored.head();
+    let headers = request.headers();
     let view = RequestView { method: request.method(), headers };
     let selected = negotiate::select_cached(core, site, &view, stored)?;
     let is_refetchable = ptr::eq(selected.body, stored.body())
@@ -56,13 +57,18 @@ pub(crate) fn build_fallback(
     // Without interim responses: the head is sent by then.
     let withheld = WithheldHeaders::from_extensions(request.extensions());
     let context = RequestContext::new(core, site, ClientRequest::new(copy, state), withheld);
-    let (key, stored) = (CacheKey::from(key), stored.clone());
+    let key = CacheKey::from(key);
+    let stored = stored.clone();
     Some(Box::new(move |rest: Vec<BodySegment>| {
         if let StoredBody::Disk(body) = stored.body() {
             body.mark_unavailable(); // a disk that hangs would hold up the next client, too
         }
         let size = context.site.ranges.slice_size;
         let required = context.core.edge.epochs.required_epoch();
-        Box::new(SliceStream::new(SliceSource::new(context, key, stored, size, required), rest, None))
+        Box::new(SliceStream::new(
+            SliceSource::new(context, key, stored, size, required),
+            rest,
+            None,
+        ))
     }))
 }

@@ -12,29 +12,29 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
-use tracing::debug;
-use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::groups;
-use meridian_edge_semantics::partial::{ContentRange, PartLimits, may_combine, complete_headers};
-use meridian_edge_semantics::ranges::RangeSpec;
-use meridian_edge_semantics::validate::has_range_condition;
-use meridian_edge_semantics::verdict::{Source, Storable};
-use meridian_edge_cache::purge::epochs::{RequiredEpoch, PurgeMark};
+use meridian_edge_cache::purge::epochs::{PurgeMark, RequiredEpoch};
 use meridian_edge_cache::purge::tags::{self, hash_labels};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::{Rope, StoredBody};
-use meridian_edge_cache::store::commit::{NewEntry, MergeAction};
+use meridian_edge_cache::store::commit::{MergeAction, NewEntry};
 use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_upstream::server::Upstream;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::groups;
+use meridian_edge_semantics::partial::{ContentRange, PartLimits, complete_headers, may_combine};
+use meridian_edge_semantics::ranges::RangeSpec;
+use meridian_edge_semantics::validate::has_range_condition;
+use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
+use tracing::debug;
 
+use crate::collapse::flight::{ArrivingResponse, FetchResult, WaiterGuard};
 use crate::collapse::shared_body::{EndGuard, SharedBody};
-use crate::collapse::flight::{FetchResult, ArrivingResponse, WaiterGuard};
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::fetch;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::body::pump_body;
@@ -83,7 +83,8 @@ impl SharedFetch for RangeRequest<'_> {
     type Output = RangeOutcome;
 
     async fn lookup(&mut self) -> LookupResult<RangeOutcome> {
-        let (core, is_partial) = (&self.context.core, self.forward.reason == Fwd::Partial);
+        let core = &self.context.core;
+        let is_partial = self.forward.reason == Fwd::Partial;
         if !is_partial && core.edge.collapse.is_uncacheable(self.key, core.mono()) {
             return LookupResult::Hit(RangeOutcome::FetchFull);
         }
@@ -99,20 +100,27 @@ impl SharedFetch for RangeRequest<'_> {
     }
 
     fn start(&mut self, leader: LeaderGuard) {
-        let (context, key) = (self.context.clone(), self.key.clone());
+        let context = self.context.clone();
+        let key = self.key.clone();
         let task = Fetch { context, key, forward: self.forward.clone(), leader };
         drop(self.context.core.tasks.spawn(RangeFetch(task).run(self.spec)));
     }
 
-    async fn wait_for_response(&mut self, guard: WaiterGuard, is_leader: bool) -> Option<RangeOutcome> {
+    async fn wait_for_response(
+        &mut self,
+        guard: WaiterGuard,
+        is_leader: bool,
+    ) -> Option<RangeOutcome> {
         let Self { context, key, ref forward, required, .. } = *self;
-        let waiter = Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
+        let waiter =
+            Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
         let response = match waiter.wait_for_response(&guard).await {
             None => serve_fetched(&waiter, &guard).await,
             response => response,
         };
         // Another shared fetch would lack the client's conditions again.
-        let passes = is_leader && has_range_condition(&context.client.method, &context.client.headers);
+        let passes =
+            is_leader && has_range_condition(&context.client.method, &context.client.headers);
         response.map(RangeOutcome::done).or(passes.then_some(RangeOutcome::Pass))
     }
 }
@@ -124,8 +132,9 @@ impl RangeFetch {
     async fn run(self, spec: RangeSpec) {
         let Ok(range) = HeaderValue::from_str(&format!("bytes={spec}")) else { return };
         let received = self.0.send_request(|validated| {
-            let condition = validated
-                .map_or(Condition::Always, |stored| Condition::IfChanged(&stored.head().validators));
+            let condition = validated.map_or(Condition::Always, |stored| {
+                Condition::IfChanged(&stored.head().validators)
+            });
             Purpose::Part(&range, condition)
         });
         let Some(received) = received.await else { return };
@@ -150,7 +159,9 @@ impl RangeFetch {
         let RequestContext { core, .. } = context;
         let UpstreamResponse { response, upstream } = reply;
         let fill = ShieldFill::from_response(&response);
-        let Some(content_range) = ContentRange::from_headers(response.headers()) else { return self.deliver_to_leader(response) };
+        let Some(content_range) = ContentRange::from_headers(response.headers()) else {
+            return self.deliver_to_leader(response);
+        };
         let headers = complete_headers(response.headers(), content_range.complete_length);
         let view = ResponseView { status: StatusCode::OK, headers: &headers };
         let verdict = self.0.judge(Source::Get, &view, times);
@@ -171,11 +182,15 @@ impl RangeFetch {
             return self.0.store_sliced(head, content_range.complete_length, none, times);
         }
         let max_body = core.edge.settings().cache.max_body.get();
-        if fetch::check_size(core, response.body()).is_err() || content_range.range.length() > max_body {
+        if fetch::check_size(core, response.body()).is_err()
+            || content_range.range.length() > max_body
+        {
             return self.deliver_to_leader(response);
         }
         let body = response.into_body();
-        if content_range.is_complete() && body.size_hint().exact() == Some(content_range.complete_length) {
+        if content_range.is_complete()
+            && body.size_hint().exact() == Some(content_range.complete_length)
+        {
             self.0.store_body(&upstream, head, body, times).await;
             return;
         }
@@ -195,13 +210,20 @@ impl RangeFetch {
         let RequestContext { core, site, client, .. } = context;
         let edge = &core.edge;
         let surrogate = prepare_head(site, &mut head, times);
-        let (length, max_body) = (body.size_hint().exact(), edge.settings().cache.max_body.get());
+        let length = body.size_hint().exact();
+        let max_body = edge.settings().cache.max_body.get();
         let shared = SharedBody::new(&edge.memory, max_body, length);
         let _end_guard = EndGuard(&shared);
         let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
         // Combined with others it may become a complete response, which can be compressed.
-        vary_if_compressible(site, head.status, &mut head.headers, Some(content_range.complete_length));
-        let (shared_body, part) = (Arc::clone(&shared), Some(content_range));
+        vary_if_compressible(
+            site,
+            head.status,
+            &mut head.headers,
+            Some(content_range.complete_length),
+        );
+        let shared_body = Arc::clone(&shared);
+        let part = Some(content_range);
         let surrogate_copy = surrogate.clone();
         let arriving = ArrivingResponse {
             head,
@@ -225,7 +247,8 @@ impl RangeFetch {
                 let entry = NewEntry::new(key, arriving.head.clone(), &surrogate, part, mark);
                 let new = CacheObject::clone(&entry);
                 let merge = |old: &CacheObject| {
-                    self.combine(old, &new, headers, content_range, content, times).unwrap_or(MergeAction::Replace)
+                    self.combine(old, &new, headers, content_range, content, times)
+                        .unwrap_or(MergeAction::Replace)
                 };
                 edge.store.commit_with(leader.flight.ticket(), entry, &client.headers, merge);
             }
@@ -266,7 +289,8 @@ impl RangeFetch {
             return None;
         }
         if !matches!(old.body(), StoredBody::Parts(_)) {
-            return (old.body().len() == content_range.complete_length).then_some(MergeAction::KeepOld);
+            return (old.body().len() == content_range.complete_length)
+                .then_some(MergeAction::KeepOld);
         }
         let settings = core.edge.settings();
         let limits = PartLimits {
@@ -286,11 +310,15 @@ impl RangeFetch {
         let surrogate = tags::merge_tags(&prepare_head(site, &mut head, times), &old.surrogate())?;
         set_length(&mut head, content_range.complete_length);
         groups::merge_groups(&mut head.headers, &old.head().headers.to_map())?;
-        let mark =
-            PurgeMark::new(stamp, hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers));
+        let mark = PurgeMark::new(
+            stamp,
+            hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers),
+        );
         head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it
         let encodings = init_encodings(site, key, &mut head, &body);
-        Some(MergeAction::Combine(NewEntry::new(key, head, &surrogate, body, mark).with_encodings(encodings)))
+        Some(MergeAction::Combine(
+            NewEntry::new(key, head, &surrogate, body, mark).with_encodings(encodings),
+        ))
     }
 }
 

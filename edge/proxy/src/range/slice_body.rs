@@ -12,10 +12,10 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, MaybeDone};
-use tokio::time::{Sleep, sleep};
-use meridian_edge_semantics::ranges::{ByteRange, BodySegment};
 use meridian_edge_base::error::BodyError;
 use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_semantics::ranges::{BodySegment, ByteRange};
+use tokio::time::{Sleep, sleep};
 
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::slice_runs::SliceError;
@@ -54,7 +54,11 @@ impl fmt::Debug for SliceStream {
 
 impl SliceStream {
     /// `first` is the first slice, if it was already fetched.
-    pub(super) fn new(source: Arc<SliceSource>, plan: Vec<BodySegment>, first: Option<Slice>) -> Self {
+    pub(super) fn new(
+        source: Arc<SliceSource>,
+        plan: Vec<BodySegment>,
+        first: Option<Slice>,
+    ) -> Self {
         let next = first.map_or(MaybeDone::Gone, |first| MaybeDone::Done(Ok(first)));
         let plan = plan.into();
         Self { source, plan, arriving: None, range: None, next, timer: None, resumed: None }
@@ -129,7 +133,10 @@ impl SliceStream {
                     body.mark_unavailable(); // so that the slice is fetched again
                     let rest = rest.into_iter().map(|piece| match piece {
                         BodySegment::Body(ByteRange { first, last }) => {
-                            BodySegment::Body(ByteRange { first: start + first, last: start + last })
+                            BodySegment::Body(ByteRange {
+                                first: start + first,
+                                last: start + last,
+                            })
                         }
                         text => text,
                     });
@@ -139,8 +146,12 @@ impl SliceStream {
             }
             Slice::Stored(body) => Some(Segment::InMemory(body.slice(part))),
             Slice::Arriving(reader) => {
-                self.arriving =
-                    Some(ArrivingSlice { reader, skip: part.first, remaining: part.length(), end: last + 1 });
+                self.arriving = Some(ArrivingSlice {
+                    reader,
+                    skip: part.first,
+                    remaining: part.length(),
+                    end: last + 1,
+                });
                 None
             }
         }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode};
 use http_body::Body as _;
+use meridian_edge_base::error::FetchError;
 use meridian_edge_semantics::exchange::ResponseView;
-use meridian_edge_semantics::partial::{ContentRange, if_range, may_combine, complete_headers};
+use meridian_edge_semantics::partial::{ContentRange, complete_headers, if_range, may_combine};
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::verdict::{Source, Storable};
-use meridian_edge_base::error::FetchError;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
@@ -54,11 +54,14 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     match status {
         StatusCode::PARTIAL_CONTENT => {}
         // The range begins beyond the end, or the file is empty.
-        StatusCode::RANGE_NOT_SATISFIABLE => return fetch.leader.flight.complete(FetchResult::Private),
+        StatusCode::RANGE_NOT_SATISFIABLE => {
+            return fetch.leader.flight.complete(FetchResult::Private);
+        }
         _ => return fetch::handle_response(&fetch, received).await,
     }
     let part = check_part(&fetch, &mut received, slices.start, size).filter(|part| part.may_store);
-    let (body, times) = (received.reply.response.into_body(), &received.times);
+    let body = received.reply.response.into_body();
+    let times = &received.times;
     match part {
         Some(SliceResponse { head, content, .. })
             if content.is_complete() && !fetch.needs_slices(&head, content.complete_length) =>
@@ -82,9 +85,12 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
 pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let RequestContext { core, site, client, .. } = &fetch.context;
     let run = Arc::clone(&task.run);
-    let (validators, length) = (&run.object.head().validators, run.object.body().len());
-    let (slices, size) = (run.remaining(), run.slice_size);
-    let (range, origins) = (format_range(&slices, size, length), site.origins_for(client.matched));
+    let validators = &run.object.head().validators;
+    let length = run.object.body().len();
+    let slices = run.remaining();
+    let size = run.slice_size;
+    let range = format_range(&slices, size, length);
+    let origins = site.origins_for(client.matched);
     let mut excluded = Vec::new();
     loop {
         let purpose = Purpose::Part(&range, Condition::IfUnchanged(validators, &excluded));
@@ -138,14 +144,22 @@ fn check_failure<'a>(
 }
 
 /// `None` if the response is not cacheable, or lacks slice number `first`. Origins may shorten or ignore a range.
-fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: u64) -> Option<SliceResponse> {
+fn check_part(
+    fetch: &Fetch,
+    received: &mut ReceivedHead<'_>,
+    first: u64,
+    size: u64,
+) -> Option<SliceResponse> {
     let response = &mut received.reply.response;
-    let (length, fill) = (response.body().size_hint().exact(), ShieldFill::from_response(response));
+    let length = response.body().size_hint().exact();
+    let fill = ShieldFill::from_response(response);
     let content = match response.status() {
-        StatusCode::PARTIAL_CONTENT => ContentRange::from_headers(response.headers()).filter(|content| {
-            content.range.first == first.saturating_mul(size)
-                && length.is_none_or(|length| length == content.range.length())
-        })?,
+        StatusCode::PARTIAL_CONTENT => {
+            ContentRange::from_headers(response.headers()).filter(|content| {
+                content.range.first == first.saturating_mul(size)
+                    && length.is_none_or(|length| length == content.range.length())
+            })?
+        }
         StatusCode::OK => {
             let range = ByteRange { first: 0, last: length?.checked_sub(1)? };
             ContentRange { range, complete_length: length? }
@@ -172,5 +186,10 @@ fn check_part(fetch: &Fetch, received: &mut ReceivedHead<'_>, first: u64, size: 
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.reply.upstream, &headers);
     }
-    Some(SliceResponse { head, content, end, may_store: fill.is_none_or(ShieldFill::may_be_stored) })
+    Some(SliceResponse {
+        head,
+        content,
+        end,
+        may_store: fill.is_none_or(ShieldFill::may_be_stored),
+    })
 }

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::oneshot::Receiver;
-use tokio::time::timeout;
-use meridian_edge_semantics::decide::Lookup;
-use meridian_edge_semantics::partial::may_combine;
-use meridian_edge_semantics::ranges::{ByteRange, RangeSpec, requested_ranges};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::partial::may_combine;
+use meridian_edge_semantics::ranges::{ByteRange, RangeSpec, requested_ranges};
+use parking_lot::Mutex;
+use tokio::sync::oneshot::Receiver;
+use tokio::time::timeout;
 
-use crate::collapse::shared_body::SharedBodyReader;
 use crate::collapse::flight::WaiterGuard;
-use crate::collapse::slice_runs::{SliceRun, SliceError, SliceResult};
-use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::collapse::shared_body::SharedBodyReader;
+use crate::collapse::slice_runs::{SliceError, SliceResult, SliceRun};
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::slice_run::RunTask;
 use crate::fetch::task::Fetch;
@@ -115,7 +115,12 @@ impl SliceSource {
         self.select_slice(key, index, &self.context.core.edge.store.variants(key.as_str()))
     }
 
-    fn select_slice(&self, key: &CacheKey, index: u64, variants: &[CacheObject]) -> Option<StoredBody> {
+    fn select_slice(
+        &self,
+        key: &CacheKey,
+        index: u64,
+        variants: &[CacheObject],
+    ) -> Option<StoredBody> {
         let RequestContext { core, client, .. } = &self.context;
         let found = core.edge.store.select(key.as_str(), variants, &client.headers, core.now());
         let Lookup::Found(slice) = found else { return None };
@@ -131,7 +136,8 @@ impl SliceSource {
     /// The slice with the first byte of `range`.
     pub(super) async fn get_slice(&self, range: ByteRange) -> Result<Slice, SliceError> {
         let RequestContext { core, client, .. } = &self.context;
-        let (index, end) = (range.first / self.size, range.last / self.size + 1);
+        let index = range.first / self.size;
+        let end = range.last / self.size + 1;
         let key = self.key.for_slice(self.size, index);
         if range.first.is_multiple_of(self.size) {
             // Counts a use. One player's many small ranges within a slice are not many uses.
@@ -184,7 +190,8 @@ impl SliceSource {
             DiskLookup::Ready(variants) => variants,
             DiskLookup::Pending(read) => {
                 let found =
-                    timeout(DISK_TIMEOUT.min(self.slice_timeout() / 2), read.wait_for_result()).await;
+                    timeout(DISK_TIMEOUT.min(self.slice_timeout() / 2), read.wait_for_result())
+                        .await;
                 self.is_disk_slow.store(found.is_err(), Relaxed);
                 disk.counters.read_timeouts.fetch_add(found.is_err().into(), Relaxed);
                 found.ok()?.unwrap_or_default().to_vec()
@@ -198,7 +205,8 @@ impl SliceSource {
     /// A client waits for each slice as long as for a response.
     pub(super) fn slice_timeout(&self) -> Duration {
         let RequestContext { site, client, .. } = &self.context;
-        let (origin, total) = (site.origins_for(client.matched).first(), site.resilience.total_timeout);
+        let origin = site.origins_for(client.matched).first();
+        let total = site.resilience.total_timeout;
         origin.map_or(total, |origin| origin.limits.total.min(total))
     }
 
@@ -239,12 +247,11 @@ impl SliceSource {
         register: impl FnOnce(&Arc<SliceRun>) -> T,
     ) -> Result<Option<T>, SliceError> {
         let Self { context, key, .. } = self;
-        let (max_run, mut started) = (count_max_run(context, self.size), None);
+        let max_run = count_max_run(context, self.size);
+        let mut started = None;
         let registered = context.core.edge.collapse.runs.update(key, |runs| {
             let usable = runs.iter().filter(|run| {
-                tried.len() < MAX_JOINS
-                    && !tried.contains(&run.flight.id())
-                    && self.may_join(run)
+                tried.len() < MAX_JOINS && !tried.contains(&run.flight.id()) && self.may_join(run)
             });
             let usable: Vec<_> = usable.map(|run| (run, run.remaining())).collect();
             let covering = usable
@@ -275,8 +282,12 @@ impl SliceSource {
         });
         if let Some((leader, run)) = started {
             let task = RunTask { context: context.clone(), key: key.clone(), run };
-            let fetch =
-                Fetch { context: context.clone(), key: key.clone(), forward: forward_for_missing(None), leader };
+            let fetch = Fetch {
+                context: context.clone(),
+                key: key.clone(),
+                forward: forward_for_missing(None),
+                leader,
+            };
             drop(context.core.tasks.spawn(fetch_run(fetch, task)));
         }
         registered
@@ -299,13 +310,16 @@ impl SliceSource {
 
     /// Runs share slices through their own table, and through flights only a failure within `failure_ttl`.
     fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
-        let (core, key) = (&self.context.core, self.key.for_slice(self.size, index));
+        let core = &self.context.core;
+        let key = self.key.for_slice(self.size, index);
         match self.context.join_fetch(&key, &[], self.required) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
-            CollapseRole::Follower(guard) => match guard.failure_expiry().and_then(|_| guard.error()) {
-                Some(error) => Err(SliceError::Failed(error)),
-                None => Ok(core.edge.collapse.lead_uncollapsed(&key, core.mono())),
-            },
+            CollapseRole::Follower(guard) => {
+                match guard.failure_expiry().and_then(|_| guard.error()) {
+                    Some(error) => Err(SliceError::Failed(error)),
+                    None => Ok(core.edge.collapse.lead_uncollapsed(&key, core.mono())),
+                }
+            }
         }
     }
 

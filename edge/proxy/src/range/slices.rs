@@ -13,23 +13,25 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_cache::purge::epochs::{PurgeState, RequiredEpoch};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::partial::may_combine;
-use meridian_edge_semantics::ranges::{ByteRange, BodySegment, RangeSelection, RangeSpec, requested_ranges as asked_for};
+use meridian_edge_semantics::ranges::{
+    BodySegment, ByteRange, RangeSelection, RangeSpec, requested_ranges as asked_for,
+};
 use meridian_edge_semantics::validate::Precondition;
-use meridian_edge_base::error::FetchError;
-use meridian_edge_cache::purge::epochs::{RequiredEpoch, PurgeState};
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::key::CacheKey;
 
 use crate::collapse::flight::{FetchResult, WaiterGuard};
-use crate::collapse::slice_runs::SliceError;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::collapse::slice_runs::SliceError;
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::fallback::find_fallback;
@@ -38,10 +40,10 @@ use crate::fetch::waiting_request::{Waiter, with_deadline};
 use crate::range::slice_body::SliceStream;
 use crate::range::slice_fetch::fetch_head;
 use crate::range::slice_source::{Slice, SliceSource, choose_first_window};
-use crate::respond::{self, shield_headers};
 use crate::respond::control_lag_policy::UNRESTRICTED;
 use crate::respond::from_store::{forward_for_missing, hit_outcome, serve_late_hit};
 use crate::respond::range_outcome::RangeOutcome;
+use crate::respond::{self, shield_headers};
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
@@ -116,7 +118,8 @@ pub(crate) fn find_head(context: &RequestContext, key: &CacheKey) -> Option<Cach
 
 /// The keys of all slices of a file.
 pub(crate) fn list_keys(object: &CacheObject) -> impl Iterator<Item = CacheKey> + use<> {
-    let (key, length) = (CacheKey::from(object.key()), object.body().len());
+    let key = CacheKey::from(object.key());
+    let length = object.body().len();
     let (count, size) = match *object.body() {
         StoredBody::Sliced { size, .. } => (length.div_ceil(size), size),
         _ => (0, 0),
@@ -220,16 +223,23 @@ impl SharedFetch for HeadFetch<'_> {
     }
 
     fn start(&mut self, leader: LeaderGuard) {
-        let (context, key) = (self.request.context.clone(), self.request.key.clone());
+        let context = self.request.context.clone();
+        let key = self.request.key.clone();
         let tasks = context.core.tasks.clone();
         let task = Fetch { context, key, forward: self.forward.clone(), leader };
         drop(tasks.spawn(fetch_head(task, self.slices.clone())));
     }
 
-    async fn wait_for_response(&mut self, guard: WaiterGuard, is_leader: bool) -> Option<RangeOutcome> {
+    async fn wait_for_response(
+        &mut self,
+        guard: WaiterGuard,
+        is_leader: bool,
+    ) -> Option<RangeOutcome> {
         let SlicedRequest { context, key, required } = self.request;
-        let (core, forward) = (&context.core, &self.forward);
-        let waiter = Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
+        let core = &context.core;
+        let forward = &self.forward;
+        let waiter =
+            Waiter { context, key, forward, required, is_leader, lag_policy: &UNRESTRICTED };
         let fallback = match self.request.wait_for_head(&waiter, &guard).await {
             WaitResult::Response(response) => return Some(RangeOutcome::done(response)),
             WaitResult::Stale(fallback) => fallback,
@@ -244,8 +254,9 @@ impl SharedFetch for HeadFetch<'_> {
                             None => serve_fetched(&waiter, &guard).await,
                             response => response,
                         };
-                        let passes =
-                            is_leader && is_private && !core.edge.collapse.is_uncacheable(key, core.mono());
+                        let passes = is_leader
+                            && is_private
+                            && !core.edge.collapse.is_uncacheable(key, core.mono());
                         return response
                             .map(RangeOutcome::done)
                             .or(passes.then_some(RangeOutcome::Pass));
@@ -266,16 +277,26 @@ impl<'a> SlicedRequest<'a> {
 
     fn find(&self) -> SliceLookup {
         let RequestContext { core, site, client, .. } = self.context;
-        let (view, now) = (self.context.view(), core.now());
+        let view = self.context.view();
+        let now = core.now();
         let found = core.edge.store.lookup(self.key.as_str(), &client.headers, now);
         match evaluate::decide_cache(site, client.matched, &view, found, now) {
             Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {
-                SliceLookup::Hit(serve_late_hit(self.context, self.key, &stored, age, ttl, now.mono))
+                SliceLookup::Hit(serve_late_hit(
+                    self.context,
+                    self.key,
+                    &stored,
+                    age,
+                    ttl,
+                    now.mono,
+                ))
             }
             Decision::Serve { stored, revalidate: None, .. } if is_sliced(&stored) => {
                 SliceLookup::Head(stored)
             }
-            Decision::Serve { revalidate, .. } => SliceLookup::Forward(forward_for_missing(revalidate)),
+            Decision::Serve { revalidate, .. } => {
+                SliceLookup::Forward(forward_for_missing(revalidate))
+            }
             Decision::Forward(forward) => SliceLookup::Forward(forward),
             Decision::Unsatisfiable => SliceLookup::Unsatisfiable,
         }
@@ -284,13 +305,19 @@ impl<'a> SlicedRequest<'a> {
     /// Waits for the fetch of a head, like [`Waiter::wait_for_result`] for other fetches.
     async fn wait_for_head(&self, waiter: &Waiter<'_>, guard: &WaiterGuard) -> WaitResult {
         if !waiter.forward.stale.as_ref().is_some_and(is_sliced) {
-            return waiter.wait_for_result(guard).await.map_or_else(WaitResult::Response, WaitResult::Finished);
+            return waiter
+                .wait_for_result(guard)
+                .await
+                .map_or_else(WaitResult::Response, WaitResult::Finished);
         }
         let stale_after = self.context.site.resilience.serve_stale_after;
         if let Some(stale_after) = stale_after
             && self.find_fallback(waiter.forward, FallbackCause::Slow).is_some()
         {
-            if let Some(result) = waiter.with_stale_timeout(stale_after, guard.started_at(), guard.wait_for_result()).await {
+            if let Some(result) = waiter
+                .with_stale_timeout(stale_after, guard.started_at(), guard.wait_for_result())
+                .await
+            {
                 return WaitResult::Finished(result);
             }
             // Checked again: a purge or withdrawal may have come meanwhile.
@@ -303,22 +330,32 @@ impl<'a> SlicedRequest<'a> {
     }
 
     /// The head of a stale object that may replace an error (RFC 5861 §4).
-    fn find_fallback(&self, forward: &Forward<CacheObject>, failure: FallbackCause) -> Option<Fallback> {
+    fn find_fallback(
+        &self,
+        forward: &Forward<CacheObject>,
+        failure: FallbackCause,
+    ) -> Option<Fallback> {
         find_fallback(self.context, self.key, forward, failure)
             .filter(|fallback| is_sliced(fallback.stored()))
     }
 
     /// Builds the response from slices. `None` if `stored` has none, or the origin has another
     /// version by now.
-    async fn respond(&self, stored: &CacheObject, fetched: Option<HeadFetchInfo>) -> Option<Response<Body>> {
+    async fn respond(
+        &self,
+        stored: &CacheObject,
+        fetched: Option<HeadFetchInfo>,
+    ) -> Option<Response<Body>> {
         let StoredBody::Sliced { size, .. } = *stored.body() else { return None };
         let RequestContext { core, site, client, .. } = self.context;
-        let (view, head) = (self.context.view(), stored.head());
+        let view = self.context.view();
+        let head = stored.head();
         let wanted = match respond::evaluate_conditions(&view, head) {
             Precondition::Proceed => requested_ranges(&view, stored),
             Precondition::NotModified | Precondition::Failed => Vec::new(),
         };
-        let (context, key) = (self.context.clone(), self.key.clone());
+        let context = self.context.clone();
+        let key = self.key.clone();
         let source = SliceSource::new(context, key, stored.clone(), size, self.required);
         let is_probably_cached = fetched.is_none() && is_probable_hit(&core.edge, &view, stored);
         let reason = fetched.map_or(Fwd::Partial, |fetched| fetched.reason);
@@ -328,7 +365,9 @@ impl<'a> SlicedRequest<'a> {
             Some(range) => match with_deadline(self.context, source.get_slice(*range)).await {
                 Ok(Ok(slice)) => Some(slice),
                 Ok(Err(SliceError::Changed)) => return None,
-                Ok(Err(SliceError::Failed(error))) => return Some(self.serve_error(&error, reason)),
+                Ok(Err(SliceError::Failed(error))) => {
+                    return Some(self.serve_error(&error, reason));
+                }
                 Err(error) => return Some(self.serve_error(&error, reason)),
             },
         };
@@ -366,7 +405,8 @@ impl<'a> SlicedRequest<'a> {
         let age = head.current_age(now);
         let mut response = respond::from_slices(&view, stored, &assemble, age, &status);
         self.context.rewrite_links(&mut response);
-        let (child, key) = (client.child.as_deref(), self.key.as_str());
+        let child = client.child.as_deref();
+        let key = self.key.as_str();
         shield_headers::add_for_cached(core, child, key, stored, &mut response);
         Some(match status.fwd {
             Some(_) => self.context.count_response(outcome, response),
@@ -414,18 +454,27 @@ fn is_sliced(stored: &CacheObject) -> bool {
 }
 
 /// Whether a request needs no fetch, judging by the first [`MAX_LOOKUPS`] slices of each range.
-pub(crate) fn is_probable_hit(edge: &Edge, request: &RequestView<'_>, stored: &CacheObject) -> bool {
+pub(crate) fn is_probable_hit(
+    edge: &Edge,
+    request: &RequestView<'_>,
+    stored: &CacheObject,
+) -> bool {
     let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
     let key = CacheKey::from(stored.key());
     requested_ranges(request, stored).iter().all(|range| {
-        let (first, last) = (range.first / size, range.last / size);
+        let first = range.first / size;
+        let last = range.last / size;
         (first..=last.min(first + MAX_LOOKUPS))
             .all(|index| has_slice(edge, stored, &key.for_slice(size, index)))
     })
 }
 
 /// Whether the cache has everything that the request needs, for `only-if-cached`.
-pub(crate) fn has_requested_slices(edge: &Edge, request: &RequestView<'_>, stored: &CacheObject) -> bool {
+pub(crate) fn has_requested_slices(
+    edge: &Edge,
+    request: &RequestView<'_>,
+    stored: &CacheObject,
+) -> bool {
     let StoredBody::Sliced { size, .. } = *stored.body() else { return false };
     requested_ranges(request, stored).iter().all(|range| range.length() <= MAX_LOOKUPS * size)
         && is_probable_hit(edge, request, stored)
@@ -442,7 +491,10 @@ fn has_slice(edge: &Edge, object: &CacheObject, key: &CacheKey) -> bool {
     let mut slices = edge.store.variants(key);
     slices.retain(|slice| !slice.body().is_unavailable());
     if slices.is_empty() {
-        return edge.disk.as_ref().is_some_and(|disk| disk.is_writing(key) || disk.may_contain(key));
+        return edge
+            .disk
+            .as_ref()
+            .is_some_and(|disk| disk.is_writing(key) || disk.may_contain(key));
     }
     slices.iter().any(|slice| {
         may_combine(&slice.head().validators, &object.head().validators)

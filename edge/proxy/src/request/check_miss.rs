@@ -2,9 +2,9 @@
 //! checks for misses.
 
 use http::{Request, Response, StatusCode};
+use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::Fwd;
-use meridian_edge_base::message::header_edits::AccessEffects;
 
 use crate::access_rules::limits;
 use crate::downstream::body::Body;
@@ -50,7 +50,8 @@ pub(super) fn check_miss(session: &mut Session<'_, '_>, plan: FetchPlan) -> Step
 fn reject_unforwardable(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
     if edge.cdn_loop.detects_loop(request.headers()) {
         let detail = "request loop detected: the address of an origin points back to this edge";
-        let (error, status) = ("proxy_loop_detected", StatusCode::LOOP_DETECTED);
+        let error = "proxy_loop_detected";
+        let status = StatusCode::LOOP_DETECTED;
         let method = request.method();
         return Some(respond::proxy_error(
             &edge.name,

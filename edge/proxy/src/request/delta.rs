@@ -14,11 +14,6 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
-use meridian_edge_semantics::coding::AcceptEncoding;
-use meridian_edge_semantics::decide::{Decision, Lookup};
-use meridian_edge_semantics::derived::{find_client_copy, derive_delta, forbids_transformation};
-use meridian_edge_semantics::dictionary::{accepts_delta, is_readable, read_hash, read_id, read_pattern};
-use meridian_edge_semantics::validate::Precondition;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::{header_edits, host};
 use meridian_edge_cache::purge::epochs::PurgeMark;
@@ -28,6 +23,13 @@ use meridian_edge_cache::store::deltas::{BodyHash, DeltaStatus};
 use meridian_edge_cache::store::encoder::CompressionSettings;
 use meridian_edge_cache::store::encodings::{EncodedBodies, EncodedBody};
 use meridian_edge_cache::store::header_lines::{HeaderFormat as _, unpack_head};
+use meridian_edge_semantics::coding::AcceptEncoding;
+use meridian_edge_semantics::decide::{Decision, Lookup};
+use meridian_edge_semantics::derived::{derive_delta, find_client_copy, forbids_transformation};
+use meridian_edge_semantics::dictionary::{
+    accepts_delta, is_readable, read_hash, read_id, read_pattern,
+};
+use meridian_edge_semantics::validate::Precondition;
 
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::session::LookupResult;
@@ -61,12 +63,18 @@ pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut LookupResult<'_>) {
 
 /// The response for this request alone: a delta, or `stored` with the reason why there is none.
 #[inline(never)]
-fn build_response(core: &Arc<Core>, lookup: &LookupResult<'_>, stored: &CacheObject) -> Option<CacheObject> {
-    let (site, request) = (lookup.site, lookup.view());
+fn build_response(
+    core: &Arc<Core>,
+    lookup: &LookupResult<'_>,
+    stored: &CacheObject,
+) -> Option<CacheObject> {
+    let site = lookup.site;
+    let request = lookup.view();
     let hash = STANDARD.decode(read_hash(request.headers)?).ok()?.try_into().ok()?;
     let settings = site.compression.as_ref().filter(|settings| settings.max_deltas > 0)?;
     let encodings = stored.encodings().filter(|_| wants_delta(lookup, stored))?;
-    let (bodies, mut head) = (encodings.bodies(), unpack_head(stored.head()));
+    let bodies = encodings.bodies();
+    let mut head = unpack_head(stored.head());
     let found = find_delta(core, lookup, settings, bodies, &head.headers, hash);
     let status = found.as_ref().err().copied().unwrap_or(DeltaStatus::Hit);
     let counters = &core.edge.compressor.counters;
@@ -100,7 +108,8 @@ fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
         && accepts_delta(request.headers)
         && !request.headers.contains_key(header::RANGE)
         && !forbids_transformation(request.headers, &header::CACHE_CONTROL)
-        && find_client_copy(&request, stored.head(), AcceptEncoding::from_headers(request.headers)).is_none()
+        && find_client_copy(&request, stored.head(), AcceptEncoding::from_headers(request.headers))
+            .is_none()
 }
 
 /// The delta of the response with these `bodies` and `headers`. Queues its creation if it is
@@ -114,10 +123,12 @@ fn find_delta(
     hash: BodyHash,
 ) -> Result<Arc<EncodedBody<StoredBody>>, DeltaStatus> {
     // A `cors` rule overrides the origin's headers.
-    let sent =
-        header_edits::apply_edits(lookup.header_edits.to_vec(), headers.clone(), Outcome::Hit.cache_status_values(), |_| {
-            false
-        });
+    let sent = header_edits::apply_edits(
+        lookup.header_edits.to_vec(),
+        headers.clone(),
+        Outcome::Hit.cache_status_values(),
+        |_| false,
+    );
     if !is_readable(lookup.request.headers(), &sent) {
         return Err(DeltaStatus::CrossOrigin);
     }
@@ -128,7 +139,8 @@ fn find_delta(
     // Unrelated files must not use up `max_deltas`.
     let is_version =
         old.is_dictionary() && read_pattern(&old.head().headers.to_map()) == read_pattern(headers);
-    let old = old.encodings().filter(|_| is_version).ok_or(DeltaStatus::UnknownDictionary)?.bodies();
+    let old =
+        old.encodings().filter(|_| is_version).ok_or(DeltaStatus::UnknownDictionary)?.bodies();
     if old.deltas().hash.get().is_some_and(|existing| *existing != hash) {
         return Err(DeltaStatus::UnknownDictionary);
     }
@@ -137,7 +149,10 @@ fn find_delta(
 }
 
 /// The response that `Dictionary-ID` names, from memory or disk.
-fn find_dictionary(core: &Arc<Core>, lookup: &LookupResult<'_>) -> Result<CacheObject, DeltaStatus> {
+fn find_dictionary(
+    core: &Arc<Core>,
+    lookup: &LookupResult<'_>,
+) -> Result<CacheObject, DeltaStatus> {
     let LookupResult { site, request, now, .. } = lookup;
     let selecting = request.headers().iter().filter(|(name, _)| SELECTING_HEADERS.contains(name));
     let mut anonymous: HeaderMap =
@@ -171,7 +186,8 @@ fn build_key(lookup: &LookupResult<'_>, anonymous: &HeaderMap) -> Option<String>
         match_public(site, target, request.headers(), &state.visitor)?;
         match_public(site, target, anonymous, &state.visitor)
     };
-    let (scheme, matched) = (state.scheme(request.headers()), match_rules(&target)?);
+    let scheme = state.scheme(request.headers());
+    let matched = match_rules(&target)?;
     let rewritten = rewrite_target(site, matched, scheme, &target, anonymous, None);
     let target = rewritten.as_ref().map_or(target, |(to, _)| Destination::resolve(to));
     let matched = if rewritten.is_some() { match_rules(&target)? } else { matched };
@@ -195,6 +211,7 @@ fn match_public(
     let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
     let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
     let has_function = evaluate::find_function(site, &Method::GET, target, headers).is_some();
-    let is_unrestricted = AccessRules { limits: RuleSet::NONE, ..required } == AccessRules::default();
+    let is_unrestricted =
+        AccessRules { limits: RuleSet::NONE, ..required } == AccessRules::default();
     (is_unrestricted && !has_function).then_some(matched)
 }

@@ -3,26 +3,25 @@
 use std::pin::pin;
 
 use http::{Method, Response, StatusCode, header};
-use parking_lot::Mutex;
 use meridian_control_node::boxed::pin_in_place;
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::invalidate::invalidates;
-use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::{Forward, Fwd};
+use meridian_edge_semantics::fallback::FallbackCause;
+use meridian_edge_semantics::invalidate::invalidates;
+use meridian_edge_semantics::storable::NotStorable;
+use parking_lot::Mutex;
 
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{LeaderGuard, CollapseRole};
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
-use crate::{fetch, range, respond};
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::fallback::{find_fallback, has_stale_fallback};
 use crate::fetch::priority::Priority;
@@ -32,7 +31,7 @@ use crate::fetch::task::{Fetch, remember_passed_error};
 use crate::fetch::waiting_request::Waiter;
 use crate::range::slices::serve_fetched;
 use crate::request::side_effects::{self, SendSnapshot};
-use crate::respond::control_lag_policy::{FailClosed, ControlLagPolicy};
+use crate::respond::control_lag_policy::{ControlLagPolicy, FailClosed};
 use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
@@ -40,6 +39,7 @@ use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::{fetch, range, respond};
 
 /// The 413 for a request body that exceeds the limit of these rules.
 pub(super) fn reject_too_large(
@@ -51,7 +51,8 @@ pub(super) fn reject_too_large(
     let (limit, key) = site.find_body_size(matched, core.edge.settings().accept.body_size.get());
     let detail = format!("the request body is larger than {key} ({limit} bytes)");
     core.edge.log_limit(key, Some(site), &detail);
-    let (error, status) = ("http_request_error", StatusCode::PAYLOAD_TOO_LARGE);
+    let error = "http_request_error";
+    let status = StatusCode::PAYLOAD_TOO_LARGE;
     respond::proxy_error(&core.edge.name, error, method, status, "too_large", &detail)
 }
 
@@ -70,8 +71,8 @@ pub(super) async fn forward_request(
     let fail_closed = FailClosed::for_request(core, site, client, reason);
     let fallback = stale.filter(|waiter| has_stale_fallback(context, waiter.key, waiter.forward));
     let lag = fallback.and_then(|waiter| waiter.lag_policy.detail());
-    let shield_detail =
-        bypassing_edge.map(|child| if child.has_other_version { "rollout" } else { "purges-behind" });
+    let shield_detail = bypassing_edge
+        .map(|child| if child.has_other_version { "rollout" } else { "purges-behind" });
     let detail = by_rule.then_some("rule").or(shield_detail).or(fail_closed.detail()).or(lag);
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
@@ -104,7 +105,8 @@ pub(super) async fn forward_request(
             }
             match cacheable {
                 None => {
-                    let (matched, response) = (client.matched, reply.response);
+                    let matched = client.matched;
+                    let response = reply.response;
                     let response =
                         fetch::prepare_for_client(site, matched, client.child.as_deref(), response);
                     respond::from_upstream(site, client, response, &status)
@@ -226,7 +228,9 @@ impl<'a> FullFetch<'a> {
             };
             record_not_stored(self.context, reason);
         }
-        let (body, reason, waiter) = (RequestBody::Empty, self.forward.reason, self.waiter(true));
+        let body = RequestBody::Empty;
+        let reason = self.forward.reason;
+        let waiter = self.waiter(true);
         Box::pin(forward_request(self.context, body, Purpose::Pass, reason, Some(&waiter))).await
     }
 }
@@ -249,7 +253,8 @@ impl SharedFetch for FullFetch<'_> {
     fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
         let role = self.context.join_fetch(self.key, tried, self.required);
         // The response is not shared, so the client's own range or condition may go upstream.
-        let is_for_client = matches!(role, CollapseRole::Uncollapsed(_)) && self.context.client.is_client_specific();
+        let is_for_client = matches!(role, CollapseRole::Uncollapsed(_))
+            && self.context.client.is_client_specific();
         (!is_for_client).then_some(role)
     }
 
@@ -267,7 +272,8 @@ impl SharedFetch for FullFetch<'_> {
     }
 
     fn start(&mut self, leader: LeaderGuard) {
-        let (context, key) = (self.context.clone(), self.key.clone());
+        let context = self.context.clone();
+        let key = self.key.clone();
         let task = Fetch { context, key, forward: self.forward.clone(), leader };
         let RequestContext { core, site, .. } = self.context;
         let fetch = pin_in_place(|| fetch::run(task));
@@ -281,7 +287,11 @@ impl SharedFetch for FullFetch<'_> {
         }
     }
 
-    async fn wait_for_response(&mut self, guard: WaiterGuard, is_leader: bool) -> Option<Response<Body>> {
+    async fn wait_for_response(
+        &mut self,
+        guard: WaiterGuard,
+        is_leader: bool,
+    ) -> Option<Response<Body>> {
         if !is_leader && !self.lag_policy.allows(guard.started_at(), self.context.core.mono()) {
             return None;
         }

@@ -7,28 +7,28 @@ use std::sync::atomic::Ordering;
 
 use http::{Method, Request, Response};
 use http_body::Body as _;
-use meridian_edge_http::batch::join_batch;
-use meridian_control_node::boxed::pin_in_place;
-use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
-use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::interim::Interims;
 use meridian_control_client::traces::span::Span;
+use meridian_control_node::boxed::pin_in_place;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_base::message::proxy_headers::remove_untrusted_real_ip;
+use meridian_edge_http::batch::join_batch;
+use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
+use meridian_edge_http::header_pool::recycle_map;
+use meridian_edge_http::interim::Interims;
 
 use crate::access_rules::decision::client_address;
-use crate::downstream::access_log::line::{PendingLine, ClientInfo};
+use crate::downstream::access_log::line::{ClientInfo, PendingLine};
 use crate::downstream::body::Body;
-use crate::downstream::connection::{RequestGuard, Connection, TimeoutKind};
-use crate::downstream::serve::Handler;
+use crate::downstream::connection::{Connection, RequestGuard, TimeoutKind};
 use crate::downstream::http1_response::{is_small, write_small};
+use crate::downstream::http1_socket::FastPathResult;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::request_state::{Peer, RequestState};
-use crate::downstream::http1_socket::FastPathResult;
+use crate::downstream::serve::Handler;
 use crate::downstream::tunnel::Tunnel;
-use crate::request::response_future::ResponseFuture;
 use crate::request::driver::{Handled, handle_request};
+use crate::request::response_future::ResponseFuture;
 use crate::request::session::HitFormat;
 use crate::request::{fast_path, markers, span};
 use crate::site::settings::EdgeSettings;
@@ -42,9 +42,11 @@ impl ClientHandler {
     /// Replaces the client by the one that a front door of this CDN reports, if the request comes from one.
     fn accept_front_door(&self, request: &mut Request<ClientBody>, peer: &mut Peer<'_>) {
         let edge = &self.0.edge;
-        let is_front = || edge.certificate.is_authorized(peer.connection.node(), &[NodeRole::Front]);
+        let is_front =
+            || edge.certificate.is_authorized(peer.connection.node(), &[NodeRole::Front]);
         let protocol = edge.shield_protocol.as_ref().filter(|_| is_front());
-        let Some(client) = protocol.and_then(|protocol| protocol.take_front_client(request.headers_mut()))
+        let Some(client) =
+            protocol.and_then(|protocol| protocol.take_front_client(request.headers_mut()))
         else {
             return;
         };
@@ -113,7 +115,8 @@ impl ClientHandler {
         state: &mut RequestState<'_>,
     ) -> Option<Box<PendingLine>> {
         let edge = &core.edge;
-        let (logged, sample) = (edge.access_log.select_targets(core.index), edge.traffic.sample_request(core.index));
+        let logged = edge.access_log.select_targets(core.index);
+        let sample = edge.traffic.sample_request(core.index);
         if logged.is_none() && sample.is_none() {
             return None;
         }
@@ -145,15 +148,21 @@ impl Handler for ClientHandler {
         if !needs_body_detection(&request) {
             return self.start_request(&mut request, connection, address, interims, guard);
         }
-        let (this, connection, interims) =
-            (self.clone(), Arc::clone(connection), interims.cloned());
+        let this = self.clone();
+        let connection = Arc::clone(connection);
+        let interims = interims.cloned();
         ResponseFuture::Pending(Box::pin(async move {
             detect_body(&mut request).await;
             this.start_request(&mut request, &connection, address, interims.as_ref(), guard).await
         }))
     }
 
-    fn try_fast_path(&self, message: &[u8], connection: &Arc<Connection>, address: SocketAddr) -> FastPathResult {
+    fn try_fast_path(
+        &self,
+        message: &[u8],
+        connection: &Arc<Connection>,
+        address: SocketAddr,
+    ) -> FastPathResult {
         let settings = self.0.edge.settings();
         let Some(mut request) = fast_path::parse_request(message, &settings.accept) else {
             return FastPathResult::UseHyper;
@@ -185,7 +194,8 @@ impl Handler for ClientHandler {
                     return FastPathResult::Ready(write_small(response, connection));
                 }
                 FastPathResult::Pending(
-                    attach_guards(future, connection, connection.begin_request(), record).into_pending(),
+                    attach_guards(future, connection, connection.begin_request(), record)
+                        .into_pending(),
                 )
             }
         }
@@ -212,8 +222,8 @@ fn attach_guards(
     record: RequestRecord,
 ) -> ResponseFuture {
     let finish = move |response: &mut Response<Body>| {
-        let (status, is_stream) =
-            (response.status(), response.body().size_hint().exact().is_none());
+        let status = response.status();
+        let is_stream = response.body().size_hint().exact().is_none();
         let is_endless = is_stream && is_event_stream(response.headers());
         if is_stream {
             guard.mark_stream(); // the upstream's timeouts apply instead

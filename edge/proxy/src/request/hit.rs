@@ -7,21 +7,21 @@ use std::time::Instant;
 use http::header::{self, HeaderName};
 use http::{Request, Response, StatusCode};
 use http_body::Body as _;
+use meridian_edge_base::message::host;
+use meridian_edge_base::sys::net::HAS_SENDFILE;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_cache::store::header_lines::HeaderLines;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::writer::{MAX_COPY, write_header};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Decision;
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_base::message::host;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::header_lines::HeaderLines;
-use meridian_edge_base::sys::net::HAS_SENDFILE;
 
 use crate::downstream::body::Body;
 use crate::downstream::disk_body::DiskSendfile;
+use crate::downstream::http1_socket::{DirectWrite, UnsentBody};
 use crate::downstream::request_state::RequestState;
-use crate::downstream::http1_socket::{UnsentBody, DirectWrite};
 use crate::range::disk_fallback;
 use crate::request::https;
 use crate::request::session::{Hit, LookupResult};
@@ -41,7 +41,9 @@ pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit>
         StoredBody::Many { rope, .. } if rope.chunks().len() == 1 => {
             (&[], UnsentBody::Bytes(rope.chunks().first()?.clone()))
         }
-        StoredBody::File { file, .. } => (&[], UnsentBody::File { file: Arc::clone(file), offset: 0 }),
+        StoredBody::File { file, .. } => {
+            (&[], UnsentBody::File { file: Arc::clone(file), offset: 0 })
+        }
         StoredBody::Disk(body)
             if HAS_SENDFILE
                 && !lookup.state.peer.connection.is_tls()
@@ -57,7 +59,11 @@ pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit>
     let lines = &selected.head.headers;
     let mut buffer = Vec::with_capacity(lines.max_head_len() + copied.len());
     lines.write_head(&mut buffer, *age, status)?;
-    lookup.header_edits.write(&mut buffer, || outcome.cache_status_values(), |name| lines.contains(name));
+    lookup.header_edits.write(
+        &mut buffer,
+        || outcome.cache_status_values(),
+        |name| lines.contains(name),
+    );
     if lookup.has_alt_svc
         && let Some(value) = https::alt_svc(&core.edge)
     {

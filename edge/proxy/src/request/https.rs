@@ -10,9 +10,9 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use meridian_config::loopback::is_address;
 use meridian_config::tls::ClearText;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_tls::client_roots::ClientRoots;
 use meridian_edge_base::message::host;
+use meridian_edge_http::client_body::ClientBody;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
@@ -63,11 +63,13 @@ fn check_client_certificate(
         chain.check(roots, unix_time(edge.clock.now().wall)).err()?.to_string()
     } else {
         let detail = explain("open a connection with its name as SNI, over HTTP/1.1 or HTTP/2");
-        let (error, status) = ("http_request_error", StatusCode::MISDIRECTED_REQUEST);
+        let error = "http_request_error";
+        let status = StatusCode::MISDIRECTED_REQUEST;
         return Some(respond::proxy_error(&edge.name, error, method, status, CODE, &detail));
     };
     edge.log_limit("site.client_certificates", Some(site), &detail);
-    let (error, status) = ("http_request_denied", StatusCode::FORBIDDEN);
+    let error = "http_request_denied";
+    let status = StatusCode::FORBIDDEN;
     Some(respond::proxy_error(&edge.name, error, method, status, CODE, &detail))
 }
 
@@ -78,7 +80,8 @@ fn check_connection(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
-    let (method, headers) = (request.method(), request.headers());
+    let method = request.method();
+    let headers = request.headers();
     if state.inner.is_none() && is_for_another_connection(edge, request, state) {
         let status = StatusCode::MISDIRECTED_REQUEST;
         let detail =
@@ -100,12 +103,12 @@ fn check_connection(
         return None; // operators purge a URL of either scheme
     }
     if site.https == ClearText::Redirect
-        && let Some(location) =
-            https_url(state.peer.https_port.unwrap_or(edge.https_port), request)
+        && let Some(location) = https_url(state.peer.https_port.unwrap_or(edge.https_port), request)
     {
         return Some(build_redirect(method, location));
     }
-    let (status, detail) = (StatusCode::FORBIDDEN, "site.https allows only HTTPS");
+    let status = StatusCode::FORBIDDEN;
+    let detail = "site.https allows only HTTPS";
     edge.log_limit("site.https", Some(site), detail);
     let error = "http_request_denied";
     Some(respond::proxy_error(&edge.name, error, method, status, "https_only", detail))
@@ -138,7 +141,8 @@ fn https_url(port: u16, request: &Request<ClientBody>) -> Option<HeaderValue> {
 
 /// Browsers do not cache this redirect: `hsts` is for that, and it expires.
 fn build_redirect(method: &Method, location: HeaderValue) -> Response<Body> {
-    let (status, detail) = (StatusCode::PERMANENT_REDIRECT, "this site redirects to https");
+    let status = StatusCode::PERMANENT_REDIRECT;
+    let detail = "this site redirects to https";
     let mut response = respond::problem(method, status, "use_https", detail);
     response.headers_mut().insert(header::LOCATION, location);
     response

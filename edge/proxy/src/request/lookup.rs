@@ -11,16 +11,16 @@ use std::num::NonZeroU16;
 
 use http::{HeaderMap, Method, Request, header};
 use http_body::Body as _;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_semantics::cache_control::RequestDirectives;
-use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{self, CacheKey};
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::cache_control::RequestDirectives;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::time::Now;
 
 use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
@@ -28,7 +28,9 @@ use crate::fetch::disk_read::{self, DiskLookup};
 use crate::functions::cache_sources::{CacheSources, STALE};
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
-use crate::request::session::{DiskRead, FetchPlan, HitFormat, LookupResult, Phase, Session, Step, Wait};
+use crate::request::session::{
+    DiskRead, FetchPlan, HitFormat, LookupResult, Phase, Session, Step, Wait,
+};
 use crate::request::upgrade::{self, IgnoreReason};
 use crate::request::{delta, hit, revalidate, trial};
 use crate::respond;
@@ -79,7 +81,12 @@ pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
         let prefix = match &decision {
             Decision::Serve { stored, .. } => {
                 session.edits.is_from_disk = disk.source().is_some();
-                disk_read::find_unread_prefix(session.core, session.site, &request_view(session.request), stored)
+                disk_read::find_unread_prefix(
+                    session.core,
+                    session.site,
+                    &request_view(session.request),
+                    stored,
+                )
             }
             Decision::Forward(_) | Decision::Unsatisfiable => None,
         };
@@ -99,7 +106,9 @@ pub(super) fn look_up_after_disk(
     found: Option<Vec<CacheObject>>,
 ) -> Step {
     let Session { core, site, request, state, edits, .. } = session;
-    let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
+    let store = &core.edge.store;
+    let key = key.as_str();
+    let now = core.now();
     let lookup = match (store.lookup(key, request.headers(), now), &found) {
         (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
         (lookup, _) => lookup,
@@ -121,7 +130,8 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> LookupResult<
     let mut decision = decide(store.lookup(key, view.headers, now));
     let mut disk = DiskLookup::Miss;
     if is_absent(&decision) {
-        let decide_among = |found: &[CacheObject]| decide(store.select(key, found, view.headers, now));
+        let decide_among =
+            |found: &[CacheObject]| decide(store.select(key, found, view.headers, now));
         let from_disk;
         (disk, from_disk) = disk_read::look_up(core, site, key, view.headers, decide_among);
         decision = from_disk.unwrap_or(decision);
@@ -149,10 +159,11 @@ fn follow_decision(
     let view = request_view(request);
     let is_get = *view.method == Method::GET;
     let plan = match decision {
-        Decision::Serve { stored, age, ttl, revalidate } if respond::can_satisfy(&view, &stored) => {
+        Decision::Serve { stored, age, ttl, revalidate }
+            if respond::can_satisfy(&view, &stored) =>
+        {
             let child = state.child.as_deref();
-            let cached =
-                CacheHit { key, stored: &stored, age, ttl, matched: state.matched, child };
+            let cached = CacheHit { key, stored: &stored, age, ttl, matched: state.matched, child };
             let response = hit::build_response(core, site, request, state, &cached, now.mono);
             if revalidate.is_some() && !core.is_rehearsal() {
                 revalidate::spawn_revalidation(core, site, key.into(), mem::take(*request), state);
@@ -164,9 +175,14 @@ fn follow_decision(
             if RequestDirectives::from_headers(view.headers).only_if_cached
                 && !slices::has_requested_slices(&core.edge, &view, &stored)
             {
-                return Step::Respond(ResponseFuture::ready(only_if_cached_error(core, site, &view)));
+                return Step::Respond(ResponseFuture::ready(only_if_cached_error(
+                    core, site, &view,
+                )));
             } else if !is_get {
-                FetchPlan::PassOrStale(key.into(), Forward { store: false, ..forward_for_missing(None) })
+                FetchPlan::PassOrStale(
+                    key.into(),
+                    Forward { store: false, ..forward_for_missing(None) },
+                )
             } else if revalidate.is_none() && slices::is_probable_hit(&core.edge, &view, &stored) {
                 FetchPlan::CachedSlices(key.into())
             } else {
@@ -220,7 +236,8 @@ fn write_key(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> bool {
-    let (destination, headers) = (Destination::resolve(request.uri()), request.headers());
+    let destination = Destination::resolve(request.uri());
+    let headers = request.headers();
     if destination.is_ambiguous() {
         return false;
     }
@@ -260,7 +277,8 @@ fn withhold_headers(
         return site.rules.withhold_headers(state.matched, request.headers_mut(), None);
     }
     let VariableValues { scheme, host, .. } = state.values(request.uri(), request.headers());
-    let (scheme, host) = (scheme.to_owned(), host.map(str::to_owned));
+    let scheme = scheme.to_owned();
+    let host = host.map(str::to_owned);
     let values = VariableValues { visitor: &state.visitor, scheme: &scheme, host: host.as_deref() };
     site.rules.withhold_headers(state.matched, request.headers_mut(), Some(&values))
 }

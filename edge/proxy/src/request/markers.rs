@@ -17,7 +17,7 @@ use crate::downstream::body::Body;
 use crate::downstream::uncounted::UNCOUNTED;
 use crate::respond::{forbid_caching, problem};
 use crate::site::Site;
-use crate::state::{RequestSource, Edge};
+use crate::state::{Edge, RequestSource};
 use crate::tls::unix_time;
 
 /// The source of a request, unless it is an ordinary client.
@@ -38,8 +38,12 @@ fn has_marker_cookie(headers: &HeaderMap) -> bool {
 #[cold]
 fn verify_markers<B>(edge: &Edge, request: &mut Request<B>) -> Option<RequestSource> {
     let markers = [request.headers_mut().remove(REHEARSAL), take_cookie(request.headers_mut())];
-    let (headers, sites) = (request.headers(), edge.sites.load());
-    let is_from_edge = edge.shield_protocol.as_ref().is_some_and(|protocol| protocol.authenticate_child(headers).is_some());
+    let headers = request.headers();
+    let sites = edge.sites.load();
+    let is_from_edge = edge
+        .shield_protocol
+        .as_ref()
+        .is_some_and(|protocol| protocol.authenticate_child(headers).is_some());
     let site = sites.route(|| host::host(request.uri(), headers));
     let is_valid = |marker: &HeaderValue| {
         site.is_some_and(|site| find_seconds_left(edge, site, marker.as_bytes()).is_some())
@@ -64,7 +68,12 @@ fn take_cookie(headers: &mut HeaderMap) -> Option<HeaderValue> {
 }
 
 fn find_seconds_left(edge: &Edge, site: &Site, marker: &[u8]) -> Option<u64> {
-    verify_token(edge.rehearsal_key(), &site.name, marker, unix_time(edge.clock.now().wall).as_secs())
+    verify_token(
+        edge.rehearsal_key(),
+        &site.name,
+        marker,
+        unix_time(edge.clock.now().wall).as_secs(),
+    )
 }
 
 pub(super) fn label_rehearsal(response: &mut Response<Body>) {
@@ -75,7 +84,11 @@ pub(super) fn label_rehearsal(response: &mut Response<Body>) {
 /// Serves a link below [`REHEARSAL_PATH`]: sets or removes the cookie, and redirects to the rest of
 /// the path.
 #[cold]
-pub(super) fn serve_rehearsal_link<B>(edge: &Edge, site: &Site, request: &Request<B>) -> Response<Body> {
+pub(super) fn serve_rehearsal_link<B>(
+    edge: &Edge,
+    site: &Site,
+    request: &Request<B>,
+) -> Response<Body> {
     let link =
         request.uri().path_and_query().and_then(|all| all.as_str().strip_prefix(REHEARSAL_PATH));
     let link = link.unwrap_or_default();

@@ -26,7 +26,9 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
     if let Some(child) = &state.child {
         edits.child = Some(child.clone());
     } else if request.uri().path().starts_with(REHEARSAL_PATH) {
-        return Step::Respond(ResponseFuture::ready(markers::serve_rehearsal_link(edge, site, request)));
+        return Step::Respond(ResponseFuture::ready(markers::serve_rehearsal_link(
+            edge, site, request,
+        )));
     }
     edits.has_hsts = https::needs_hsts(site, request.uri(), request.headers(), state);
     edits.has_alt_svc = https::needs_alt_svc(edge, state);
@@ -82,7 +84,8 @@ pub(super) fn prepare_subrequest(
     access: AccessContext,
 ) -> Option<Response<Body>> {
     let Session { core, site, request, state, progress, edits, .. } = session;
-    let is_own_site = state.inner.as_ref().is_some_and(|subrequest| subrequest.is_from_site(&site.name));
+    let is_own_site =
+        state.inner.as_ref().is_some_and(|subrequest| subrequest.is_from_site(&site.name));
     if !is_own_site {
         if let Some(rejection) = https::check_request(&core.edge, site, request, state) {
             return Some(core.count_response(site, Outcome::Rejected, rejection));
@@ -91,8 +94,13 @@ pub(super) fn prepare_subrequest(
         site.languages.negotiate(request.headers_mut());
     }
     let destination = Destination::resolve(request.uri());
-    let matched =
-        evaluate::match_rules(site, request.method(), &destination, request.headers(), &state.visitor);
+    let matched = evaluate::match_rules(
+        site,
+        request.method(),
+        &destination,
+        request.headers(),
+        &state.visitor,
+    );
     **progress = Some(if is_own_site {
         AccessProgress::for_subrequest(matched, access, state.seen_as.clone())
     } else {

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use serde_json::json;
 use meridian_config::shared::Scope;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::plugin_purge::{METHODS, PluginRequest, Translation};
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::tags::decode_text;
+use meridian_edge_http::client_body::ClientBody;
+use serde_json::json;
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::body::Body;
@@ -62,7 +62,9 @@ pub(crate) fn handle_purge(
         let purge = translate(&core.edge, site, request);
         Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
     });
-    let (core, site, method) = (Arc::clone(core), Arc::clone(site), request.method().clone());
+    let core = Arc::clone(core);
+    let site = Arc::clone(site);
+    let method = request.method().clone();
     Some(async move {
         let applied = match parsed {
             Ok((purge, token)) => apply_purge(&core.edge, &site, purge, token).await,
@@ -77,7 +79,11 @@ pub(crate) fn handle_purge(
                     Some(&site),
                     &format!("purge refused: {detail}"),
                 );
-                core.count_response(&site, Outcome::Rejected, problem(&method, status, code, &detail))
+                core.count_response(
+                    &site,
+                    Outcome::Rejected,
+                    problem(&method, status, code, &detail),
+                )
             }
         }
     })
@@ -90,7 +96,8 @@ fn authorize(
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
 ) -> Result<Option<HeaderValue>, Rejection> {
-    let (headers, settings) = (request.headers(), core.edge.settings());
+    let headers = request.headers();
+    let settings = core.edge.settings();
     let forbid = |detail: String| Err((StatusCode::FORBIDDEN, "forbidden", detail));
     let grant = settings.tokens.grant(headers, Scope::Purge);
     match grant.and_then(|grant| grant.check_site(Some(&site.name))) {
@@ -117,7 +124,8 @@ fn authorize(
 /// Whether a token may come over the connection of this client.
 fn accepts_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
     let is_https = state.peer.connection.sni().is_some();
-    is_https || edge.certificate.accepts_tokens(state.peer.connection.node(), state.peer.address.ip())
+    is_https
+        || edge.certificate.accepts_tokens(state.peer.connection.node(), state.peer.address.ip())
 }
 
 fn translate(

@@ -11,14 +11,14 @@
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
+use meridian_edge_base::message::host;
+use meridian_edge_base::message::unkeyed_input::SENSITIVE;
 use meridian_edge_http::ambiguous_request::find_ambiguity;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http1::writer::write_header;
 use meridian_edge_http2::request::TooManyHeaders;
 use meridian_edge_semantics::hop_by_hop::max_forwards;
 use meridian_edge_semantics::lookup::list_lines;
-use meridian_edge_base::message::host;
-use meridian_edge_base::message::unkeyed_input::SENSITIVE;
 use meridian_edge_upstream::shield_protocol::is_internal;
 
 use crate::downstream::body::Body;
@@ -69,7 +69,10 @@ fn reject_ambiguous<B: HttpBody>(
     connection: &Connection,
 ) -> Option<Response<Body>> {
     let found = find_ambiguity(request, connection.take_bare_lf())?;
-    Some(close_after(request.version(), problem(request.method(), found.status, found.code, found.rule)))
+    Some(close_after(
+        request.version(),
+        problem(request.method(), found.status, found.code, found.rule),
+    ))
 }
 
 /// Closes the connection after this response: the next bytes could belong to the rejected request.
@@ -93,7 +96,9 @@ fn check_request_head<B: HttpBody>(
         let status = StatusCode::NOT_IMPLEMENTED;
         return reject(status, "not_offered", "this edge does not support tunnels");
     }
-    if let Some(rule) = host::find_host_violation(request).or_else(|| host::find_target_violation(request)) {
+    if let Some(rule) =
+        host::find_host_violation(request).or_else(|| host::find_target_violation(request))
+    {
         let problem = problem(method, StatusCode::BAD_REQUEST, "bad_request", rule);
         return Some(close_after(request.version(), problem));
     }
@@ -154,7 +159,8 @@ fn handle_trace<B: HttpBody>(
 ) -> Option<Response<Body>> {
     let method = request.method();
     if !limits.trace {
-        let (status, detail) = (StatusCode::METHOD_NOT_ALLOWED, "accept.trace is off");
+        let status = StatusCode::METHOD_NOT_ALLOWED;
+        let detail = "accept.trace is off";
         edge.log_limit("accept.trace", None, detail);
         let mut response = problem(method, status, "method_not_allowed", detail);
         response.headers_mut().insert(header::ALLOW, ALLOW);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use http::{HeaderName, Method, Response, header};
 use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_semantics::dictionary::remove_if_id_is_path;
 use meridian_edge_base::message::header_edits::{self, AccessEffects, HeaderEdits};
+use meridian_edge_semantics::dictionary::remove_if_id_is_path;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::access_rules::error_pages::ErrorPages;
@@ -16,8 +16,8 @@ use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::progress::AccessProgress;
 use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::body::Body;
-use crate::request::response_future::ResponseFuture;
 use crate::request::https;
+use crate::request::response_future::ResponseFuture;
 use crate::respond;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
@@ -80,15 +80,23 @@ impl ResponseEdits {
             Some(rules) => site.security_headers(*rules),
             None => &[],
         };
-        HeaderEdits { site: site_edits, rule: rule_edits, request: &[] }.with_access_effects(&self.access)
+        HeaderEdits { site: site_edits, rule: rule_edits, request: &[] }
+            .with_access_effects(&self.access)
     }
 
     /// Applies the edits now, or when the response arrives.
     #[inline]
-    pub(super) fn apply_to(&mut self, core: &Arc<Core>, site: &Arc<Site>, future: &mut ResponseFuture) {
+    pub(super) fn apply_to(
+        &mut self,
+        core: &Arc<Core>,
+        site: &Arc<Site>,
+        future: &mut ResponseFuture,
+    ) {
         match future {
             ResponseFuture::Ready(Some(response)) => self.apply(core, site, response),
-            ResponseFuture::Pending(_) if !self.is_empty(site) => self.apply_later(core, site, future),
+            ResponseFuture::Pending(_) if !self.is_empty(site) => {
+                self.apply_later(core, site, future)
+            }
             ResponseFuture::Ready(None) | ResponseFuture::Pending(_) => {}
         }
     }

@@ -31,7 +31,10 @@ impl ResponseFuture {
     }
 
     /// Edits the response as soon as it is ready.
-    pub(super) fn map_response(self, edit: impl FnOnce(&mut Response<Body>) + Send + 'static) -> Self {
+    pub(super) fn map_response(
+        self,
+        edit: impl FnOnce(&mut Response<Body>) + Send + 'static,
+    ) -> Self {
         match self {
             Self::Ready(mut response) => {
                 if let Some(response) = &mut response {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use http::{Method, Request};
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_semantics::decide::Decision;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::decide::Decision;
 
 use crate::collapse::{CollapseRole, FetchPurpose};
 use crate::downstream::client_request::ClientRequest;
@@ -31,7 +31,8 @@ pub(crate) fn spawn_revalidation(
     let Ok(permit) = Arc::clone(&core.edge.background).try_acquire_owned() else { return };
     let (mut head, _empty) = request.into_parts();
     let is_get = std::mem::replace(&mut head.method, Method::GET) == Method::GET;
-    let (target, withheld) = (head.uri.clone(), WithheldHeaders::from_extensions(&head.extensions));
+    let target = head.uri.clone();
+    let withheld = WithheldHeaders::from_extensions(&head.extensions);
     let context = RequestContext::new(core, site, ClientRequest::new(head, state), withheld);
     let client = &*context.client;
     if !is_get && context.match_get(&Destination::resolve(&target)) != client.matched {

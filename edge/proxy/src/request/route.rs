@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::message::host;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol};
 
 use crate::downstream::body::Body;
@@ -61,7 +61,8 @@ fn route_edge_request<'s>(
     let method = request.method();
     if !core.edge.settings().shields.is_empty() {
         let detail = "this edge uses shields itself, so it cannot be one";
-        let (error, status) = ("proxy_loop_detected", StatusCode::LOOP_DETECTED);
+        let error = "proxy_loop_detected";
+        let status = StatusCode::LOOP_DETECTED;
         let rejection =
             respond::proxy_error(&core.edge.name, error, method, status, "no_shield", detail);
         return Route::Rejected(Box::new(rejection));
@@ -103,7 +104,8 @@ pub(super) fn accept_edge<'s>(
 /// No site has this host (RFC 9110 §15.5.20).
 pub(super) fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
     core.edge.counters.misdirected.fetch_add(1, Ordering::Relaxed);
-    let (error, status) = ("destination_not_found", StatusCode::MISDIRECTED_REQUEST);
+    let error = "destination_not_found";
+    let status = StatusCode::MISDIRECTED_REQUEST;
     respond::proxy_error(
         &core.edge.name,
         error,

@@ -5,8 +5,8 @@ use meridian_edge_semantics::decide::Fwd;
 
 use crate::access_rules::function;
 use crate::access_rules::function::subrequest::SubrequestHandler;
-use crate::request::response_future::ResponseFuture;
 use crate::request::purge_method;
+use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::upgrade::{self, IgnoreReason};
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{Request, Response};
-use meridian_edge_http::client_body::ClientBody;
 use meridian_control_wire::cursor::Cursor;
-use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::header_edits::{AccessEffects, HeaderEdits};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::access_rules::decision::PendingDecision;
@@ -21,11 +21,11 @@ use crate::access_rules::progress::AccessProgress;
 use crate::downstream::access_log::line::PendingLine;
 use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
-use crate::downstream::request_state::RequestState;
 use crate::downstream::http1_socket::DirectWrite;
-use crate::fetch::disk_read::{DiskLookup, BodyPrefix};
-use crate::request::response_future::ResponseFuture;
+use crate::downstream::request_state::RequestState;
+use crate::fetch::disk_read::{BodyPrefix, DiskLookup};
 use crate::request::response_edits::ResponseEdits;
+use crate::request::response_future::ResponseFuture;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
@@ -45,7 +45,11 @@ pub(super) struct Session<'a, 'c> {
 impl Session<'_, '_> {
     /// Ends the request with a rejection by the edge itself, and counts it.
     pub(super) fn reject(&self, response: Response<Body>) -> Step {
-        Step::Respond(ResponseFuture::ready(self.core.count_response(self.site, Outcome::Rejected, response)))
+        Step::Respond(ResponseFuture::ready(self.core.count_response(
+            self.site,
+            Outcome::Rejected,
+            response,
+        )))
     }
 }
 
@@ -159,7 +163,11 @@ pub(super) struct Hit {
 
 impl Hit {
     /// The output for the client at `connection`. `line`: if a log wants one.
-    pub(super) fn into_output(self, connection: &Arc<Connection>, line: Option<Box<PendingLine>>) -> DirectWrite {
+    pub(super) fn into_output(
+        self,
+        connection: &Arc<Connection>,
+        line: Option<Box<PendingLine>>,
+    ) -> DirectWrite {
         self.written.attach_client(connection, self.received_at, line)
     }
 }

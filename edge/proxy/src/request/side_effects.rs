@@ -8,6 +8,13 @@
 //! - Other clients never see data that an origin received from one client, above all its host.
 
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState, Stamp};
+use meridian_edge_cache::purge::selector::{Group, PurgeStrength, Selector};
+use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::coding::has_keyed_codings;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
@@ -15,20 +22,12 @@ use meridian_edge_semantics::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates, is_cacheable_as_get};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
-use meridian_edge_base::error::FetchError;
-use meridian_edge_base::message::destination::Destination;
-use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState, Stamp};
-use meridian_edge_cache::purge::client_targets::ClientTargets;
-use meridian_edge_cache::purge::selector::{Group, Selector, PurgeStrength};
-use meridian_edge_cache::purge::tags::hash_labels;
-use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::{fetch, respond};
 use crate::fetch::apply::apply_uncached;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
@@ -41,6 +40,7 @@ use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::{fetch, respond};
 
 /// Taken before the request is sent.
 pub(crate) struct SendSnapshot<'a> {
@@ -75,19 +75,15 @@ pub(crate) fn apply(
     let RequestContext { core, site, client, .. } = context;
     let status = reply.response.status();
     if let Some(key) = snapshot.key {
-        apply_to_variants(
-            context,
-            key,
-            &reply.response,
-            &reply.times(snapshot.sent, core.now()),
-        );
+        apply_to_variants(context, key, &reply.response, &reply.times(snapshot.sent, core.now()));
     }
     if !invalidates(&client.method, status) {
         return None;
     }
     let targets = list_targets(site, client, reply);
     let times = reply.times(snapshot.sent, core.now());
-    let entry = snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
+    let entry =
+        snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
     let last_epoch = core.edge.epochs.current();
     // Checked before the invalidation, which would count as a purge itself.
     let entry = entry.filter(|entry| entry.is_unpurged(core));
@@ -128,7 +124,12 @@ fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -
     let origin = reply.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
     let scheme = if reply.upstream.tls.is_some() { "https" } else { "http" };
     let client_scheme = reply.upstream.client_scheme.unwrap_or(client.scheme);
-    let names = [("http", Some(host)), (client_scheme, Some(host)), (scheme, origin), (client_scheme, origin)];
+    let names = [
+        ("http", Some(host)),
+        (client_scheme, Some(host)),
+        (scheme, origin),
+        (client_scheme, origin),
+    ];
     let targets = names.into_iter().filter_map(|(scheme, authority)| {
         let target = Uri::builder().scheme(scheme).authority(authority?);
         target.path_and_query(client.target.as_str()).build().ok()
@@ -294,5 +295,13 @@ fn apply_to_variants(
     }
     let view = ResponseView { status: response.status(), headers: response.headers() };
     let source = if client.method == Method::GET { Source::Get } else { Source::Pass };
-    apply_uncached(context, key, client.ticket(), source, &view, ShieldFill::from_response(response), times);
+    apply_uncached(
+        context,
+        key,
+        client.ticket(),
+        source,
+        &view,
+        ShieldFill::from_response(response),
+        times,
+    );
 }

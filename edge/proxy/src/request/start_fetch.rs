@@ -5,18 +5,20 @@ use std::mem;
 use http::Version;
 use http_body::Body as _;
 use meridian_control_node::boxed::pin_in_place;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::request_head::Purpose;
+use crate::request::forward::{
+    FullFetch, forward_request, rehearse_miss, reject_too_large, serve_miss,
+};
 use crate::request::response_future::ResponseFuture;
-use crate::request::forward::{FullFetch, forward_request, rehearse_miss, serve_miss, reject_too_large};
 use crate::request::session::{FetchPlan, Session, Step};
 use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
 use crate::request::upgrade::open_tunnel;
@@ -24,13 +26,20 @@ use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
 
 #[inline(never)] // keeps the futures out of the stack frame of a hit
-pub(super) fn start_fetch(session: &mut Session<'_, '_>, plan: FetchPlan, limits: AccessEffects) -> Step {
+pub(super) fn start_fetch(
+    session: &mut Session<'_, '_>,
+    plan: FetchPlan,
+    limits: AccessEffects,
+) -> Step {
     match plan {
         FetchPlan::Shared(key, forward) => start_shared(session, key, forward, limits),
-        FetchPlan::CachedSlices(key) => start_shared(session, key, forward_for_missing(None), limits),
+        FetchPlan::CachedSlices(key) => {
+            start_shared(session, key, forward_for_missing(None), limits)
+        }
         FetchPlan::PassOrStale(key, forward) => {
             let (context, _empty) = take_request(session, limits);
-            let fetch = async move { FullFetch::new(&context, &key, forward).forward_alone().await };
+            let fetch =
+                async move { FullFetch::new(&context, &key, forward).forward_alone().await };
             Step::Respond(ResponseFuture::pending(fetch))
         }
         FetchPlan::Pass(reason) => start_pass(session, reason, limits),
@@ -73,12 +82,16 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
     }
     let (context, body) = take_request(session, limits);
     let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
-    let fetch = || async move { forward_request(&context, body, Purpose::Pass, reason, None).await };
+    let fetch =
+        || async move { forward_request(&context, body, Purpose::Pass, reason, None).await };
     Step::Respond(ResponseFuture::Pending(pin_in_place(fetch)))
 }
 
 /// Splits the request into the parts that upstream needs.
-fn take_request(session: &mut Session<'_, '_>, limits: AccessEffects) -> (RequestContext, ClientBody) {
+fn take_request(
+    session: &mut Session<'_, '_>,
+    limits: AccessEffects,
+) -> (RequestContext, ClientBody) {
     let Session { core, site, request, state, edits, .. } = session;
     edits.add_forwarding(limits);
     let (head, body) = mem::take(*request).into_parts();

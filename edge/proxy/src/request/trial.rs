@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use http::Request;
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::Decision;
-use meridian_edge_cache::store::CacheObject;
 
 use crate::access_rules::decision::find_visitor;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::traffic::shadow::{self, Shadow};
-use crate::state::{RequestSource, Core};
+use crate::state::{Core, RequestSource};
 
 /// Call it before any rule has changed the request. One from another edge has a shadow there.
 #[cold]
@@ -23,7 +23,9 @@ pub(super) fn attach_shadow(
 ) {
     let now = core.now();
     let queue = core.edge.traffic.trials.find_queue(&site.name, now.mono);
-    let Some(queue) = queue.filter(|_| state.child.is_none() && core.source == RequestSource::Client) else {
+    let Some(queue) =
+        queue.filter(|_| state.child.is_none() && core.source == RequestSource::Client)
+    else {
         return;
     };
     let copy = shadow::ShadowRequest {

@@ -11,12 +11,12 @@
 
 use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
 use http::{HeaderMap, StatusCode};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::coding::has_only_known_codings;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::verdict::Source;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 
 use crate::downstream::client_request::ClientRequest;
 use crate::range::slices::is_cached;
@@ -45,7 +45,9 @@ pub(crate) fn must_pass_unchanged(
     if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {
         return true;
     }
-    if !client.has_credentials() || !(client.is_client_specific() || has_unkeyed_input(site, client)) {
+    if !client.has_credentials()
+        || !(client.is_client_specific() || has_unkeyed_input(site, client))
+    {
         return false;
     }
     if client.is_signed() {
@@ -53,7 +55,8 @@ pub(crate) fn must_pass_unchanged(
     }
     // A response that is known to be shareable is fetched for all clients. So clients that only
     // send conditional or range requests fill the store, too.
-    let is_shareable = forward.reason != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
+    let is_shareable =
+        forward.reason != Fwd::UriMiss || core.edge.collapse.is_shareable(key, core.mono());
     client.has_override() || !is_shareable
 }
 

@@ -3,18 +3,18 @@
 use std::mem;
 
 use http::{HeaderValue, Request, StatusCode};
+use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
-use meridian_edge_base::message::header_edits::{HeaderAction, AccessEffects};
-use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, find_upgrade_protocol};
 use crate::fetch::request_head::Purpose;
-use crate::request::response_future::ResponseFuture;
 use crate::request::forward::forward_request;
+use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Session, Step};
 use crate::respond;
 use crate::site::Site;
@@ -38,7 +38,9 @@ pub(crate) fn is_websocket(request: &Request<ClientBody>) -> bool {
 /// otherwise only see the origin's response to a request without `Upgrade`.
 pub(crate) fn report_ignored(core: &Core, site: &Site, reason: IgnoreReason) -> AccessEffects {
     let (key, detail) = match reason {
-        IgnoreReason::NotListed => ("site.upgrade", "Upgrade ignored: add websocket to site.upgrade"),
+        IgnoreReason::NotListed => {
+            ("site.upgrade", "Upgrade ignored: add websocket to site.upgrade")
+        }
         IgnoreReason::Function => {
             ("site.function.when", "Upgrade ignored: exclude this path with site.function.when")
         }
@@ -55,11 +57,15 @@ pub(crate) fn report_ignored(core: &Core, site: &Site, reason: IgnoreReason) -> 
 
 /// Forwards a request that wants to switch to `protocol`. If the origin does not switch, the client
 /// gets a normal response.
-pub(super) fn open_tunnel(session: &mut Session<'_, '_>, protocol: String, limits: AccessEffects) -> Step {
+pub(super) fn open_tunnel(
+    session: &mut Session<'_, '_>,
+    protocol: String,
+    limits: AccessEffects,
+) -> Step {
     let Session { core, site, request, state, edits, .. } = session;
     let Some(permit) = core.edge.tunnels.try_acquire() else {
-        let (status, detail) =
-            (StatusCode::SERVICE_UNAVAILABLE, "limit of accept.max_tunnels reached");
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        let detail = "limit of accept.max_tunnels reached";
         core.edge.log_limit("accept.max_tunnels", Some(site), detail);
         let response = respond::problem(request.method(), status, "too_many_tunnels", detail);
         return session.reject(response);
@@ -76,7 +82,9 @@ pub(super) fn open_tunnel(session: &mut Session<'_, '_>, protocol: String, limit
             forward_request(&context, RequestBody::Empty, purpose, Fwd::Bypass, None).await;
         let origin_end = response.extensions_mut().remove::<OriginEnd>();
         let tunnels = &context.core.edge.tunnels;
-        if let Some(tunnel) = origin_end.and_then(|origin_end| origin_end.connect_client(client_end, permit, tunnels)) {
+        if let Some(tunnel) =
+            origin_end.and_then(|origin_end| origin_end.connect_client(client_end, permit, tunnels))
+        {
             response.extensions_mut().insert(tunnel);
         }
         response

@@ -9,8 +9,8 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 
-use crate::access_rules::forward_auth;
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
+use crate::access_rules::forward_auth;
 use crate::downstream::body::Body;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::route::{accept_edge, reject_unknown_host};
@@ -93,7 +93,9 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
         disk_read::read_prefix(core, site, state.matched, &prefix).await;
     }
     let found = match disk {
-        DiskLookup::Pending(pending) => disk_read::wait_for_read(core, site, state.matched, &pending).await,
+        DiskLookup::Pending(pending) => {
+            disk_read::wait_for_read(core, site, state.matched, &pending).await
+        }
         DiskLookup::Miss | DiskLookup::Ready(_) => {
             disk_read::read_variants(core, site, state.matched, &key).await
         }

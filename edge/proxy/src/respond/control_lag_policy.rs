@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode};
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
@@ -77,7 +77,12 @@ pub(crate) struct FailClosed {
 
 impl FailClosed {
     /// `reason`: the reason for forwarding the request.
-    pub(crate) fn for_request(core: &Core, site: &Site, client: &ClientRequest, reason: Fwd) -> Self {
+    pub(crate) fn for_request(
+        core: &Core,
+        site: &Site,
+        client: &ClientRequest,
+        reason: Fwd,
+    ) -> Self {
         let now = core.mono();
         let is_closed = reason == Fwd::Bypass
             && site.control_loss(client.matched, now) == Some(ControlLoss::FailClosed)
@@ -106,8 +111,10 @@ impl FailClosed {
         core.count_lag_action(site, LagAction::Rejected);
         let detail = "the control plane is unreachable, so cached responses must not be used, and \
                       the origin did not answer";
-        let (edge, code) = (&core.edge.name, StatusCode::SERVICE_UNAVAILABLE);
-        let (error, method) = (error.token(), &client.method);
+        let edge = &core.edge.name;
+        let code = StatusCode::SERVICE_UNAVAILABLE;
+        let error = error.token();
+        let method = &client.method;
         let mut response = respond::proxy_error(edge, error, method, code, "control_lost", detail);
         respond::add_cache_status(response.headers_mut(), status);
         Some(response)

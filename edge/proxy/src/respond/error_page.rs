@@ -19,7 +19,8 @@ pub(crate) fn error_page(
     code: &str,
     detail: &str,
 ) -> Response<Body> {
-    let (number, title) = (status.as_u16(), status.canonical_reason().unwrap_or("Error"));
+    let number = status.as_u16();
+    let title = status.canonical_reason().unwrap_or("Error");
     let text = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>{number} {title}</title>\n\

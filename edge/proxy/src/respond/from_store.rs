@@ -6,21 +6,21 @@
 use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode};
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
 use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
 use crate::respond::{self, shield_headers};
-use crate::site::{Site, evaluate};
 use crate::site::counters::LagAction;
 use crate::site::origin_links::rewrite_origin_links;
 use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
+use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
@@ -56,7 +56,14 @@ pub(crate) fn serve_hit(
     if child.is_none() {
         let target = resource(key).split_targets().next().map_or("", |url| url.target);
         let authority = None; // the request for it had `default_host`
-        rewrite_origin_links(site, request.method, target, scheme(key), authority, response.headers_mut());
+        rewrite_origin_links(
+            site,
+            request.method,
+            target,
+            scheme(key),
+            authority,
+            response.headers_mut(),
+        );
     }
     let mut response = core.count_response(site, hit_outcome(ttl), response);
     shield_headers::add_for_cached(core, child, key, stored, &mut response);
@@ -73,7 +80,9 @@ pub(crate) fn serve_late_hit(
     now: Instant,
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
-    let (key, matched, child) = (key.as_str(), client.matched, client.child.as_deref());
+    let key = key.as_str();
+    let matched = client.matched;
+    let child = client.child.as_deref();
     let hit = CacheHit { key, stored, age, ttl, matched, child };
     let mut response = serve_hit(core, site, &context.view(), &hit, now);
     context.restore_query(&mut response);
@@ -81,7 +90,11 @@ pub(crate) fn serve_late_hit(
 }
 
 /// The error for `only-if-cached` without a usable stored response (RFC 9111 §5.2.1.7).
-pub(crate) fn only_if_cached_error(core: &Core, site: &Site, request: &RequestView<'_>) -> Response<Body> {
+pub(crate) fn only_if_cached_error(
+    core: &Core,
+    site: &Site,
+    request: &RequestView<'_>,
+) -> Response<Body> {
     let detail = "only-if-cached is set, but no usable response is cached";
     let status = StatusCode::GATEWAY_TIMEOUT;
     let edge = &core.edge.name;
@@ -110,7 +123,8 @@ pub(crate) fn repeat_lookup(
     key: &CacheKey,
 ) -> Result<Response<Body>, Option<Forward<CacheObject>>> {
     let RequestContext { core, site, client, .. } = context;
-    let (view, now) = (context.view(), core.now());
+    let view = context.view();
+    let now = core.now();
     let found = core.edge.store.lookup(key.as_str(), &client.headers, now);
     match evaluate::decide_cache(site, client.matched, &view, found, now) {
         Decision::Serve { stored, age, ttl, .. } if respond::can_satisfy(&view, &stored) => {

@@ -9,18 +9,21 @@
 use std::borrow::Cow;
 
 use http::{HeaderMap, Method, StatusCode, header};
-use meridian_edge_semantics::coding::{AcceptEncoding, EncodingChoice, Coding, choose_encoding};
-use meridian_edge_semantics::derived::{ClientCopy, find_client_copy, derive_encoded, forbids_transformation, vary_by_coding, vary_by_dictionary};
-use meridian_edge_semantics::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::validate::{EntityTag, is_named_by_if_match};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::encoder::CompressionSettings;
 use meridian_edge_cache::store::encodings::Encodings;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines, pack_head, unpack_head};
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_semantics::coding::{AcceptEncoding, Coding, EncodingChoice, choose_encoding};
+use meridian_edge_semantics::derived::{
+    ClientCopy, derive_encoded, find_client_copy, forbids_transformation, vary_by_coding,
+    vary_by_dictionary,
+};
+use meridian_edge_semantics::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::validate::{EntityTag, is_named_by_if_match};
 use meridian_edge_upstream::shield_protocol::SITE;
 
 use crate::site::Site;
@@ -45,7 +48,8 @@ pub(crate) fn select_cached<'a>(
     // An edge behind this shield needs the unencoded body for its own deltas.
     if stored.is_dictionary()
         && request.headers.contains_key(SITE)
-        && let Some(Representation { head, allows_ranges, .. }) = select_arriving(request, stored.head(), true)
+        && let Some(Representation { head, allows_ranges, .. }) =
+            select_arriving(request, stored.head(), true)
     {
         return Some(Representation { head, body: stored.body(), allows_ranges });
     }
@@ -60,7 +64,9 @@ pub(crate) fn select_for_client<'a>(
     stored: &'a CacheObject,
 ) -> Option<Representation<'a, &'a StoredBody, HeaderLines>> {
     match (stored.encodings(), &site.compression) {
-        (Some(encodings), Some(settings)) => select_encoding(core, settings, request, stored, encodings),
+        (Some(encodings), Some(settings)) => {
+            select_encoding(core, settings, request, stored, encodings)
+        }
         (None, _) | (_, None) => Some(original(stored.head(), stored.body())),
     }
 }
@@ -95,7 +101,8 @@ pub(crate) fn vary_if_compressible(
     length: Option<u64>,
 ) -> bool {
     let settings = site.compression.as_ref();
-    let is_compressible = settings.is_some_and(|settings| settings.applies_to(status, headers, length));
+    let is_compressible =
+        settings.is_some_and(|settings| settings.applies_to(status, headers, length));
     if is_compressible {
         vary_by_coding(headers);
     }
@@ -110,7 +117,8 @@ pub(crate) fn init_encodings(
     head: &mut StoredHead,
     body: &StoredBody,
 ) -> Option<Encodings<StoredBody>> {
-    let is_compressible = vary_if_compressible(site, head.status, &mut head.headers, Some(body.len()));
+    let is_compressible =
+        vary_if_compressible(site, head.status, &mut head.headers, Some(body.len()));
     (is_compressible && body.is_complete()).then(|| {
         announce_dictionary(site, key, &mut head.headers);
         Encodings::new(key.clone(), body.clone())
@@ -126,23 +134,44 @@ pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut Hea
     }
     if headers.contains_key(USE_AS_DICTIONARY)
         && site.config.compression.max_deltas() > 0
-        && resource.split_targets().last().is_some_and(|client_url| add_id(headers, client_url.target))
+        && resource
+            .split_targets()
+            .last()
+            .is_some_and(|client_url| add_id(headers, client_url.target))
     {
         vary_by_dictionary(headers);
     }
 }
 
 /// Creates the best encoding for requests like this one, after `stored` was stored.
-pub(crate) fn precompress(core: &Core, site: &Site, request: &HeaderMap, stored: Option<&CacheObject>) {
-    if let (Some(encodings), Some(settings)) = (stored.and_then(CacheObject::encodings), &site.compression) {
-        queue_encoding(core, settings, encodings, choose_encoding(AcceptEncoding::from_headers(request), allowed_codings(settings, request)));
+pub(crate) fn precompress(
+    core: &Core,
+    site: &Site,
+    request: &HeaderMap,
+    stored: Option<&CacheObject>,
+) {
+    if let (Some(encodings), Some(settings)) =
+        (stored.and_then(CacheObject::encodings), &site.compression)
+    {
+        queue_encoding(
+            core,
+            settings,
+            encodings,
+            choose_encoding(
+                AcceptEncoding::from_headers(request),
+                allowed_codings(settings, request),
+            ),
+        );
     }
 }
 
 /// Whether `request` would get an encoding of `stored` that does not exist yet.
 pub(crate) fn lacks_encoding(site: &Site, request: &HeaderMap, stored: &CacheObject) -> bool {
-    let (Some(encodings), Some(settings)) = (stored.encodings(), &site.compression) else { return false };
-    let best = choose_encoding(AcceptEncoding::from_headers(request), allowed_codings(settings, request));
+    let (Some(encodings), Some(settings)) = (stored.encodings(), &site.compression) else {
+        return false;
+    };
+    let best =
+        choose_encoding(AcceptEncoding::from_headers(request), allowed_codings(settings, request));
     matches!(best, EncodingChoice::Coded(coding) if encodings.bodies().get(coding).is_none())
 }
 
@@ -179,9 +208,12 @@ fn select_encoding<'a>(
     match find_client_copy(request, stored.head(), accepted) {
         Some(ClientCopy::Identity) => return Some(identity),
         Some(ClientCopy::Coded(coding, tag)) => {
-            let same = |selected: &Representation<'_, _, _>| selected.head.validators.etag.as_ref() == Some(&tag);
+            let same = |selected: &Representation<'_, _, _>| {
+                selected.head.validators.etag.as_ref() == Some(&tag)
+            };
             let available = coded(coding).filter(same);
-            return available.or_else(|| Some(for_not_modified(stored.head(), coding, tag, stored.body())));
+            return available
+                .or_else(|| Some(for_not_modified(stored.head(), coding, tag, stored.body())));
         }
         None => {}
     }
@@ -206,8 +238,14 @@ fn select_encoding<'a>(
             return Some(identity);
         }
     }
-    queue_encoding(core, settings, encodings, choose_encoding(accepted, allowed_codings(settings, headers)));
-    let available = allowed_codings(settings, headers).filter(|coding| encodings.bodies().get(*coding).is_some());
+    queue_encoding(
+        core,
+        settings,
+        encodings,
+        choose_encoding(accepted, allowed_codings(settings, headers)),
+    );
+    let available = allowed_codings(settings, headers)
+        .filter(|coding| encodings.bodies().get(*coding).is_some());
     let selected = match choose_encoding(accepted, available) {
         EncodingChoice::Identity => identity,
         EncodingChoice::Coded(coding) => coded(coding).unwrap_or(identity),
@@ -217,12 +255,20 @@ fn select_encoding<'a>(
 }
 
 /// The encodings allowed for a request: none if it forbids transformations.
-fn allowed_codings(settings: &CompressionSettings, request: &HeaderMap) -> impl Iterator<Item = Coding> {
+fn allowed_codings(
+    settings: &CompressionSettings,
+    request: &HeaderMap,
+) -> impl Iterator<Item = Coding> {
     let forbidden = forbids_transformation(request, &header::CACHE_CONTROL);
     settings.codings.iter().copied().filter(move |_| !forbidden)
 }
 
-fn queue_encoding(core: &Core, settings: &CompressionSettings, encodings: &Encodings<StoredBody>, choice: EncodingChoice) {
+fn queue_encoding(
+    core: &Core,
+    settings: &CompressionSettings,
+    encodings: &Encodings<StoredBody>,
+    choice: EncodingChoice,
+) {
     if let EncodingChoice::Coded(coding) = choice
         && encodings.bodies().get(coding).is_none()
     {

@@ -10,10 +10,10 @@
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
-use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, unpack_head};
+use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LIFETIME};
 
 use crate::respond::is_range_error;
@@ -35,7 +35,8 @@ pub(crate) fn add_for_cached<B>(
     response: &mut Response<B>,
 ) {
     let Some(child) = child else { return };
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     if core.edge.store.purge_state(key, stored) == PurgeState::Current {
         child.confirm_cursor(headers);
     } else {
@@ -52,7 +53,8 @@ pub(crate) fn add_for_fetched<B>(
     surrogate: &HeaderMap,
     response: &mut Response<B>,
 ) {
-    let (status, headers) = (response.status(), response.headers_mut());
+    let status = response.status();
+    let headers = response.headers_mut();
     // A request only shares a running fetch that started after every purge which matches the
     // request and was known at its arrival.
     child.confirm_cursor(headers);

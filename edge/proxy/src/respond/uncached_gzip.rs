@@ -27,7 +27,8 @@ pub(crate) fn compress(
             response.headers(),
             response.body().size_hint().exact(),
         );
-    let Some(stream) = is_wanted.then(|| GzipStream::try_new(settings.levels.gzip)).flatten() else {
+    let Some(stream) = is_wanted.then(|| GzipStream::try_new(settings.levels.gzip)).flatten()
+    else {
         return;
     };
     response.body_mut().compress(stream);

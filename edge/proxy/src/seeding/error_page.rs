@@ -8,24 +8,26 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::purge::epochs::PurgeState;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::ResponseView;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::reusable::may_serve_fresh;
 use meridian_edge_semantics::verdict::Source;
-use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_cache::purge::epochs::PurgeState;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::last_resort::store_when_read;
 use crate::fetch::priority::Priority;
-use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
-use crate::seeding::prefetch::{Prefetcher, resolve_seed_url, hash_body, transient_failure, permanent_failure};
+use crate::seeding::prefetch::{
+    Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
+};
 use crate::site::Site;
 use crate::site::fallback::Fallback;
 use crate::state::Core;
@@ -54,11 +56,14 @@ impl PageRequest {
         let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
         let host = site.first_host().map(str::to_owned).or_else(any);
         let url = host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"));
-        let (target, mut headers, _site) = resolve_seed_url(core, &SeedUrl::new(url).map_err(permanent_failure)?)?;
+        let (target, mut headers, _site) =
+            resolve_seed_url(core, &SeedUrl::new(url).map_err(permanent_failure)?)?;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let fetcher = Prefetcher { core, site, target: &target, pin: None, force: false };
         let (client, public_key) = fetcher.prepare_request(&headers)?;
-        let (core, site, key) = (Arc::clone(core), Arc::clone(site), public_key.subkey(ERROR_PAGE));
+        let core = Arc::clone(core);
+        let site = Arc::clone(site);
+        let key = public_key.subkey(ERROR_PAGE);
         Ok(Self { core, site, target, headers, client, public_key, key })
     }
 
@@ -68,8 +73,7 @@ impl PageRequest {
         // A page that always needs validation may have been generated for one client.
         let is_shared = |page: &CacheObject| {
             let head = page.head();
-            let max_use =
-                head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
+            let max_use = head.lifetime.max(head.stale_if_error).max(head.stale_if_disconnected);
             !head.no_cache && !max_use.get().is_zero()
         };
         let page =
@@ -86,7 +90,9 @@ impl PageRequest {
 
     fn lookup(&self, key: &CacheKey) -> Option<CacheObject> {
         let Self { core, site, client, .. } = self;
-        let (store, key, now) = (&core.edge.store, key.as_str(), core.now());
+        let store = &core.edge.store;
+        let key = key.as_str();
+        let now = core.now();
         let mut found = store.lookup(key, &client.headers, now);
         if matches!(found, Lookup::UriMiss)
             && let DiskLookup::Ready(variants) = disk_read::start_read(core, site, key)
@@ -99,7 +105,8 @@ impl PageRequest {
 
     /// Whether the page is in memory, and no purge applies to it.
     pub fn is_current(&self) -> bool {
-        let (store, key) = (&self.core.edge.store, self.key.as_str());
+        let store = &self.core.edge.store;
+        let key = self.key.as_str();
         store.variants(key).iter().any(|page| store.purge_state(key, page) == PurgeState::Current)
     }
 
@@ -117,16 +124,18 @@ impl PageRequest {
             self.fetch_page().await?;
         }
         core.edge.store.persist(key.as_str());
-        let body = self.lookup(key).ok_or_else(|| transient_failure("it was purged"))?.body().clone();
-        let (bytes, sha256) =
-            (body.len(), hash_body(body).await.map_err(|error| transient_failure(error.to_string()))?);
+        let body =
+            self.lookup(key).ok_or_else(|| transient_failure("it was purged"))?.body().clone();
+        let bytes = body.len();
+        let sha256 = hash_body(body).await.map_err(|error| transient_failure(error.to_string()))?;
         Ok(SeedOutcome::Stored { fetched, bytes, sha256 })
     }
 
     async fn fetch_page(&self) -> Result<(), SeedOutcome> {
         let Self { core, site, target, client, key, .. } = self;
         let fetcher = Prefetcher { core, site, target, pin: None, force: false };
-        let (context, sent) = (fetcher.build_context(client), core.now());
+        let context = fetcher.build_context(client);
+        let sent = core.now();
         let leader = core.edge.collapse.lead_uncollapsed(key, sent.mono);
         leader.flight.set_ticket(|| core.issue_ticket(key));
         leader.flight.backdate(site.retired.get());
@@ -134,7 +143,8 @@ impl PageRequest {
         let priority = Priority::for_client(client, true);
         let upstream = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
         let upstream = upstream.map_err(|error| transient_failure(error.to_string()))?;
-        let (times, fill) = (upstream.times(sent, core.now()), ShieldFill::from_response(&upstream.response));
+        let times = upstream.times(sent, core.now());
+        let fill = ShieldFill::from_response(&upstream.response);
         let (mut response, mut body) = upstream.response.into_parts();
         if response.status != StatusCode::OK {
             return Err(transient_failure(format!("the origin answered {}", response.status)));
@@ -150,8 +160,9 @@ impl PageRequest {
         response.headers.remove(header::VARY);
         let view = ResponseView { status: response.status, headers: &response.headers };
         let verdict = context.site_request().judge(Source::ErrorPage, &view, &times);
-        let draft =
-            verdict.new.map_err(|reason| permanent_failure(format!("the response was not cached: {reason}")))?;
+        let draft = verdict.new.map_err(|reason| {
+            permanent_failure(format!("the response was not cached: {reason}"))
+        })?;
         let head = draft.finish(|| view.headers.clone());
         store_when_read(&context, key, &leader, head, &mut body, &times);
         let is_stored = fetcher.finish_copy(key, body, sent.mono).await;

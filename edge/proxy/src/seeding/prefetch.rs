@@ -13,13 +13,9 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
-use sha2::Digest as _;
-use tokio::time::{sleep, timeout};
 use meridian_config::edge::RangeFill;
 use meridian_control_node::sys;
 use meridian_control_wire::seed::{Digest, SeedOutcome, SeedTask, SeedUrl};
-use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
-use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -27,7 +23,11 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
+use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
+use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_upstream::body::UpstreamBody;
+use sha2::Digest as _;
+use tokio::time::{sleep, timeout};
 
 use crate::collapse::flight::FetchResult;
 use crate::collapse::{CollapseRole, FetchPurpose};
@@ -39,11 +39,11 @@ use crate::fetch::task::Fetch;
 use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
-use crate::site::{Site, evaluate};
 use crate::site::rewrite::rewrite_target;
 use crate::site::signatures::without_signature;
+use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
-use crate::state::{RequestSource, Core};
+use crate::state::{Core, RequestSource};
 
 /// Typical values of `Accept-Encoding`: tools that send none, old browsers, current ones. The hash
 /// of the first is verified.
@@ -110,12 +110,13 @@ pub async fn prefetch_url(core: &Arc<Core>, task: &SeedTask) -> SeedOutcome {
         let fetcher = Prefetcher { core, site: &site, target: &target, pin, force };
         let result = match fetcher.fetch_sliced(&headers).await {
             Err(None) => fetcher.fetch_unsliced(&mut headers).await,
-            result => {
-                result.map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached")))
-            }
+            result => result
+                .map_err(|failed| failed.unwrap_or_else(|| transient_failure("it was not cached"))),
         };
         match result {
-            Ok((bytes, sha256, fetched)) if url.sha256.is_none_or(|expected| expected == sha256) => {
+            Ok((bytes, sha256, fetched))
+                if url.sha256.is_none_or(|expected| expected == sha256) =>
+            {
                 return SeedOutcome::Stored { fetched, bytes, sha256 };
             }
             Ok((_, _, false)) if !force => {} // an older response was cached: fetch it again
@@ -158,7 +159,8 @@ impl Prefetcher<'_> {
         if !stored.body().is_complete() {
             let result = Prefetcher { force: false, ..*self }.fetch_sliced(headers).await;
             let not_whole = || permanent_failure("it is not cached in one piece");
-            let (bytes, sha256, also_fetched) = result.map_err(|reason| reason.unwrap_or_else(not_whole))?;
+            let (bytes, sha256, also_fetched) =
+                result.map_err(|reason| reason.unwrap_or_else(not_whole))?;
             return Ok((bytes, sha256, fetched || also_fetched));
         }
         let unverified = |error| transient_failure(format!("cannot verify it: {error}"));
@@ -168,7 +170,10 @@ impl Prefetcher<'_> {
 
     /// Fetches all encodings. Returns the unencoded response, and whether anything was fetched from
     /// the origin.
-    async fn fetch_encodings(&self, headers: &mut HeaderMap) -> Result<(CacheObject, bool), SeedOutcome> {
+    async fn fetch_encodings(
+        &self,
+        headers: &mut HeaderMap,
+    ) -> Result<(CacheObject, bool), SeedOutcome> {
         let [identity, compressed @ ..] = ACCEPT_ENCODINGS;
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static(identity));
         let (first, mut fetched) = self.get_or_fetch(headers, self.force).await?;
@@ -186,7 +191,11 @@ impl Prefetcher<'_> {
 
     /// The cached response for a client with these headers, and whether it was fetched from the
     /// origin.
-    async fn get_or_fetch(&self, headers: &HeaderMap, force: bool) -> Result<(CacheObject, bool), SeedOutcome> {
+    async fn get_or_fetch(
+        &self,
+        headers: &HeaderMap,
+        force: bool,
+    ) -> Result<(CacheObject, bool), SeedOutcome> {
         let core = self.core;
         let (client, key) = self.prepare_request(headers)?;
         let started_at = core.mono();
@@ -223,12 +232,19 @@ impl Prefetcher<'_> {
 
     /// Fetches a response that is stored in slices: reads it like a client, but uncounted.
     /// `Err(None)`: it is not stored in slices.
-    async fn fetch_sliced(&self, headers: &HeaderMap) -> Result<PrefetchResult, Option<SeedOutcome>> {
+    async fn fetch_sliced(
+        &self,
+        headers: &HeaderMap,
+    ) -> Result<PrefetchResult, Option<SeedOutcome>> {
         let Self { core, site, .. } = *self;
         let (client, key) = self.prepare_request(headers)?;
         let core = core.with_source(RequestSource::Seeding);
-        let context =
-            &RequestContext { core, site: Arc::clone(site), client, withheld: WithheldHeaders::default() };
+        let context = &RequestContext {
+            core,
+            site: Arc::clone(site),
+            client,
+            withheld: WithheldHeaders::default(),
+        };
         if site.ranges.fill != RangeFill::Slices && !is_sliced(context, &key) {
             return Err(None);
         }
@@ -240,11 +256,16 @@ impl Prefetcher<'_> {
         let forward = Forward { reason: Fwd::UriMiss, validate: None, stale: None, store: true };
         let response = match slices::serve(context, &key, &forward).await {
             RangeOutcome::Done(response) => *response,
-            RangeOutcome::Pass => return Err(Some(permanent_failure("the response may not be cached"))),
+            RangeOutcome::Pass => {
+                return Err(Some(permanent_failure("the response may not be cached")));
+            }
             RangeOutcome::FetchFull => return Err(None),
         };
         if response.status() != StatusCode::OK {
-            return Err(Some(transient_failure(format!("the response status was {}", response.status()))));
+            return Err(Some(transient_failure(format!(
+                "the response status was {}",
+                response.status()
+            ))));
         }
         let object = slices::find_head(context, &key);
         // Pin before the slices arrive: a full cache would evict them immediately.
@@ -253,7 +274,9 @@ impl Prefetcher<'_> {
         if !self.pin.is_none_or(pins) {
             return Err(Some(permanent_failure(PIN_FAILED)));
         }
-        let (mut body, mut bytes, mut hasher) = (response.into_body(), 0, sha2::Sha256::new());
+        let mut body = response.into_body();
+        let mut bytes = 0;
+        let mut hasher = sha2::Sha256::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| transient_failure(error.to_string()))?;
             if let Some(data) = frame.data_ref() {
@@ -264,7 +287,9 @@ impl Prefetcher<'_> {
         let has_slices =
             object.is_none_or(|object| slices::has_all_slices(&self.core.edge, &object));
         if !has_slices || !store.contains(key.as_str()) {
-            return Err(Some(permanent_failure("the cache is full of more popular responses: seed less")));
+            return Err(Some(permanent_failure(
+                "the cache is full of more popular responses: seed less",
+            )));
         }
         Ok((bytes, Digest(hasher.finalize().into()), !was_cached))
     }
@@ -339,8 +364,9 @@ impl Prefetcher<'_> {
     }
 
     pub(super) fn build_context(&self, client: &Arc<ClientRequest>) -> RequestContext {
-        let (core, site, client) =
-            (Arc::clone(self.core), Arc::clone(self.site), Arc::clone(client));
+        let core = Arc::clone(self.core);
+        let site = Arc::clone(self.site);
+        let client = Arc::clone(client);
         RequestContext { core, site, client, withheld: WithheldHeaders::default() }
     }
 
@@ -386,7 +412,11 @@ impl Prefetcher<'_> {
             NotStoredReason::LAST_RESORT,
         ];
         let reason = format!("the response was not cached: {}", cause.0);
-        Some(if transient.contains(&cause) { transient_failure(reason) } else { permanent_failure(reason) })
+        Some(if transient.contains(&cause) {
+            transient_failure(reason)
+        } else {
+            permanent_failure(reason)
+        })
     }
 
     /// The request of a client with these headers, after the rules.
@@ -411,7 +441,8 @@ impl Prefetcher<'_> {
         };
         let path = target.path_and_query().map_or("/", |path| path.as_str());
         let request = Request::get(path).body(());
-        let (mut head, ()) = request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
+        let (mut head, ()) =
+            request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
         head.headers = headers.clone();
         site.rules.withhold_headers(
             matched,

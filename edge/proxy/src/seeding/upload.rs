@@ -19,18 +19,20 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::cursor::Cursor;
-use meridian_control_wire::seed::{Digest, Timestamp, SeedOutcome, SeedUrl};
-use meridian_edge_semantics::decide::Lookup;
-use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
-use meridian_edge_semantics::verdict::Source;
+use meridian_control_wire::seed::{Digest, SeedOutcome, SeedUrl, Timestamp};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
+use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::shield_protocol::FILL_CURSOR;
 
 use crate::fetch;
 use crate::respond::negotiate;
-use crate::seeding::prefetch::{ACCEPT_ENCODINGS, Prefetcher, resolve_seed_url, hash_body, transient_failure, permanent_failure};
+use crate::seeding::prefetch::{
+    ACCEPT_ENCODINGS, Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
+};
 use crate::state::seed_queue::SeedUpload;
 use crate::state::{Core, Edge};
 
@@ -72,14 +74,17 @@ pub fn parse_upload(
     parameters: &[(String, String)],
     headers: &HeaderMap,
 ) -> Result<SeedUpload, String> {
-    let (stamp, started_at) = (edge.epochs.stamp(), edge.clock.now());
+    let stamp = edge.epochs.stamp();
+    let started_at = edge.clock.now();
     let unix_time = started_at.wall.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (mut url, mut pin) = (None, None);
+    let mut url = None;
+    let mut pin = None;
     for (name, value) in parameters {
         match name.as_str() {
             "url" => url = Some(SeedUrl::new(value.clone())?),
             "pin_until" => {
-                let until: Timestamp = value.parse().map_err(|reason| format!("pin_until {reason}"))?;
+                let until: Timestamp =
+                    value.parse().map_err(|reason| format!("pin_until {reason}"))?;
                 pin = Some(until.remaining(unix_time));
             }
             _ => return Err(format!("{name:?} is unknown: use url and pin_until")),
@@ -99,14 +104,16 @@ pub fn parse_upload(
         }
     };
     let headers = select_response_headers(headers);
-    let (url, body) = (SeedUrl { sha256, ..url }, Bytes::new());
+    let url = SeedUrl { sha256, ..url };
+    let body = Bytes::new();
     Ok(SeedUpload { url, headers, body, started_at, stamp, epoch: content_epoch, pin })
 }
 
 fn select_response_headers(headers: &HeaderMap) -> HeaderMap {
     let is_response_header = |name: &HeaderName| {
         let name = name.as_str();
-        RESPONSE_HEADERS.contains(&name) || RESPONSE_HEADER_PREFIXES.iter().any(|group| name.starts_with(group))
+        RESPONSE_HEADERS.contains(&name)
+            || RESPONSE_HEADER_PREFIXES.iter().any(|group| name.starts_with(group))
     };
     let selected = headers.iter().filter(|(name, _)| is_response_header(name));
     selected.map(|(name, value)| (name.clone(), value.clone())).collect()
@@ -129,20 +136,24 @@ pub async fn store_upload(core: &Arc<Core>, upload: SeedUpload) -> SeedOutcome {
     }
 }
 
-async fn try_store_upload(core: &Arc<Core>, upload: SeedUpload) -> Result<SeedOutcome, SeedOutcome> {
+async fn try_store_upload(
+    core: &Arc<Core>,
+    upload: SeedUpload,
+) -> Result<SeedOutcome, SeedOutcome> {
     let SeedUpload { url, headers, body, started_at, stamp, epoch: content_epoch, pin } = upload;
     let (target, mut request, site) = resolve_seed_url(core, &url)?;
     // Encoded content is for clients that accept its encodings.
     for codings in headers.get_all(CONTENT_ENCODING) {
         request.append(ACCEPT_ENCODING, codings.clone());
     }
-    let (bytes, body) = (
-        body.len() as u64,
-        StoredBody::from_chunks(&[body], &core.edge.memory_files, &core.edge.memory).await,
-    );
-    let sha256 = hash_body(body.clone()).await.map_err(|error| transient_failure(error.to_string()))?;
+    let bytes = body.len() as u64;
+    let body = StoredBody::from_chunks(&[body], &core.edge.memory_files, &core.edge.memory).await;
+    let sha256 =
+        hash_body(body.clone()).await.map_err(|error| transient_failure(error.to_string()))?;
     if url.sha256.is_some_and(|expected| expected != sha256) {
-        return Err(permanent_failure(format!("its sha256 is {sha256}, not the one in repr-digest")));
+        return Err(permanent_failure(format!(
+            "its sha256 is {sha256}, not the one in repr-digest"
+        )));
     }
     let pin = pin.map(|duration| core.mono() + duration);
     let fetcher = Prefetcher { core, site: &site, target: &target, pin, force: true };
@@ -151,7 +162,9 @@ async fn try_store_upload(core: &Arc<Core>, upload: SeedUpload) -> Result<SeedOu
     let times = ExchangeTimes { sent: started_at, received: core.now(), is_age_reliable: false };
     let verdict =
         fetcher.build_context(&client).site_request().judge(Source::Get, &response, &times);
-    let draft = verdict.new.map_err(|reason| permanent_failure(format!("it may not be cached: {reason}")))?;
+    let draft = verdict
+        .new
+        .map_err(|reason| permanent_failure(format!("it may not be cached: {reason}")))?;
     let mut head = draft.finish(|| headers.clone());
     let surrogate = fetch::storing::prepare_head(&site, &mut head, &times);
     let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);

@@ -45,8 +45,10 @@ impl AccessRules {
         let mut rules = select_for(target, matched);
         for alias in evaluate::list_aliases(site, matched, target, headers) {
             let alias = Destination::resolve(&alias);
-            rules = rules
-                .union(select_for(&alias, evaluate::match_rules(site, method, &alias, headers, visitor)));
+            rules = rules.union(select_for(
+                &alias,
+                evaluate::match_rules(site, method, &alias, headers, visitor),
+            ));
         }
         rules
     }
@@ -110,7 +112,8 @@ fn select_last<'g, T: 'g>(
     matches: &AccessMatches,
     setting: impl Fn(&'g Layers) -> Option<&'g Option<T>> + Copy,
 ) -> RuleSet {
-    let applies = |(index, restricts): &(usize, bool)| *restricts || matches.cancelling.contains(*index);
+    let applies =
+        |(index, restricts): &(usize, bool)| *restricts || matches.cancelling.contains(*index);
     let last = matches
         .interpretations()
         .filter_map(|matched| rules_with_setting(access_rules, matched, setting).find(applies));
@@ -125,7 +128,8 @@ fn select_limits(access_rules: &[Layers], matches: &AccessMatches) -> RuleSet {
         let rules = rules_with_setting(access_rules, among, |layers| layers.limits.as_ref());
         rules.take_while(move |(index, restricts)| *restricts || !cancelling.contains(*index))
     };
-    let direct = matches.interpretations().flat_map(|matched| back_to_cancel(matched, matches.cancelling));
+    let direct =
+        matches.interpretations().flat_map(|matched| back_to_cancel(matched, matches.cancelling));
     let aliases = back_to_cancel(matches.aliases.union(matches.exact), matches.exact);
     collect_restricting(direct.chain(aliases.filter(|(index, _)| matches.aliases.contains(*index))))
 }

@@ -1,12 +1,15 @@
 //! Builds the cache key of a request. Clients, seeds, functions, purges and reports all use [`write_key`].
 
 use http::{HeaderMap, Uri};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
-use meridian_edge_cache::store::key::{CacheKey, KeyParts, add_public_url, add_function_key, add_client_targets, resource, widen_to_path, write_key_with};
+use meridian_edge_cache::store::key::{
+    CacheKey, KeyParts, add_client_targets, add_function_key, add_public_url, resource,
+    widen_to_path, write_key_with,
+};
 use meridian_edge_upstream::s3::object_path::fold_path;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
@@ -65,7 +68,8 @@ pub fn write_key(out: &mut String, site: &Site, input: &KeyInput<'_>) {
         let path = &*fold_path(parts.path);
         // Rules may treat differently encoded paths differently, so these share purges but no
         // response.
-        let literal_path = Some(parts.path).filter(|literal| *literal != path && !site.rules.is_empty());
+        let literal_path =
+            Some(parts.path).filter(|literal| *literal != path && !site.rules.is_empty());
         let parts = KeyParts { path, query: None, ..parts };
         write_parts(out, site, &parts, literal_path, input.headers, input.matched);
     } else {
@@ -130,7 +134,8 @@ pub(crate) fn list_purge_keys(site: &Site, host: Option<&str>, target: &Uri) -> 
 
 /// The path and query under which purges address `destination`.
 pub(crate) fn format_purge_target(site: &Site, destination: &Destination<'_>) -> String {
-    let (mut key, headers) = (String::new(), HeaderMap::new());
+    let mut key = String::new();
+    let headers = HeaderMap::new();
     let matched = evaluate::match_rules_by_url(site, destination);
     write_key(&mut key, site, &KeyInput::new(site, "http", destination, &headers, matched));
     resource(&key).target.to_owned()

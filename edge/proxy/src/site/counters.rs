@@ -25,8 +25,7 @@ pub enum LagAction {
 
 impl LagAction {
     /// All values, in the order of their counters.
-    pub const ALL: [Self; 4] =
-        [Self::Served, Self::Revalidated, Self::Bypassed, Self::Rejected];
+    pub const ALL: [Self; 4] = [Self::Served, Self::Revalidated, Self::Bypassed, Self::Rejected];
 
     /// Its name in metrics.
     pub const fn as_str(self) -> &'static str {
@@ -72,7 +71,11 @@ impl SiteCounters {
 
     /// The counter of `action`.
     pub fn lag_counter(&self, action: LagAction) -> Option<&AtomicU64> {
-        LagAction::ALL.iter().zip(&self.lagging).find(|(candidate, _)| **candidate == action).map(|(_, n)| n)
+        LagAction::ALL
+            .iter()
+            .zip(&self.lagging)
+            .find(|(candidate, _)| **candidate == action)
+            .map(|(_, n)| n)
     }
 
     pub(crate) fn count(&self, outcome: Outcome, is_server_error: bool) {

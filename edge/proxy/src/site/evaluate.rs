@@ -6,19 +6,21 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::loopback::is_address;
 use meridian_config::query::Query;
 use meridian_edge_access::target::RequestUrl;
-use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup, decide, decide_with_validation};
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_semantics::decide::{
+    Decision, Forward, Fwd, Lookup, decide, decide_with_validation,
+};
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::s3::Bucket;
 use meridian_edge_upstream::s3::object_path::is_directory;
 
 use crate::site::Site;
 use crate::site::function::SiteFunction;
 use crate::site::rules::access_matching::AccessMatches;
-use crate::site::rules::{RuleSet, RuleInput};
+use crate::site::rules::{RuleInput, RuleSet};
 use crate::site::visitor::Visitor;
 
 /// The rules of `site` that match a request, before the response is known.
@@ -44,7 +46,11 @@ pub(crate) fn match_access_rules(
     headers: &HeaderMap,
     visitor: &Visitor,
 ) -> AccessMatches {
-    site.rules.match_access_rules(&rule_input(method, target, headers, visitor), matched, OverriddenParts::from_headers(headers))
+    site.rules.match_access_rules(
+        &rule_input(method, target, headers, visitor),
+        matched,
+        OverriddenParts::from_headers(headers),
+    )
 }
 
 pub(super) fn rule_input<'a>(
@@ -168,7 +174,9 @@ pub fn decide_cache(
     let loss = site.control_loss(matched, now.mono);
     if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
         return match loss {
-            Some(ControlLoss::Revalidate) => decide_with_validation(request, found, &site.policy, now),
+            Some(ControlLoss::Revalidate) => {
+                decide_with_validation(request, found, &site.policy, now)
+            }
             Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {
                 decide(request, found, &site.policy, now)
             }

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_semantics::fallback::{FallbackConditions, FallbackCause, FallbackPermit, permit_fallback};
-use meridian_edge_semantics::time::Now;
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::header_lines::unpack_head;
-use meridian_edge_cache::store::{Store, CacheObject};
+use meridian_edge_cache::store::{CacheObject, Store};
+use meridian_edge_semantics::fallback::{
+    FallbackCause, FallbackConditions, FallbackPermit, permit_fallback,
+};
+use meridian_edge_semantics::time::Now;
 
 use crate::site::Site;
 use crate::site::rules::RuleSet;

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use meridian_config::edge::Site as SiteConfig;
 use meridian_config::site_rule::forward_auth::ForwardAuth;
 use meridian_edge_upstream::server::Upstream;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 /// The auth service of one rule.
 pub(crate) struct AuthService {

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use tracing::info;
-use xxhash_rust::xxh3::xxh3_64;
 use meridian_config::site_function::{Function, OnError};
 use meridian_config::units::{CodeName, Ratio, Region};
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use meridian_edge_semantics::time::Now;
+use tracing::info;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::functions::activity::{FunctionActivity, mask_secrets};
-use crate::functions::code_store::{WatchedFile, CodeStore};
+use crate::functions::code_store::{CodeStore, WatchedFile};
 use crate::functions::version::FunctionVersion;
 use crate::site::rules::{RuleInput, When};
 
@@ -70,7 +70,8 @@ impl SiteFunction {
             (None, None) => CodeSource::Missing,
         };
         let local = config.canary.iter();
-        let local = local.filter(|canary| canary.regions.is_empty() || canary.regions.contains(region));
+        let local =
+            local.filter(|canary| canary.regions.is_empty() || canary.regions.contains(region));
         let share = |share: Option<Ratio>| share.map_or(1.0, Ratio::get);
         Self {
             config: config.clone(),
@@ -80,7 +81,9 @@ impl SiteFunction {
             code_store: Arc::clone(code_store),
             when: When::new(&config.when, normalize),
             main,
-            canaries: local.map(|canary| (share(canary.share), LazyVersion::new(&canary.code))).collect(),
+            canaries: local
+                .map(|canary| (share(canary.share), LazyVersion::new(&canary.code)))
+                .collect(),
         }
     }
 
@@ -105,8 +108,10 @@ impl SiteFunction {
     /// Logs a warning about something that the edge did not do as the function requested, unless it
     /// was logged recently.
     pub(crate) fn warn(&self, version: &str, text: &str, now: Now) {
-        let text: String =
-            mask_secrets(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING_LEN).collect();
+        let text: String = mask_secrets(text.to_owned(), &self.config.secrets)
+            .chars()
+            .take(MAX_WARNING_LEN)
+            .collect();
         if self.activity.admit_warning(&text, now.mono) {
             self.log(version, &format!("warn: {text}"), now);
         }
@@ -120,7 +125,8 @@ impl SiteFunction {
     /// The version for a client; `None`: its code has not arrived yet. A client keeps its version
     /// while the shares stay the same.
     pub(crate) fn select_version(&self, client: IpAddr) -> Option<Arc<FunctionVersion>> {
-        let mut position = if self.canaries.is_empty() { 1.0 } else { canary_position(&self.site, client) };
+        let mut position =
+            if self.canaries.is_empty() { 1.0 } else { canary_position(&self.site, client) };
         for (share, canary) in &self.canaries {
             if position < *share {
                 return self.resolve_version(canary);
@@ -138,8 +144,10 @@ impl SiteFunction {
                 let text = watched.source_code.load();
                 let last = cached.load_full().filter(|version| version.name == text.name);
                 Some(last.unwrap_or_else(|| {
-                    let (site, file) = (&self.site, watched.name());
-                    let new = FunctionVersion::new(site, &file, &text, &self.config, &self.activity);
+                    let site = &self.site;
+                    let file = watched.name();
+                    let new =
+                        FunctionVersion::new(site, &file, &text, &self.config, &self.activity);
                     let new = Arc::new(new);
                     cached.store(Some(Arc::clone(&new)));
                     new
@@ -163,7 +171,10 @@ impl SiteFunction {
         }
     }
 
-    fn resolve_version(&self, LazyVersion(name, version): &LazyVersion) -> Option<Arc<FunctionVersion>> {
+    fn resolve_version(
+        &self,
+        LazyVersion(name, version): &LazyVersion,
+    ) -> Option<Arc<FunctionVersion>> {
         if let Some(version) = version.get() {
             return Some(Arc::clone(version));
         }

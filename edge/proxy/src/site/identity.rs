@@ -2,8 +2,8 @@
 //! here.
 
 use http::header::{COOKIE, HeaderMap, HeaderName};
-use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 
 use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};

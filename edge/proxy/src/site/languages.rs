@@ -2,8 +2,8 @@
 
 use http::header::{ACCEPT_LANGUAGE, HeaderMap, HeaderValue};
 use meridian_config::units::Language;
-use meridian_edge_semantics::language::lookup_language;
 use meridian_edge_base::message::signed::is_signed;
+use meridian_edge_semantics::language::lookup_language;
 
 /// Empty if the site does not set any.
 #[derive(Debug, Default)]
@@ -21,7 +21,8 @@ impl SiteLanguages {
     pub fn negotiate(&self, request: &mut HeaderMap) {
         let Some(default) = self.0.first().filter(|_| !is_signed(request)) else { return };
         let tags = self.0.iter().filter_map(|tag| tag.to_str().ok());
-        let best = lookup_language(request, tags).and_then(|best| self.0.get(best)).unwrap_or(default);
+        let best =
+            lookup_language(request, tags).and_then(|best| self.0.get(best)).unwrap_or(default);
         request.insert(ACCEPT_LANGUAGE, best.clone());
     }
 }

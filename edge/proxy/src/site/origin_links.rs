@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Response};
-use meridian_edge_base::message::host::{normalize_authority, normalize_https_authority, without_port};
-use meridian_edge_base::message::links::{LINK_HEADERS, Link, strip_origin, split_link};
+use meridian_edge_base::message::host::{
+    normalize_authority, normalize_https_authority, without_port,
+};
+use meridian_edge_base::message::links::{LINK_HEADERS, Link, split_link, strip_origin};
 use meridian_edge_cache::store::key::list_dropped;
 use meridian_edge_upstream::server::Upstream;
 
@@ -99,18 +101,23 @@ pub(crate) fn restore_query<B>(
 /// unknown port may be another server.
 pub(crate) fn is_site_host(site: &Site, authority: &str, client_host: Option<&str>) -> bool {
     let (name, port) = split_port(authority);
-    let is_default_port = ["", ":80", ":443", split_port(client_host.unwrap_or_default()).1].contains(&port);
+    let is_default_port =
+        ["", ":80", ":443", split_port(client_host.unwrap_or_default()).1].contains(&port);
     let hosts =
         site.config.hosts.iter().map(|host| host.as_str()).chain(site.default_host.as_deref());
     is_default_port && site.has_host(&normalize_authority(name))
         || hosts.chain(client_host).map(split_port).any(|(site_host, site_port)| {
-            normalize_authority(site_host) == normalize_authority(name) && (is_default_port || site_port == port)
+            normalize_authority(site_host) == normalize_authority(name)
+                && (is_default_port || site_port == port)
         })
 }
 
 /// Whether the `authority` of a link names `origin`.
 pub(crate) fn is_origin_host(origin: &Upstream, authority: &str) -> bool {
-    origin_authorities(origin).any(|name| normalize_https_authority(&normalize_authority(name)) == normalize_https_authority(&normalize_authority(authority)))
+    origin_authorities(origin).any(|name| {
+        normalize_https_authority(&normalize_authority(name))
+            == normalize_https_authority(&normalize_authority(authority))
+    })
 }
 
 /// The host, and the port with its colon.

@@ -1,7 +1,7 @@
 //! The outcome of a request, named the same in `Cache-Status`, metrics and logs.
 
-use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_base::message::header_edits::CacheStatusValues;
+use meridian_edge_semantics::decide::Fwd;
 
 /// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

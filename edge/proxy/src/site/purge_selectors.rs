@@ -13,9 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use http::Uri;
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Mutex as AsyncMutex, Notify};
-use tracing::warn;
 use meridian_config::loopback::is_address;
 use meridian_config::signed_path::strip_token;
 use meridian_control_wire::operation::Operation;
@@ -23,13 +20,16 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::epochs::Epochs;
-use meridian_edge_cache::purge::selector::{Selector, PurgeStrength};
+use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
 use meridian_edge_cache::store::key;
 use meridian_edge_upstream::s3::object_path::fold_prefix;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
+use tracing::warn;
 
-use crate::site::{Sites, evaluate};
 use crate::site::cache_key::list_purge_keys;
 use crate::site::signatures::without_signature;
+use crate::site::{Sites, evaluate};
 
 /// The purge state of this edge.
 pub struct Purger {
@@ -99,7 +99,8 @@ impl KeySelector {
 
 impl Purger {
     pub fn new(epochs: Arc<Epochs>, max_operations: usize) -> Self {
-        let (recent, counters) = (Mutex::default(), PurgeCounters::default());
+        let recent = Mutex::default();
+        let counters = PurgeCounters::default();
         Self {
             epochs,
             recent,
@@ -171,9 +172,10 @@ impl Purger {
         let folded: Vec<KeySelector> =
             translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
-        let epoch = self
-            .epochs
-            .apply(translated.iter().chain(&folded).flat_map(KeySelector::list_selectors), strength);
+        let epoch = self.epochs.apply(
+            translated.iter().chain(&folded).flat_map(KeySelector::list_selectors),
+            strength,
+        );
         self.changed.notify_one();
         epoch
     }
@@ -221,14 +223,19 @@ pub fn has_site(sites: &Sites, selector: &WireSelector) -> bool {
 }
 
 /// Translates `selector`; `None`: no site has its host.
-fn translate_selector(sites: &Sites, selector: &WireSelector) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
+fn translate_selector(
+    sites: &Sites,
+    selector: &WireSelector,
+) -> Result<Option<KeySelector>, http::uri::InvalidUri> {
     let find_site = |host: Option<&str>| sites.route(|| host.and_then(host::without_port));
     let read_prefix = |path: &str, may_be_signed: bool| {
         key::normalize_prefix(if may_be_signed { strip_token(path) } else { path })
     };
     Ok(match selector {
         WireSelector::All => Some(KeySelector::All),
-        WireSelector::Host(host) => find_site(Some(host)).map(|site| KeySelector::Site(site.name.clone())),
+        WireSelector::Host(host) => {
+            find_site(Some(host)).map(|site| KeySelector::Site(site.name.clone()))
+        }
         WireSelector::Tag(tag) => Some(KeySelector::Tag(tag.clone())),
         WireSelector::Prefix { host: None, path } => {
             let may_be_signed =
@@ -240,7 +247,8 @@ fn translate_selector(sites: &Sites, selector: &WireSelector) -> Result<Option<K
         }),
         WireSelector::Url(url) => {
             let is_absolute = url.starts_with('/') || url.contains("://");
-            let uri: Uri = if is_absolute { url.parse()? } else { format!("http://{url}").parse()? };
+            let uri: Uri =
+                if is_absolute { url.parse()? } else { format!("http://{url}").parse()? };
             let authority = uri.authority().map(http::uri::Authority::as_str);
             find_site(authority).map(|site| {
                 // An IP address is only one of several that reach a site, so the purge covers the
@@ -375,7 +383,10 @@ mod tests {
             purges.apply(&sites, &operation("x", &selector));
             let newest = |host, target| {
                 let resource = Resource { site: "s", host, target };
-                purges.epochs.newest(&resource, &meridian_edge_cache::purge::epochs::Tags::default()).hard
+                purges
+                    .epochs
+                    .newest(&resource, &meridian_edge_cache::purge::epochs::Tags::default())
+                    .hard
             };
             for host in ["127.0.0.1:8080", "localhost:8080", "shop.example", ""] {
                 assert_eq!((newest(host, "/a"), newest(host, "/ab")), (1, 0), "{url} at {host}");
@@ -398,7 +409,10 @@ mod tests {
         let first = operation("first", r#"{"tag":"a"}"#);
         purges.apply(&sites, &first);
         purges.apply(&sites, &first);
-        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 1, soft: 0 });
+        assert_eq!(
+            purges.epochs.newest_for_selector(Selector::Tag("a")),
+            NewestEpochs { hard: 1, soft: 0 }
+        );
         assert_eq!((purges.applied_count(), purges.epochs.current()), (1, 1));
         purges.apply(&sites, &operation("second", r#"{"url":"/b"}"#));
         assert_eq!(purges.operation_id(1).as_deref(), Some("first"));
@@ -406,7 +420,10 @@ mod tests {
         assert_eq!(purges.operation_id(1), None);
         assert_eq!(purges.operation_id(3).as_deref(), Some("third"));
         purges.apply(&sites, &first); // not remembered any more: applied again
-        assert_eq!(purges.epochs.newest_for_selector(Selector::Tag("a")), NewestEpochs { hard: 4, soft: 0 });
+        assert_eq!(
+            purges.epochs.newest_for_selector(Selector::Tag("a")),
+            NewestEpochs { hard: 4, soft: 0 }
+        );
     }
 
     #[test]
@@ -417,14 +434,21 @@ mod tests {
         let newest = |query: &str| {
             let mut key = String::new();
             let query = Some(query);
-            let parts = KeyParts { site: &shop.name, scheme: "https", host: None, path: "/a", query };
+            let parts =
+                KeyParts { site: &shop.name, scheme: "https", host: None, path: "/a", query };
             write_key(&mut key, &parts, &shop.query);
-            purges.epochs.newest(&key::resource(&key), &meridian_edge_cache::purge::epochs::Tags::default()).hard
+            purges
+                .epochs
+                .newest(&key::resource(&key), &meridian_edge_cache::purge::epochs::Tags::default())
+                .hard
         };
         assert_eq!(newest("a=1&utm_id=7&b=2"), 1);
         assert_eq!(newest("a=1"), 0);
         let other = Resource { site: "default", host: "", target: "/a?a=1&b=2" };
-        assert_eq!(purges.epochs.newest(&other, &meridian_edge_cache::purge::epochs::Tags::default()).hard, 0);
+        assert_eq!(
+            purges.epochs.newest(&other, &meridian_edge_cache::purge::epochs::Tags::default()).hard,
+            0
+        );
         assert!(!shop.preserve_host && shop.query != Query::default());
     }
 }

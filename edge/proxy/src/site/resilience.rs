@@ -35,7 +35,10 @@ impl SiteResilience {
         };
         Self {
             primary_count: site.primary_origins().count(),
-            balancing: BalancingPolicy { spreads: site.spread, panic_threshold: site.panic_threshold.get() },
+            balancing: BalancingPolicy {
+                spreads: site.spread,
+                panic_threshold: site.panic_threshold.get(),
+            },
             is_enabled: site.resilience.unwrap_or(is_enabled),
             total_timeout: site.total_timeout.map_or(Duration::MAX, HumanDuration::get),
             serve_stale_after: site.serve_stale_after.map(HumanDuration::get).or(stale_timeout),

@@ -87,7 +87,10 @@ impl ResponseCounters {
 
 impl DurationHistogram {
     fn count(&self, duration: Duration) {
-        let bucket = BUCKET_BOUNDS.iter().position(|limit| duration <= *limit).unwrap_or(BUCKET_BOUNDS.len());
+        let bucket = BUCKET_BOUNDS
+            .iter()
+            .position(|limit| duration <= *limit)
+            .unwrap_or(BUCKET_BOUNDS.len());
         if let Some(count) = self.buckets.get(bucket) {
             count.fetch_add(1, Ordering::Relaxed);
         }

@@ -21,8 +21,8 @@ pub fn rewrite_target(
     headers: &HeaderMap,
     client_targets: Option<&ClientTargets>,
 ) -> Option<(Uri, Arc<ClientTargets>)> {
-    let rewritten =
-        target.replace_target(&site.rewrite(matched)?.target(&request_url(scheme, target, headers)))?;
+    let rewritten = target
+        .replace_target(&site.rewrite(matched)?.target(&request_url(scheme, target, headers)))?;
     if Destination::resolve(&rewritten).format_target() == target.format_target() {
         return None;
     }

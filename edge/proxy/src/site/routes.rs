@@ -23,7 +23,8 @@ pub fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<[Option
     }
     let names = site.ordered_origins();
     let find = |name| origins.get(names.iter().position(|candidate| *candidate == name)?);
-    let rule_origins = site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
+    let rule_origins =
+        site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
     let direct: Vec<_> = site
         .primary_origins()
         .chain(&site.backup_origins)

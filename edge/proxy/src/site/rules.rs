@@ -11,13 +11,13 @@
 //! - If a rule depends on something that is not in the cache key (host, header, parameter, client),
 //!   its name is added to the key. So one client's headers never determine what others get.
 
-mod glob;
 pub(crate) mod access_matching;
+mod glob;
 mod index;
-mod rule_set;
-mod response_effects;
 mod request_headers;
+mod response_effects;
 mod rule;
+mod rule_set;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -28,28 +28,29 @@ use std::hash::{Hash, Hasher};
 
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::site_rule::condition::Condition;
-use meridian_edge_semantics::policy::Policy;
 use meridian_edge_base::message::cookies::find_cookies;
-use meridian_edge_base::message::header_edits::{HeaderAction, AccessEffects};
+use meridian_edge_base::message::header_edits::{AccessEffects, HeaderAction};
 use meridian_edge_cache::purge::control_lag::LagPolicy;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
+use meridian_edge_semantics::policy::Policy;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::site::rules::index::RuleIndex;
 use crate::site::rules::rule::CompiledRule;
 use crate::site::visitor::Visitor;
 
-pub use self::rule_set::RuleSet;
 pub(crate) use self::response_effects::ResponseEffects;
+pub use self::rule_set::RuleSet;
 pub use self::variables::VariableValues;
 pub(crate) use self::when::{RuleInput, When};
 
 /// Characters that need no encoding in the part of the key that rules add.
-const KEY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
+const KEY_ENCODE_SET: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
 /// The rules of one site.
 #[derive(Debug, Default)]
@@ -99,16 +100,15 @@ impl SiteRules {
         let rules: Box<[CompiledRule]> = config.iter().map(rule).collect();
         let all = || rules.iter().enumerate();
         let access = || all().filter(|(_, rule)| rule.is_access_rule);
-        let needs_visitor = |condition| matches!(condition, Condition::Network(_) | Condition::Country(_));
+        let needs_visitor =
+            |condition| matches!(condition, Condition::Network(_) | Condition::Country(_));
         Self {
             index: RuleIndex::new(
                 all().map(|(index, rule)| (index, rule.when.list_anchors())).collect(),
             ),
             access_rules: access().map(|(index, _)| index).collect(),
             access_index: RuleIndex::new(
-                access()
-                    .map(|(index, rule)| (index, rule.when.list_decoded_anchors()))
-                    .collect(),
+                access().map(|(index, rule)| (index, rule.when.list_decoded_anchors())).collect(),
             ),
             uses_visitor: config
                 .iter()
@@ -155,7 +155,10 @@ impl SiteRules {
         matching.map(|(index, _)| index).collect()
     }
 
-    fn enumerate(&self, set: RuleSet) -> impl DoubleEndedIterator<Item = (usize, &CompiledRule)> + Clone {
+    fn enumerate(
+        &self,
+        set: RuleSet,
+    ) -> impl DoubleEndedIterator<Item = (usize, &CompiledRule)> + Clone {
         set.indices().filter_map(|index| Some((index, self.rules.get(index)?)))
     }
 
@@ -176,7 +179,8 @@ impl SiteRules {
 
     /// Whether a response to the request may get a `last_resort`.
     pub fn has_last_resort(&self, matched: RuleSet) -> bool {
-        self.select(matched).any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
+        self.select(matched)
+            .any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
     }
 
     /// The `delta` pattern, split at its stars, for the last URL in `targets`, which is the
@@ -186,9 +190,17 @@ impl SiteRules {
             return None;
         }
         let path = targets.rsplit(TARGET_SEPARATOR).next()?.split('?').next()?;
-        let (method, headers, visitor) = (&Method::GET, &HeaderMap::new(), &Visitor::UNKNOWN);
-        let matched =
-            self.match_request(&RuleInput { method, host: None, path, query: None, headers, visitor });
+        let method = &Method::GET;
+        let headers = &HeaderMap::new();
+        let visitor = &Visitor::UNKNOWN;
+        let matched = self.match_request(&RuleInput {
+            method,
+            host: None,
+            path,
+            query: None,
+            headers,
+            visitor,
+        });
         let last = self.select(matched).rev().find_map(|rule| rule.delta.as_ref())?;
         Some(last.as_ref()?.expand_pattern(path))
     }
@@ -261,15 +273,19 @@ impl SiteRules {
             for (name, template) in
                 rule.response_templates.iter().filter(|(name, _)| is_final(name))
             {
-                effects
-                    .push(name.clone(), template.render(values).map_or(HeaderAction::Remove, HeaderAction::SetTemplate));
+                effects.push(
+                    name.clone(),
+                    template.render(values).map_or(HeaderAction::Remove, HeaderAction::SetTemplate),
+                );
             }
         }
     }
 
     /// Whether two sets of rules agree on the origin of a request, its headers, and which requests share its response.
     pub(crate) fn have_same_request_effects(&self, first: RuleSet, second: RuleSet) -> bool {
-        !self.select(first.without(second).union(second.without(first))).any(CompiledRule::affects_request)
+        !self
+            .select(first.without(second).union(second.without(first)))
+            .any(CompiledRule::affects_request)
     }
 
     /// Whether the origin, headers or sharing of a request depend on anything but its path and
@@ -285,7 +301,9 @@ impl SiteRules {
 
     /// Whether the cache key has the value of this cookie.
     pub(super) fn is_key_cookie(&self, matched: RuleSet, name: &[u8]) -> bool {
-        self.select(matched).flat_map(|rule| &rule.key_cookies).any(|keyed| keyed.as_bytes() == name)
+        self.select(matched)
+            .flat_map(|rule| &rule.key_cookies)
+            .any(|keyed| keyed.as_bytes() == name)
     }
 
     /// Whether a rule fills this request header from variables.
@@ -329,6 +347,10 @@ impl SiteRules {
 
     /// Describes the effects of a rule.
     pub fn describe_effects(&self, name: &str) -> Vec<String> {
-        self.rules.iter().find(|rule| &*rule.name == name).map(CompiledRule::describe_effects).unwrap_or_default()
+        self.rules
+            .iter()
+            .find(|rule| &*rule.name == name)
+            .map(CompiledRule::describe_effects)
+            .unwrap_or_default()
     }
 }

@@ -17,8 +17,8 @@ use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::Tokens;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_upstream::server::{PreviousUpstreams, Upstream, UpstreamLimits};
 use meridian_edge_upstream::shields::Shields;
-use meridian_edge_upstream::server::{PreviousUpstreams, UpstreamLimits, Upstream};
 
 use crate::site::settings::geoip::GeoIpResolver;
 
@@ -56,10 +56,7 @@ pub(crate) struct StallTimeouts {
 impl StallTimeouts {
     /// The longer limit of each kind.
     fn max(self, other: Self) -> Self {
-        Self {
-            default: self.default.max(other.default),
-            streams: self.streams.max(other.streams),
-        }
+        Self { default: self.default.max(other.default), streams: self.streams.max(other.streams) }
     }
 }
 
@@ -126,7 +123,8 @@ impl EdgeSettings {
 
     /// Raises the stall timeouts to cover the origins of sites. `None`: they are long enough.
     pub fn extend_stall_timeouts(&self, upstreams: &[Arc<Upstream>]) -> Option<Self> {
-        let stall_timeouts = self.stall_timeouts.max(compute_stall_timeouts(&self.accept, upstreams));
+        let stall_timeouts =
+            self.stall_timeouts.max(compute_stall_timeouts(&self.accept, upstreams));
         (stall_timeouts != self.stall_timeouts).then(|| Self { stall_timeouts, ..self.clone() })
     }
 

@@ -14,10 +14,10 @@
 pub(crate) mod findings;
 pub mod history;
 pub(crate) mod inputs;
-pub mod site_traffic;
 pub(crate) mod recent_paths;
 pub(crate) mod shadow;
 mod simulation;
+pub mod site_traffic;
 pub(crate) mod tails;
 pub(crate) mod top_lists;
 pub mod trials;
@@ -80,7 +80,8 @@ impl TrafficAnalytics {
     /// Decides whether the next request of `core` is recorded.
     pub(crate) fn sample_request(self: &Arc<Self>, core: usize) -> Option<TrafficSample> {
         let weight = self.samplers.get(core).map_or(0, |[all, _]| all.draw_weight());
-        (weight > 0 || self.tails.is_active()).then(|| TrafficSample { traffic: Arc::clone(self), weight })
+        (weight > 0 || self.tails.is_active())
+            .then(|| TrafficSample { traffic: Arc::clone(self), weight })
     }
 
     /// The number of misses that the next one of `core` represents in the top lists; may be 0.
@@ -121,7 +122,9 @@ mod tests {
     #[test]
     fn weights_add_up_to_the_requests() {
         let traffic = TrafficAnalytics::new(&Config::default(), 1);
-        let add = |count| (0..count).filter_map(|_| traffic.sample_request(0)).map(|one| one.weight).sum();
+        let add = |count| {
+            (0..count).filter_map(|_| traffic.sample_request(0)).map(|one| one.weight).sum()
+        };
         let (exact, sampled): (u32, u32) = (add(EXACT_PER_SECOND), add(1_000_000));
         assert_eq!(exact, EXACT_PER_SECOND);
         assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations

@@ -2,19 +2,19 @@
 //! set for one response.
 
 use http::HeaderMap;
+use meridian_edge_base::message::signed::must_keep_accept_encoding;
+use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::Identity;
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::verdict::{self, Request, Source, Verdict};
-use meridian_edge_base::message::signed::must_keep_accept_encoding;
-use meridian_edge_cache::store::header_lines::{HeaderFormat as _, HeaderLines};
 
 use crate::functions::cache_entry::build_entry_policy;
 use crate::functions::cache_options::CacheOptions;
 use crate::site::Site;
 use crate::site::identity::identify;
-use crate::site::rules::{RuleSet, ResponseEffects};
+use crate::site::rules::{ResponseEffects, RuleSet};
 
 /// The request that a response answers, at its site.
 #[derive(Clone, Copy)]
@@ -51,8 +51,10 @@ impl SiteRequest<'_> {
         if let Source::ErrorPage = source {
             rules.policy.overrides.bypass = false;
         } else if let Source::CacheApi = source {
-            rules =
-                ResponseEffects::none(&build_entry_policy(&self.site.policy, rules.policy.overrides.bypass));
+            rules = ResponseEffects::none(&build_entry_policy(
+                &self.site.policy,
+                rules.policy.overrides.bypass,
+            ));
         }
         let headers = rules.filter_headers(response.headers);
         let response = ResponseView { status: response.status, headers: &headers };
@@ -78,8 +80,10 @@ impl SiteRequest<'_> {
         times: &ExchangeTimes,
     ) -> StoredHead {
         let rules = self.apply_rules(response);
-        let response =
-            ResponseView { status: response.status, headers: &rules.filter_headers(response.headers) };
+        let response = ResponseView {
+            status: response.status,
+            headers: &rules.filter_headers(response.headers),
+        };
         let mut head = StoredHead::for_one_client(&response, &rules.policy, times);
         apply_header_edits(&mut head, &rules);
         head

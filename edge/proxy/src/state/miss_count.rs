@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use meridian_control_wire::traffic::{Cause, SERVER_ERROR, TopList};
-use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
+use meridian_edge_semantics::decide::Fwd;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
@@ -35,7 +35,10 @@ pub(super) fn count_miss(
         return Some(miss.cause);
     }
     // Like the other lists, these name the URL of the client rather than that after a rewrite.
-    let client_target = client.client_targets.as_ref().and_then(|client_target| client_target.as_str().rsplit(TARGET_SEPARATOR).next());
+    let client_target = client
+        .client_targets
+        .as_ref()
+        .and_then(|client_target| client_target.as_str().rsplit(TARGET_SEPARATOR).next());
     let host = client.authority.as_deref().and_then(without_port).unwrap_or_default();
     let name = [host, strip_query(client_target.unwrap_or(&client.target))].map(str::as_bytes);
     let amounts = [
@@ -53,7 +56,12 @@ pub fn strip_query(target: &str) -> &str {
 
 /// Precedence: why the request bypassed the cache, then why its response was not cached, then why
 /// an earlier response is gone.
-fn choose_cause(site: &Site, client: &ClientRequest, reason: Fwd, status: StatusCode) -> MissDetail {
+fn choose_cause(
+    site: &Site,
+    client: &ClientRequest,
+    reason: Fwd,
+    status: StatusCode,
+) -> MissDetail {
     let fallback = match reason {
         Fwd::Method => return MissDetail::new(Cause::Method, name_method(&client.method)),
         Fwd::Bypass if site.rules.bypasses(client.matched) => {

@@ -11,7 +11,7 @@ use meridian_control_client::traces;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
 use meridian_edge_disk::DiskState;
-use meridian_edge_upstream::resilience::breaker::{ForcedState, BreakerPhase};
+use meridian_edge_upstream::resilience::breaker::{BreakerPhase, ForcedState};
 
 use crate::downstream::error_window::ErrorCounts;
 use crate::downstream::problem_tracker::{ProblemHistory, SiteWindows};
@@ -29,12 +29,14 @@ const MAX_PURGE_LAG: Duration = Duration::from_secs(10);
 
 /// The current problems of `edge`. Takes time in proportion to the number of sites.
 pub fn list(edge: &Edge) -> Vec<NodeProblem> {
-    let (tracker, mut problems) = (&edge.counters.problems, Problems::default());
+    let tracker = &edge.counters.problems;
+    let mut problems = Problems::default();
     let mut history = tracker.history.lock();
     let now = edge.clock.mono();
     check_control(edge, &mut history, now, &mut problems);
     tracker.list_raised(&mut problems);
-    for (code, message) in tracker.reloader.get().into_iter().flat_map(|reloads| reloads.problems()) {
+    for (code, message) in tracker.reloader.get().into_iter().flat_map(|reloads| reloads.problems())
+    {
         problems.add(code, "", message);
     }
     check_sites(edge, &mut history, now, &mut problems);
@@ -91,13 +93,15 @@ impl fmt::Display for ErrorRatio {
 }
 
 fn check_sites(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
-    let (sites, mut all) = (edge.sites.load(), ErrorCounts::default());
+    let sites = edge.sites.load();
+    let mut all = ErrorCounts::default();
     // Moving the entries drops those of removed sites.
     let mut previous = std::mem::take(&mut history.sites);
     history.sites.reserve(previous.len());
     for site in sites.all() {
         let existing = previous.remove_entry(&site.name);
-        let (name, mut windows) = existing.unwrap_or_else(|| (site.name.clone(), Default::default()));
+        let (name, mut windows) =
+            existing.unwrap_or_else(|| (site.name.clone(), Default::default()));
         all.add(check_responses(site, &mut windows, now, problems));
         if let Some(function) = &site.function {
             check_function(edge, &site.name, function, problems);
@@ -112,7 +116,11 @@ fn check_sites(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems
     // Errors may be spread so widely that no single site has enough.
     let recent = history.all_sites.sample(all, now);
     if recent.is_high() && !problems.has("server_errors") {
-        problems.add("server_errors", "", format_args!("{} responses were 5xx", ErrorRatio(recent)));
+        problems.add(
+            "server_errors",
+            "",
+            format_args!("{} responses were 5xx", ErrorRatio(recent)),
+        );
     }
 }
 
@@ -123,7 +131,9 @@ fn check_responses(
     now: Instant,
     problems: &mut Problems,
 ) -> ErrorCounts {
-    let (mut total, mut errors, mut stale) = (0, 0, 0);
+    let mut total = 0;
+    let mut errors = 0;
+    let mut stale = 0;
     for core in site.counters.iter() {
         errors += core.server_errors.load(Ordering::Relaxed);
         stale += core.stale_for_errors.load(Ordering::Relaxed);
@@ -136,7 +146,8 @@ fn check_responses(
     }
     let recent = windows.stale.sample(ErrorCounts { total, errors: stale }, now);
     if recent.is_high() {
-        let message = format_args!("{} responses were stale: its origin failed", ErrorRatio(recent));
+        let message =
+            format_args!("{} responses were stale: its origin failed", ErrorRatio(recent));
         problems.add("serving_stale", &site.name, message);
     }
     ErrorCounts { total, errors }
@@ -147,7 +158,10 @@ fn count_calls(function: &SiteFunction) -> ErrorCounts {
     for (_version, counters) in function.activity.versions() {
         for outcome in FunctionOutcome::ALL {
             let total = counters.get(outcome);
-            calls.add(ErrorCounts { total, errors: if outcome == FunctionOutcome::Answered { 0 } else { total } });
+            calls.add(ErrorCounts {
+                total,
+                errors: if outcome == FunctionOutcome::Answered { 0 } else { total },
+            });
         }
     }
     calls
@@ -158,7 +172,8 @@ fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &m
     let code_store = &edge.functions.code_store;
     for code in function.config.code_names() {
         if let Some(load_error) = code_store.load_error(code) {
-            let message = format_args!("its function {} cannot be loaded: {load_error}", short_name(code));
+            let message =
+                format_args!("its function {} cannot be loaded: {load_error}", short_name(code));
             problems.add("function_rejected", site, message);
         } else if code_store.get(code).is_none() {
             let message = format_args!("the code {} of its function is missing", short_name(code));
@@ -170,10 +185,16 @@ fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &m
     }
 }
 
-fn check_upstreams(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+fn check_upstreams(
+    edge: &Edge,
+    history: &mut ProblemHistory,
+    now: Instant,
+    problems: &mut Problems,
+) {
     let mut previous = std::mem::take(&mut history.breakers);
     for upstream in &edge.list_upstreams() {
-        let (name, guard) = (&upstream.name, &upstream.guard);
+        let name = &upstream.name;
+        let guard = &upstream.guard;
         let role = if upstream.is_shield { "shield" } else { "origin" };
         let breaker = guard.breaker(now);
         let changes = guard.counters.changes.iter().map(|count| count.load(Ordering::Relaxed));
@@ -185,7 +206,9 @@ fn check_upstreams(edge: &Edge, history: &mut ProblemHistory, now: Instant, prob
         if breaker.forced == ForcedState::Open {
             let message = format_args!("an operator has opened the circuit breaker of this {role}");
             problems.add("breaker_open", name, message);
-        } else if breaker.phase == BreakerPhase::Open || breaker.phase == BreakerPhase::HalfOpen && has_failed {
+        } else if breaker.phase == BreakerPhase::Open
+            || breaker.phase == BreakerPhase::HalfOpen && has_failed
+        {
             let message = format_args!("this {role} fails, and its circuit breaker is open");
             problems.add("breaker_open", name, message);
         }
@@ -206,7 +229,8 @@ fn check_memory(edge: &Edge, problems: &mut Problems) {
         MemoryPressure::High => "the cache is below cache.capacity",
         MemoryPressure::Critical => "new connections wait",
     };
-    let (limit, source) = (status.limit_bytes >> 20, &status.limit_source);
+    let limit = status.limit_bytes >> 20;
+    let source = &status.limit_source;
     let message = format_args!("memory is short, so {effect}; the limit is {limit} MiB ({source})");
     problems.add("memory_pressure", "", message);
 }
@@ -245,7 +269,12 @@ fn check_files(edge: &Edge, problems: &mut Problems) {
     }
 }
 
-fn check_telemetry(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems: &mut Problems) {
+fn check_telemetry(
+    edge: &Edge,
+    history: &mut ProblemHistory,
+    now: Instant,
+    problems: &mut Problems,
+) {
     let lines = history.access_log.sample_increase(edge.access_log.dropped_lines(), now);
     if lines > 0 {
         let message = format_args!("{lines} access log lines were dropped in the last minute");

@@ -8,8 +8,7 @@ use meridian_control_wire::purge::PurgeSpec;
 use serde_json::Value;
 
 /// Sends a purge with the `Authorization` of its sender, or else with the edge's token.
-pub type PurgeRelay =
-    Box<dyn Fn(&PurgeSpec, Option<HeaderValue>) -> RelayFuture + Send + Sync>;
+pub type PurgeRelay = Box<dyn Fn(&PurgeSpec, Option<HeaderValue>) -> RelayFuture + Send + Sync>;
 
 /// Resolves to the receipt of the control plane.
 pub type RelayFuture = Pin<Box<dyn Future<Output = Result<Value, RelayError>> + Send>>;

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{Method, Response};
-use meridian_edge_semantics::decide::Forward;
-use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
+use meridian_edge_semantics::decide::Forward;
+use meridian_edge_semantics::exchange::RequestView;
+use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 
 use crate::collapse::CollapseRole;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::identity::identify;
-use crate::site::origin_links::{rewrite_origin_links, restore_query};
+use crate::site::origin_links::{restore_query, rewrite_origin_links};
 use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
@@ -55,8 +55,8 @@ impl RequestContext {
     pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         let is_redirect = response.status().is_redirection();
-        let sent =
-            is_redirect.then(|| strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched)));
+        let sent = is_redirect
+            .then(|| strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched)));
         self.rewrite_links_for(sent.flatten().as_deref().unwrap_or(&client.target), response);
         if is_redirect {
             self.restore_query(response);
@@ -74,13 +74,25 @@ impl RequestContext {
     fn rewrite_links_for<B>(&self, sent: &str, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         if client.child.is_none() {
-            let (scheme, authority) = (client.scheme, client.authority.as_deref());
-            rewrite_origin_links(site, &client.method, sent, scheme, authority, response.headers_mut());
+            let scheme = client.scheme;
+            let authority = client.authority.as_deref();
+            rewrite_origin_links(
+                site,
+                &client.method,
+                sent,
+                scheme,
+                authority,
+                response.headers_mut(),
+            );
         }
     }
 
     /// Counts the outcome of the request, which has waited for an upstream until now.
-    pub(crate) fn count_response(&self, outcome: Outcome, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn count_response(
+        &self,
+        outcome: Outcome,
+        response: Response<Body>,
+    ) -> Response<Body> {
         let Self { core, site, client, .. } = self;
         let mut response = core.count_response(site, outcome, response);
         let waited = core.mono().saturating_duration_since(client.received_at);
@@ -97,8 +109,14 @@ impl RequestContext {
     }
 
     /// Joins or leads a fetch for `key`. No other request may share the failure of a rehearsal.
-    pub(crate) fn join_fetch(&self, key: &CacheKey, tried: &[u64], required: RequiredEpoch) -> CollapseRole {
-        let (collapse, now) = (&self.core.edge.collapse, self.core.mono());
+    pub(crate) fn join_fetch(
+        &self,
+        key: &CacheKey,
+        tried: &[u64],
+        required: RequiredEpoch,
+    ) -> CollapseRole {
+        let collapse = &self.core.edge.collapse;
+        let now = self.core.mono();
         if self.core.is_rehearsal() {
             return CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now));
         }
@@ -125,7 +143,8 @@ impl RequestContext {
     pub(crate) fn identity(&self) -> &Identity {
         let Self { site, client, .. } = self;
         client.identity.get_or_init(|| {
-            let from_function = client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
+            let from_function =
+                client.subrequest.as_ref().map_or(&[][..], |subrequest| &subrequest.credentials);
             let mut identity = identify(site, client.matched, &client.headers, from_function);
             // NTLM and Negotiate authenticate the connection, so later requests have no header.
             identity.extend(client.login.as_ref().map(|_| Credential::Unkeyed(AUTHORIZATION)));

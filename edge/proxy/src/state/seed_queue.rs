@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
+use meridian_control_wire::seed::{SeedOutcome, SeedTask, SeedUrl};
+use meridian_edge_cache::purge::epochs::Stamp;
+use meridian_edge_semantics::time::Now;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use meridian_control_wire::seed::{SeedOutcome, SeedTask, SeedUrl};
-use meridian_edge_semantics::time::Now;
-use meridian_edge_cache::purge::epochs::Stamp;
 
 use crate::site::Site;
 

@@ -100,13 +100,19 @@ impl UrlFinding {
         let is_stale = !may_serve_fresh(old, now);
         let is_older = old.arrived <= self.sent_at;
         match self.kind {
-            Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => CacheEffect::Withdraw,
+            Kind::Hidden | Kind::Rejected if is_same_variant || identity.is_anonymous() => {
+                CacheEffect::Withdraw
+            }
             Kind::Rejected if is_stale && !old.vary.has_credential() => CacheEffect::Withdraw,
             Kind::Newer if is_same_variant && is_older => CacheEffect::Outdate,
-            Kind::NewerWithCookie if is_same_variant && is_older && is_stale => CacheEffect::Outdate,
-            Kind::NoChange | Kind::Newer | Kind::NewerWithCookie | Kind::Hidden | Kind::Rejected => {
-                CacheEffect::Keep
+            Kind::NewerWithCookie if is_same_variant && is_older && is_stale => {
+                CacheEffect::Outdate
             }
+            Kind::NoChange
+            | Kind::Newer
+            | Kind::NewerWithCookie
+            | Kind::Hidden
+            | Kind::Rejected => CacheEffect::Keep,
         }
     }
 }

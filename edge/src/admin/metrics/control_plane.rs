@@ -3,13 +3,13 @@
 
 use std::fmt;
 
+use meridian_edge_proxy::site::counters::LagAction;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
-use meridian_edge_proxy::site::counters::LagAction;
 
-use crate::admin::metrics::{EdgeCollector, write_counter, write_gauge, load};
+use crate::admin::metrics::{EdgeCollector, load, write_counter, write_gauge};
 use crate::admin::series_limit::{Labels, SeriesLimit};
 
 impl EdgeCollector {
@@ -31,7 +31,8 @@ impl EdgeCollector {
             MetricType::Gauge,
         )?;
         let staleness = self.0.control_staleness();
-        ConstGauge::new(staleness.map_or(f64::INFINITY, |staleness| staleness.as_secs_f64())).encode(metric)?;
+        ConstGauge::new(staleness.map_or(f64::INFINITY, |staleness| staleness.as_secs_f64()))
+            .encode(metric)?;
         if let Some(remaining) = self.0.lag.lease_left(self.0.clock.mono()) {
             let metric = encoder.encode_descriptor(
                 "edge_control_lease",
@@ -51,7 +52,8 @@ impl EdgeCollector {
         let sites = self.0.sites.load();
         let rows = sites.all().iter().flat_map(|site| {
             LagAction::ALL.map(|action| {
-                let value = site.counters.iter().map(|core| core.lag_counter(action).map_or(0, load));
+                let value =
+                    site.counters.iter().map(|core| core.lag_counter(action).map_or(0, load));
                 (Labels::new(&site.name).with_kind("done", action.as_str()), value.sum::<u64>())
             })
         });

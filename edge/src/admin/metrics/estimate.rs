@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::gauge::ConstGauge;
 use meridian_control_wire::edge_status::{DiskHitRatioEstimate, HitRatioEstimate};
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::Edge;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::admin::metrics::EdgeCollector;
 
@@ -23,7 +23,8 @@ impl HitRatioEstimates {
     pub(crate) fn for_edge(edge: &Edge) -> Self {
         let Some(misses) = edge.hit_estimator.miss_ratios() else { return Self::default() };
         let sites = edge.sites.load();
-        let (mut requests, mut hits) = (0, 0);
+        let mut requests = 0;
+        let mut hits = 0;
         for counters in sites.all().iter().flat_map(|site| site.counters.iter()) {
             requests += counters.requests();
             let hit_outcomes = Outcome::ALL.into_iter().filter(|outcome| outcome.is_hit());

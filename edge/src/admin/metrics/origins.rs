@@ -3,13 +3,13 @@
 
 use std::fmt;
 
+use meridian_edge_base::error::FetchError;
+use meridian_edge_upstream::resilience::breaker::{BreakerPhase, TransitionReason};
+use meridian_edge_upstream::resilience::guard::UpstreamGuard;
+use meridian_edge_upstream::server::Upstream;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-use meridian_edge_base::error::FetchError;
-use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::resilience::breaker::{BreakerPhase, TransitionReason};
-use meridian_edge_upstream::resilience::guard::UpstreamGuard;
 
 use crate::admin::metrics::{EdgeCollector, load};
 use crate::admin::series_limit::{Labels, SeriesLimit};
@@ -88,13 +88,19 @@ impl EdgeCollector {
         )?;
         let rows = all().flat_map(|upstream| {
             let errors = FetchError::TOKENS.iter().zip(&upstream.counters.errors);
-            errors.map(|(token, count)| (upstream_labels(upstream).with_kind("error", token), load(count)))
+            errors.map(|(token, count)| {
+                (upstream_labels(upstream).with_kind("error", token), load(count))
+            })
         });
         limit.encode_counters("edge_fetch_errors", metric, rows)
     }
 
     /// Metrics of retries, health checks, deadlines and breakers.
-    fn encode_resilience(&self, limit: &mut SeriesLimit, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    fn encode_resilience(
+        &self,
+        limit: &mut SeriesLimit,
+        encoder: &mut DescriptorEncoder<'_>,
+    ) -> fmt::Result {
         type Read = fn(&UpstreamGuard) -> u64;
         let counters: [(&str, &str, Read); 6] = [
             (
@@ -135,7 +141,8 @@ impl EdgeCollector {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             self.encode_counter(name, limit, metric, |upstream| read(&upstream.guard))?;
         }
-        let (now, upstreams) = (self.0.clock.mono(), self.0.list_upstreams());
+        let now = self.0.clock.mono();
+        let upstreams = self.0.list_upstreams();
         let all = || upstreams.iter();
         let metric = encoder.encode_descriptor(
             "edge_upstream_up",
@@ -143,7 +150,8 @@ impl EdgeCollector {
             None,
             MetricType::Gauge,
         )?;
-        let rows = all().map(|upstream| (upstream_labels(upstream), u64::from(upstream.guard.is_up(now))));
+        let rows =
+            all().map(|upstream| (upstream_labels(upstream), u64::from(upstream.guard.is_up(now))));
         limit.encode_gauges(metric, rows, |_, a, b| a.min(b))?;
         let metric = encoder.encode_descriptor(
             "edge_upstream_first_byte_timeout",
@@ -151,8 +159,9 @@ impl EdgeCollector {
             Some(&Unit::Seconds),
             MetricType::Gauge,
         )?;
-        let rows =
-            all().map(|upstream| (upstream_labels(upstream), upstream.guard.first_byte_timeout(now).as_secs_f64()));
+        let rows = all().map(|upstream| {
+            (upstream_labels(upstream), upstream.guard.first_byte_timeout(now).as_secs_f64())
+        });
         limit.encode_gauges(metric, rows, |_, a, b| a.max(b))
     }
 
@@ -168,12 +177,16 @@ impl EdgeCollector {
             None,
             MetricType::Gauge,
         )?;
-        let (now, upstreams) = (self.0.clock.mono(), self.0.list_upstreams());
+        let now = self.0.clock.mono();
+        let upstreams = self.0.list_upstreams();
         let all = || upstreams.iter();
         let rows = all().flat_map(|upstream| {
             let phase = upstream.guard.breaker(now).phase;
             BreakerPhase::ALL.map(|state| {
-                (upstream_labels(upstream).with_kind("state", state.as_str()), u64::from(state == phase))
+                (
+                    upstream_labels(upstream).with_kind("state", state.as_str()),
+                    u64::from(state == phase),
+                )
             })
         });
         // `_other` is closed only if all its breakers are, which the alert relies on.

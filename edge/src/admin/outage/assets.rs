@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use http::Uri;
-use url::{Position, Url};
 use meridian_control_node::sys;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
+use meridian_edge_cache::store::key::resource;
+use meridian_edge_cache::store::{CacheObject, MAX_LAST_RESORT_SIZE};
 use meridian_edge_proxy::access_rules::function::decode::decode_bytes;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::header_lines::HeaderFormat as _;
-use meridian_edge_cache::store::key::resource;
-use meridian_edge_cache::store::{MAX_LAST_RESORT_SIZE, CacheObject};
+use url::{Position, Url};
 
 const MAX_ASSETS: usize = 200;
 const MAX_URL_LENGTH: usize = 2_048;
@@ -33,7 +33,8 @@ pub(super) async fn list_assets(
     let parse = move || {
         let chunks = (page.body().len() <= MAX_LAST_RESORT_SIZE).then(|| page.body().load())??;
         let max = usize::try_from(MAX_LAST_RESORT_SIZE).ok()?;
-        let html = decode_bytes(&chunks.concat().into(), &page.head().headers.to_map(), max).ok()?;
+        let html =
+            decode_bytes(&chunks.concat().into(), &page.head().headers.to_map(), max).ok()?;
         Some(parse_assets(&html, base))
     };
     let urls = sys::blocking(parse).await.ok().flatten().unwrap_or_default();
@@ -47,8 +48,8 @@ pub(super) async fn list_assets(
                 path.to_owned()
             });
         }
-        let is_same_site =
-            edge.is_configured_host(site, authority) || edge.site_host.as_deref() == Some(authority);
+        let is_same_site = edge.is_configured_host(site, authority)
+            || edge.site_host.as_deref() == Some(authority);
         is_same_site.then(|| format!("{}://{authority}{path}", url.scheme()))
     };
     urls.iter().filter_map(format).collect()
@@ -63,7 +64,9 @@ fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
         let read = |name: &str| str::from_utf8(tag.attributes.get(name.as_bytes())?).ok();
         let resolve = |name| base.join(read(name).filter(|url| !url.is_empty())?).ok();
         let is_loaded = |rel: &str| {
-            ["stylesheet", "modulepreload"].iter().any(|expected| rel.eq_ignore_ascii_case(expected))
+            ["stylesheet", "modulepreload"]
+                .iter()
+                .any(|expected| rel.eq_ignore_ascii_case(expected))
         };
         let url = match tag.name.as_slice() {
             // No current browser loads a `nomodule` script, so it is never cached.

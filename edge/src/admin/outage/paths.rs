@@ -8,10 +8,10 @@ use meridian_control_node::sys;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_cache::purge::epochs::PurgeState;
-use meridian_edge_proxy::state::Edge;
-use meridian_edge_proxy::state::miss_count::strip_query;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{is_subkey, resource};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::state::miss_count::strip_query;
 
 use crate::admin::handlers::parse_target;
 
@@ -25,7 +25,8 @@ impl CachedPaths {
         let targets = urls.iter().filter_map(|url| parse_target(url).ok());
         let wanted =
             targets.map(|target| (Destination::resolve(&target).path().to_owned(), HashMap::new()));
-        let (mut paths, edge) = (Self(wanted.collect()), Arc::clone(edge));
+        let mut paths = Self(wanted.collect());
+        let edge = Arc::clone(edge);
         let scan = move || {
             edge.store.list().for_each(|stored| paths.add_response(&edge, &stored));
             paths
@@ -41,8 +42,11 @@ impl CachedPaths {
             return;
         }
         let host = without_port(client_url.host).unwrap_or_default().to_owned();
-        let best = found.entry((client_url.site.to_owned(), host)).or_insert_with(|| stored.clone());
-        let rank = |candidate: &CacheObject| (!resource(candidate.key()).target.contains('?'), candidate.head().arrived);
+        let best =
+            found.entry((client_url.site.to_owned(), host)).or_insert_with(|| stored.clone());
+        let rank = |candidate: &CacheObject| {
+            (!resource(candidate.key()).target.contains('?'), candidate.head().arrived)
+        };
         if rank(stored) > rank(best) {
             *best = stored.clone();
         }

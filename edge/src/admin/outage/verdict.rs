@@ -5,20 +5,20 @@ use std::time::Duration;
 use http::{Method, StatusCode, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::header_lines::HeaderFormat as _;
+use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key_history::RemovalCause;
+use meridian_edge_proxy::range::slices::has_all_slices;
+use meridian_edge_proxy::site::evaluate;
+use meridian_edge_proxy::site::fallback::{Fallback, find_last_resort_time};
+use meridian_edge_proxy::state::Edge;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::last_resort::is_last_resort_status;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_base::message::destination::Destination;
-use meridian_edge_proxy::range::slices::has_all_slices;
-use meridian_edge_proxy::site::evaluate;
-use meridian_edge_proxy::site::fallback::{Fallback, find_last_resort_time};
-use meridian_edge_proxy::state::Edge;
-use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::header_lines::HeaderFormat as _;
-use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_cache::store::key_history::RemovalCause;
 
 use crate::admin::resolve::{ProbeRequest, ResolvedUrl};
 
@@ -33,7 +33,8 @@ pub(super) fn judge_url(
     probe: &ProbeRequest,
     any_variant: bool,
 ) -> (Verdict, Option<CacheObject>) {
-    let (ResolvedUrl { key, variants, .. }, now) = (resolved, edge.clock.now());
+    let ResolvedUrl { key, variants, .. } = resolved;
+    let now = edge.clock.now();
     if let Some(verdict) = judge_rules(resolved, probe, now) {
         return (verdict, None);
     }
@@ -65,8 +66,7 @@ fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Op
         Some(Verdict { survives: true, reason: "rule".to_owned(), ..Verdict::default() })
     } else if fetches.is_some_and(|count| count != Some(1)) {
         Some(failure_verdict("function", None))
-    } else if site.rules.bypasses(*matched) || Destination::resolve(&probe.target).is_ambiguous()
-    {
+    } else if site.rules.bypasses(*matched) || Destination::resolve(&probe.target).is_ambiguous() {
         Some(failure_verdict("bypass", None))
     } else {
         (site.control_loss(*matched, now.mono) == Some(ControlLoss::FailClosed))
@@ -81,7 +81,8 @@ fn judge_response(
     stored: &CacheObject,
     now: Now,
 ) -> Verdict {
-    let (ResolvedUrl { site, matched, .. }, head) = (resolved, stored.head());
+    let ResolvedUrl { site, matched, .. } = resolved;
+    let head = stored.head();
     if head.status.is_server_error() {
         return failure_verdict("error-status", None);
     }
@@ -131,8 +132,9 @@ fn explain_expiry(stored: &CacheObject) -> &'static str {
 fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> {
     let head = stored.head();
     let can_be_copy = is_last_resort_status(head.status) && stored.body().is_complete();
-    can_be_copy
-        .then(|| if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) })
+    can_be_copy.then(|| {
+        if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) }
+    })
 }
 
 /// If the `last_resort` rule already exists, only a request without cookies is missing, which a
@@ -147,7 +149,8 @@ fn explain_absence(edge: &Edge, resolved: &ResolvedUrl<'_>) -> Verdict {
         RemovalCause::Purged => "purged",
     });
     let not_stored = edge.not_stored.last(&CacheKey::from(resolved.key.as_str()));
-    let can_be_copy = not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_last_resort_status);
+    let can_be_copy =
+        not_stored.and_then(|not_stored| not_stored.status).is_some_and(is_last_resort_status);
     match not_stored.map(|not_stored| not_stored.reason.0) {
         Some("no-lifetime" | "no-validator") if !can_be_copy => failure_verdict("status", None),
         Some(reason @ ("no-lifetime" | "no-validator")) => {

@@ -94,7 +94,8 @@ impl ChangeStream {
             return None;
         }
         let sites = u32::try_from(self.edge.sites.load().all().len()).unwrap_or(u32::MAX);
-        let due = batch.last_applied_at.map(|applied| applied + (DELAY_PER_SITE * sites).min(MAX_WAIT));
+        let due =
+            batch.last_applied_at.map(|applied| applied + (DELAY_PER_SITE * sites).min(MAX_WAIT));
         let wait = due.map(|due| due.saturating_duration_since(self.edge.clock.mono()));
         Some(wait.unwrap_or_default().max(MIN_WAIT))
     }
@@ -106,7 +107,8 @@ impl ChangeStream {
             let (code, site) = functions.code_store.wait_for_queued().await;
             functions.code_store.load_and_check(&site, &code, &*functions.loader).await;
             let guard = Arc::clone(&self.applying).lock_owned().await;
-            let (edge, registry) = (Arc::clone(&self.edge), Arc::clone(&self.registry));
+            let edge = Arc::clone(&self.edge);
+            let registry = Arc::clone(&self.registry);
             let applied = sys::blocking(move || {
                 registry.apply_loaded(&edge, &code);
                 drop(guard);
@@ -125,7 +127,8 @@ impl ChangeStream {
             matches!(selector, Selector::Url(_))
                 || find_host(selector).is_none_or(|host| sites.by_host(&host).is_some())
         };
-        let selectors: Vec<Selector> = operation.selectors.iter().filter(has_site).cloned().collect();
+        let selectors: Vec<Selector> =
+            operation.selectors.iter().filter(has_site).cloned().collect();
         if !selectors.is_empty() {
             self.edge.purger.purge(&sites, &selectors, operation.soft);
         }
@@ -134,14 +137,16 @@ impl ChangeStream {
     /// Applies the site changes of `batch` on another thread, since heartbeats share this one, and
     /// then its frames in order.
     pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, ReplicaError> {
-        let (mut frames, mut bye) = (std::mem::take(&mut batch.frames), None);
+        let mut frames = std::mem::take(&mut batch.frames);
+        let mut bye = None;
         while !frames.is_empty() {
             // If this future is dropped, the blocking task continues, and must finish before the
             // next stream.
             let guard = Arc::clone(&self.applying).lock_owned().await;
             preload_code(&self.edge, &frames, true).await;
             preload_code(&self.edge, &self.registry.list_staged_sites(&frames), false).await;
-            let (edge, registry) = (Arc::clone(&self.edge), Arc::clone(&self.registry));
+            let edge = Arc::clone(&self.edge);
+            let registry = Arc::clone(&self.registry);
             let applied = sys::blocking(move || {
                 let count = registry.apply_frames(&edge, &frames);
                 drop(guard);

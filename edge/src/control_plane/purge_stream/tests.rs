@@ -4,14 +4,14 @@ mod batches;
 
 use std::path::Path;
 
-use serde_json::json;
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_control_wire::cursor::Position;
 use meridian_control_wire::frame::Hello;
+use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::purge::disk_validity::DiskUsability;
 use meridian_edge_cache::purge::selector::{Resource, Selector};
-use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
+use serde_json::json;
 
 use super::*;
 use crate::control_plane::resume::resume;
@@ -91,7 +91,10 @@ fn goes_on_after_a_restart_with_all_that_was_told() {
     begun(folder.path());
     let stream = start(folder.path(), "");
     let edge = &stream.edge;
-    assert_eq!((stream.cursor(), edge.cursors.required_cursor()), (Some(cursor(2)), Some(cursor(2))));
+    assert_eq!(
+        (stream.cursor(), edge.cursors.required_cursor()),
+        (Some(cursor(2)), Some(cursor(2)))
+    );
     assert!(edge.sites.load().by_name("shop").is_some());
     let url = Resource { site: "shop", host: "", target: "/a" };
     assert!(edge.epochs.newest_for_selector(Selector::Url(url)).hard > 0);

@@ -33,7 +33,8 @@ pub(super) fn list_moved_sites<'c>(
 ) -> Vec<&'c str> {
     let current = hash_buckets(config);
     let has_moved = |site: &&SiteConfig| {
-        let mut entries = site.ordered_origins().into_iter().map(|name| format!("{BUCKET_PREFIX}{name}"));
+        let mut entries =
+            site.ordered_origins().into_iter().map(|name| format!("{BUCKET_PREFIX}{name}"));
         entries.any(|entry| before.get(&entry) != current.get(&entry))
     };
     config.site.iter().filter(has_moved).map(|site| site.name.as_str()).collect()

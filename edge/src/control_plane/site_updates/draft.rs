@@ -16,8 +16,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use serde_json::Value;
-use tracing::info;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig, Upstream};
 use meridian_config::load;
 use meridian_config::tls::CertificateSource;
@@ -27,10 +25,15 @@ use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
 use meridian_edge_proxy::site::Sites;
 use meridian_edge_proxy::state::Edge;
+use serde_json::Value;
+use tracing::info;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
-use crate::control_plane::site_updates::{SITE_PREFIX, REJECTED, SiteUpdateError, SiteRegistry, count_origins, classify_fail_closed, list_outdated_sites, report_rejection, list_rekeyed_sites, key_fingerprints};
+use crate::control_plane::site_updates::{
+    REJECTED, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed, count_origins,
+    key_fingerprints, list_outdated_sites, list_rekeyed_sites, report_rejection,
+};
 
 /// Pseudo host of the default site. No real host is empty.
 const DEFAULT_HOST: &str = "";
@@ -90,7 +93,8 @@ impl SiteRegistry {
 
     fn edit<T>(&self, edge: &Edge, edit: impl FnOnce(&mut Draft<'_>) -> T) -> T {
         let mut managed = self.managed.lock();
-        let (file, live) = (self.file.load_full(), edge.sites.load_full());
+        let file = self.file.load_full();
+        let live = edge.sites.load_full();
         let mut draft = Draft {
             registry: self,
             edge,
@@ -184,30 +188,38 @@ impl Draft<'_> {
             self.registry.decryptor.remove(key);
         }
         let result = site.and_then(|site| self.set_base(key, name, site));
-        let error = result
-            .as_ref()
-            .err()
-            .filter(|reason| !matches!(reason, SiteUpdateError::Function(FunctionNotReady::Loading(_))));
+        let error = result.as_ref().err().filter(|reason| {
+            !matches!(reason, SiteUpdateError::Function(FunctionNotReady::Loading(_)))
+        });
         if let Some(error) = error {
             report_rejection(self.edge, key, error);
         }
         let message = error.map(SiteUpdateError::to_string);
         self.edge.counters.problems.set(REJECTED, name, message);
         let rejected = match result {
-            Err(SiteUpdateError::Function(reason)) => value.and_then(|value| reason.to_rejected_update(value)),
+            Err(SiteUpdateError::Function(reason)) => {
+                value.and_then(|value| reason.to_rejected_update(value))
+            }
             Ok(()) | Err(_) => None,
         };
         self.registry.code_store.set_rejected_update(name, rejected);
         ControlFlow::Continue(())
     }
 
-    fn set_site(&mut self, key: &str, name: &str, site: Option<SiteConfig>) -> Result<(), SiteUpdateError> {
+    fn set_site(
+        &mut self,
+        key: &str,
+        name: &str,
+        site: Option<SiteConfig>,
+    ) -> Result<(), SiteUpdateError> {
         if self.managed.get(name) == site.as_ref() {
             return Ok(());
         }
-        let (removed, added) = (count_origins(self.managed.get(name)), count_origins(&site));
+        let removed = count_origins(self.managed.get(name));
+        let added = count_origins(&site);
         if added > removed {
-            let all = *self.origin_count.get_or_insert_with(|| count_origins(self.managed.values()));
+            let all =
+                *self.origin_count.get_or_insert_with(|| count_origins(self.managed.values()));
             self.registry.check_origin_count(all + added - removed)?;
         }
         let before = self.find_site(name);
@@ -236,8 +248,11 @@ impl Draft<'_> {
     fn validate(&self, key: &str, site: &SiteConfig) -> Result<(), SiteUpdateError> {
         let mut competitors = BTreeSet::new();
         for host in list_hosts(site) {
-            let live =
-                if host == DEFAULT_HOST { self.live.route(|| None) } else { self.live.by_host(host) };
+            let live = if host == DEFAULT_HOST {
+                self.live.route(|| None)
+            } else {
+                self.live.by_host(host)
+            };
             competitors.extend(live.map(|live| live.name.as_str()));
             competitors.extend(self.claims.get(host).map(String::as_str));
         }
@@ -261,7 +276,8 @@ impl Draft<'_> {
         }
         // While resuming, `end_resuming` compares with the journal instead.
         !self.registry.is_resuming.load(Ordering::Relaxed)
-            && !list_outdated_sites(&key_fingerprints([before]), &key_fingerprints(after)).is_empty()
+            && !list_outdated_sites(&key_fingerprints([before]), &key_fingerprints(after))
+                .is_empty()
     }
 
     fn commit(mut self) {
@@ -284,17 +300,22 @@ impl Draft<'_> {
     }
 
     fn swap_sites(&self) -> Result<(), SiteUpdateError> {
-        let (registry, edge) = (self.registry, self.edge);
+        let registry = self.registry;
+        let edge = self.edge;
         let file_sites = self.file.site.iter();
         let file_sites = file_sites.filter(|site| !self.managed.contains_key(site.name.as_str()));
         let all = file_sites.chain(self.managed.values());
         let settings = edge.settings.load_full();
         let was_forced = registry.next_declaration().force_fail_closed;
         registry.swap_sites(edge, classify_fail_closed(all.clone()), |force_fail_closed| {
-            let is_same = |name: &str| force_fail_closed == was_forced && !self.replaced.contains_key(name);
+            let is_same =
+                |name: &str| force_fail_closed == was_forced && !self.replaced.contains_key(name);
             let all = all.map(|site| (site, is_same(site.name.as_str())));
-            let (upstreams, control) = (&settings.upstreams, registry.control_state(force_fail_closed));
-            let (file, previous, code_store) = (self.file, Some(self.live), &registry.code_store);
+            let upstreams = &settings.upstreams;
+            let control = registry.control_state(force_fail_closed);
+            let file = self.file;
+            let previous = Some(self.live);
+            let code_store = &registry.code_store;
             SiteBuilder {
                 file,
                 upstreams,
@@ -322,7 +343,8 @@ impl Draft<'_> {
 
     /// Updates the certificates, the journal, the stored sites and the log after the swap.
     fn record_changes(&self) {
-        let (registry, edge) = (self.registry, self.edge);
+        let registry = self.registry;
+        let edge = self.edge;
         let before = self.replaced.iter().filter_map(|(name, old)| {
             old.as_ref().or_else(|| self.file_sites.get(name.as_str()).copied())
         });
@@ -336,7 +358,8 @@ impl Draft<'_> {
         }
         let names: Vec<&str> = self.replaced.keys().map(String::as_str).collect();
         edge.counters.site_changes.fetch_add(self.accepted, Ordering::Relaxed);
-        let key = format!("{SITE_PREFIX}{}", if let [name] = names.as_slice() { name } else { "*" });
+        let key =
+            format!("{SITE_PREFIX}{}", if let [name] = names.as_slice() { name } else { "*" });
         info!(target: "event", key, sites = names.len(), "sites changed");
         registry.persist(self.managed, Some(&names), edge.secrets.keyring());
     }

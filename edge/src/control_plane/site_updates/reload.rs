@@ -10,7 +10,9 @@ use meridian_control_tls::client_tls::ClientTls;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
 
-use crate::control_plane::site_updates::{strip_sites, SiteUpdateError, SiteRegistry, function_files};
+use crate::control_plane::site_updates::{
+    SiteRegistry, SiteUpdateError, function_files, strip_sites,
+};
 
 /// The source named in violations if the file is only invalid together with the sites of the
 /// control plane.
@@ -27,7 +29,8 @@ impl SiteRegistry {
 
     fn try_reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), SiteUpdateError> {
         // Files may be slow: the control plane must not wait for them.
-        let (previous, settings) = (self.file.load_full(), edge.settings.load_full());
+        let previous = self.file.load_full();
+        let settings = edge.settings.load_full();
         let next = settings.reload(&previous, file, &edge.certificate, self.cores, &edge.clock)?;
         let certificates = match &edge.tls {
             Some(tls) if previous.certificate != file.certificate => {
@@ -42,14 +45,17 @@ impl SiteRegistry {
         self.code_store.set_files(function_files(file));
         self.file.store(Arc::new(file.clone()));
         let after = self.merged_config(&managed);
-        if let Err(error) = self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE) {
+        if let Err(error) =
+            self.replace_sites(edge, &before, &after, &next.upstreams, MERGED_SOURCE)
+        {
             self.code_store.set_files(function_files(&previous));
             self.file.store(Arc::clone(&previous)); // first, because the next step may fail
             edge.access_log.apply(&previous.log, previous.access_log.as_ref())?;
             return Err(error);
         }
         *self.stripped.lock() = strip_sites(file);
-        let (capacity, pinned) = (next.cache.capacity.get(), next.pin_capacity);
+        let capacity = next.cache.capacity.get();
+        let pinned = next.pin_capacity;
         edge.settings.store(Arc::new(next));
         edge.extend_timeouts(&edge.sites.load());
         drop(managed);

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
-use serde_json::Value;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::{ROLLOUT_PREFIX, StoredRollout};
 use meridian_edge_proxy::state::Edge;
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::control_plane::site_updates::{SITE_PREFIX, SiteRegistry};
 

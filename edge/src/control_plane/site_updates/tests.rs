@@ -62,8 +62,13 @@ fn hosts(kept: Option<&BTreeMap<String, SiteConfig>>) -> Vec<String> {
     let lag = Arc::new(ControlLag::new(start()));
     let book = SiteRegistry::open(&config, 1, &lag);
     let named = book.managed.lock();
-    let mut hosts: Vec<String> =
-        book.merged_config(&named).site.iter().flat_map(|s| &s.hosts).map(ToString::to_string).collect();
+    let mut hosts: Vec<String> = book
+        .merged_config(&named)
+        .site
+        .iter()
+        .flat_map(|s| &s.hosts)
+        .map(ToString::to_string)
+        .collect();
     hosts.sort();
     hosts
 }

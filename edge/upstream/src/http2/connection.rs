@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::rt::{Executor, Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
+use meridian_control_node::stream::Stream;
+use meridian_control_tls::handshake::HandshakeError;
+use meridian_edge_base::sys::clock::SharedClock;
 use parking_lot::Mutex;
 use tokio::select;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::debug;
-use meridian_control_node::stream::Stream;
-use meridian_control_tls::handshake::HandshakeError;
-use meridian_edge_base::sys::clock::SharedClock;
 
 use crate::http2::upload::Upload;
 
@@ -74,7 +74,8 @@ impl Http2Connection {
         last_limit: Arc<AtomicUsize>,
         is_crowded: bool,
     ) -> hyper::Result<Self> {
-        let (stop, tls_error) = (CancellationToken::new(), Arc::new(OnceLock::new()));
+        let stop = CancellationToken::new();
+        let tls_error = Arc::new(OnceLock::new());
         let executor = ConnectionExecutor(stop.clone());
         let stop = stop.drop_guard();
         let read_drained = Arc::new(Notify::new());
@@ -85,7 +86,11 @@ impl Http2Connection {
         };
         let (sender, connection) = Builder::new(executor.clone())
             .initial_max_send_streams(UNKNOWN_STREAM_LIMIT)
-            .initial_stream_window_size(if is_crowded { SMALL_STREAM_WINDOW } else { STREAM_WINDOW })
+            .initial_stream_window_size(if is_crowded {
+                SMALL_STREAM_WINDOW
+            } else {
+                STREAM_WINDOW
+            })
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_send_buf_size(SEND_BUFFER_SIZE)
             .max_header_list_size(u32::try_from(max_head).unwrap_or(u32::MAX))
@@ -99,7 +104,9 @@ impl Http2Connection {
                     break poll_fn(|context| {
                         let limit = connection.current_max_send_streams().clamp(1, MAX_STREAMS);
                         last_limit.store(limit, Ordering::Relaxed);
-                        limit_sender.send_if_modified(|max_streams| std::mem::replace(max_streams, limit) != limit);
+                        limit_sender.send_if_modified(|max_streams| {
+                            std::mem::replace(max_streams, limit) != limit
+                        });
                         connection.as_mut().poll(context)
                     })
                     .await;

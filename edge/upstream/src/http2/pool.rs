@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
 
-use crate::http2::connection::{StreamSlot, Http2Connection, MAX_STREAMS};
+use crate::http2::connection::{Http2Connection, MAX_STREAMS, StreamSlot};
 
 /// Origins keep an idle connection open for at least this long.
 const SAFE_IDLE_TIME: Duration = Duration::from_secs(1);
@@ -38,8 +38,15 @@ impl Http2Pool {
     pub(crate) fn new(cores: usize, max_connections: u32, idle_timeout: Duration) -> Self {
         let core = |_| CorePool { open: Mutex::default(), opening: Semaphore::new(MAX_STREAMS) };
         let cores = (0..cores).map(core).collect();
-        let (prefers_http1, max_streams) = (AtomicBool::new(false), Arc::default());
-        Self { cores, prefers_http1, max_streams, max_connections: max_connections as usize, idle_timeout }
+        let prefers_http1 = AtomicBool::new(false);
+        let max_streams = Arc::default();
+        Self {
+            cores,
+            prefers_http1,
+            max_streams,
+            max_connections: max_connections as usize,
+            idle_timeout,
+        }
     }
 
     pub(crate) fn for_core(&self, core: usize) -> Option<&CorePool> {
@@ -70,11 +77,17 @@ impl Http2Pool {
 
     /// Reserves a stream on a connection of `core`. A connection that has been idle for a while is
     /// only for repeatable requests: the origin may be closing it.
-    pub(crate) fn find(&self, core: &CorePool, may_repeat: bool, now: Instant) -> Option<StreamSlot> {
+    pub(crate) fn find(
+        &self,
+        core: &CorePool,
+        may_repeat: bool,
+        now: Instant,
+    ) -> Option<StreamSlot> {
         let max_idle = if may_repeat { self.idle_timeout } else { SAFE_IDLE_TIME };
         let mut open = core.lock_open();
         open.retain(Http2Connection::is_open);
-        let mut usable = open.iter().filter(|conn| conn.has_free_stream() && conn.idle_time(now) < max_idle);
+        let mut usable =
+            open.iter().filter(|conn| conn.has_free_stream() && conn.idle_time(now) < max_idle);
         usable.next().map(Http2Connection::reserve_stream)
     }
 

@@ -17,19 +17,19 @@ use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
-use tokio::select;
+use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_http::http1::head::parse_content_length;
 use meridian_edge_http::http1::limits::{HeadLimits, ParseError};
-use meridian_edge_http::http1::writer::{list_trailers, encoded_len, set_content_length};
+use meridian_edge_http::http1::writer::{encoded_len, list_trailers, set_content_length};
 use meridian_edge_http::trailers::is_grpc;
-use meridian_edge_base::message::request_body::RequestBody;
+use tokio::select;
 
-use crate::server::Upstream;
 use crate::http1::ExchangeError;
-use crate::http2::connection::{StreamSlot, Http2Connection};
-use crate::http2::upload::{UploadProgress, Upload};
+use crate::http2::connection::{Http2Connection, StreamSlot};
+use crate::http2::upload::{Upload, UploadProgress};
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
+use crate::server::Upstream;
 
 /// HTTP/1.1 connection headers, and `Host`, which HTTP/2 sends as `:authority`.
 const HTTP1_ONLY_HEADERS: [HeaderName; 6] = [
@@ -76,7 +76,8 @@ pub(crate) async fn send_http2_request(
     mut now: Instant,
     mut deadline: Deadline,
 ) -> Result<(Response<()>, ResponseStream), Http2Error> {
-    let (is_head, is_grpc_call) = (request.method == Method::HEAD, request.begin_grpc_call());
+    let is_head = request.method == Method::HEAD;
+    let is_grpc_call = request.begin_grpc_call();
     let body = std::mem::replace(&mut request.body, RequestBody::Empty);
     let scheme = if upstream.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
     let Some(head) = build_head(request, scheme) else {
@@ -114,7 +115,8 @@ pub(crate) async fn send_http2_request(
     })?;
     let (mut head, body) = response.into_parts();
     let framing = normalize_framing(head.status, is_head, &mut head.headers, upstream.limits.head);
-    let (has_length, is_finished) = framing.map_err(|reason| Http2Error::Exchange(reason.into()))?;
+    let (has_length, is_finished) =
+        framing.map_err(|reason| Http2Error::Exchange(reason.into()))?;
     let pending_upload = progress.filter(UploadProgress::is_active);
     let stream = ResponseStream { body, has_length, is_finished, pending_upload, slot };
     Ok((Response::from_parts(head, ()), stream))
@@ -169,7 +171,11 @@ fn normalize_framing(
 }
 
 /// Maps an error of hyper to its meaning for the request.
-fn classify_error(error: &hyper::Error, connection: &Http2Connection, progress: Option<&UploadProgress>) -> Http2Error {
+fn classify_error(
+    error: &hyper::Error,
+    connection: &Http2Connection,
+    progress: Option<&UploadProgress>,
+) -> Http2Error {
     if let Some(tls_error) = connection.tls_error() {
         return Http2Error::Exchange(ExchangeError::Tls(tls_error.clone()));
     }
@@ -247,11 +253,15 @@ impl ResponseStream {
 
     /// A future that waits until the rest of the request body is sent, if any is left. If the
     /// origin stalls for `limit`, the connection is drained.
-    pub(crate) fn take_upload(&mut self, limit: Duration) -> Option<impl Future<Output = ()> + use<>> {
+    pub(crate) fn take_upload(
+        &mut self,
+        limit: Duration,
+    ) -> Option<impl Future<Output = ()> + use<>> {
         let mut pending_upload = self.pending_upload.take()?;
         let slot = self.slot.connection().reserve_stream();
         Some(async move {
-            if let Err(ExchangeError::WriteTimeout(_)) = pending_upload.wait_until_done(limit).await {
+            if let Err(ExchangeError::WriteTimeout(_)) = pending_upload.wait_until_done(limit).await
+            {
                 slot.connection().drain();
             }
         })

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderName;
 use http_body::{Body, Frame, SizeHint};
-use tokio::sync::watch;
-use tokio::time::timeout;
 use meridian_edge_base::error::BodyError;
 use meridian_edge_base::message::request_body::RequestBody;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::http1::ExchangeError;
 
@@ -41,7 +41,10 @@ enum UploadState {
 pub(crate) struct UploadProgress(watch::Receiver<UploadState>);
 
 impl Upload {
-    pub(crate) fn new(body: RequestBody, trailers: Vec<HeaderName>) -> (Self, Option<UploadProgress>) {
+    pub(crate) fn new(
+        body: RequestBody,
+        trailers: Vec<HeaderName>,
+    ) -> (Self, Option<UploadProgress>) {
         let (state, progress) = if body.is_streaming() {
             let (state, progress) = watch::channel(UploadState::WaitingForOrigin(0));
             (Some(state), Some(UploadProgress(progress)))
@@ -135,7 +138,9 @@ impl UploadProgress {
     pub(crate) fn failure(&self) -> Option<BodyError> {
         match *self.0.borrow() {
             UploadState::Failed(error) => Some(error),
-            UploadState::WaitingForOrigin(_) | UploadState::WaitingForClient | UploadState::Done => None,
+            UploadState::WaitingForOrigin(_)
+            | UploadState::WaitingForClient
+            | UploadState::Done => None,
         }
     }
 

@@ -103,7 +103,11 @@ mod tests {
             if let Some(field) = field {
                 fields.insert(header::RETRY_AFTER, field.parse().unwrap());
             }
-            assert_eq!(parse_retry_after(&fields, wall), want.map(Duration::from_secs), "{field:?}");
+            assert_eq!(
+                parse_retry_after(&fields, wall),
+                want.map(Duration::from_secs),
+                "{field:?}"
+            );
         }
     }
 }

@@ -28,7 +28,8 @@ pub(crate) struct BodyRateCheck {
 impl BodyRateCheck {
     /// For a body of this origin; `None`: it has no minimum rate.
     pub(crate) fn for_upstream(upstream: &Upstream) -> Option<Self> {
-        let (min_rate, clock) = (upstream.limits.min_rate, &upstream.clock);
+        let min_rate = upstream.limits.min_rate;
+        let clock = &upstream.clock;
         (min_rate.bytes > 0).then(|| Self::new(min_rate, clock.clone()))
     }
 
@@ -58,7 +59,11 @@ impl BodyRateCheck {
         let is_below = self.meter.is_below(self.min_rate, now);
         self.is_waiting = false;
         self.meter.end_wait(now);
-        if is_below { Err(BodyError::TooSlow(self.min_rate.bytes, self.min_rate.grace)) } else { Ok(()) }
+        if is_below {
+            Err(BodyError::TooSlow(self.min_rate.bytes, self.min_rate.grace))
+        } else {
+            Ok(())
+        }
     }
 
     /// Milliseconds since the head arrived.

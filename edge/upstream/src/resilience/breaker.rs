@@ -300,7 +300,8 @@ impl Breaker {
 
     /// The state for status reports.
     pub(crate) fn snapshot(&self, now: Instant) -> BreakerSnapshot {
-        let was_reset = self.forced == ForcedState::Auto && self.last_reason == Some(TransitionReason::Operator);
+        let was_reset = self.forced == ForcedState::Auto
+            && self.last_reason == Some(TransitionReason::Operator);
         let probes_in = match self.state {
             State::Open { until } if self.forced == ForcedState::Auto => {
                 Some(until.saturating_duration_since(now))
@@ -360,12 +361,19 @@ impl Breaker {
     ///
     /// # Errors
     /// If the call is rejected.
-    pub(crate) fn admit(&mut self, now: Instant, random: f64) -> Result<BreakerPermit, BreakerRejection> {
+    pub(crate) fn admit(
+        &mut self,
+        now: Instant,
+        random: f64,
+    ) -> Result<BreakerPermit, BreakerRejection> {
         let generation = self.generation;
-        let permit = |probe| BreakerPermit { generation, probe, is_counted: false, has_started: false };
+        let permit =
+            |probe| BreakerPermit { generation, probe, is_counted: false, has_started: false };
         match self.forced {
             ForcedState::Auto => {}
-            ForcedState::Open => return Err(BreakerRejection { retry_after: self.settings.cool_down_max }),
+            ForcedState::Open => {
+                return Err(BreakerRejection { retry_after: self.settings.cool_down_max });
+            }
             ForcedState::Closed => return Ok(permit(None)),
         }
         match &mut self.state {
@@ -373,15 +381,21 @@ impl Breaker {
             State::Closed { ramp: Some(Ramp { since, last }), .. } => {
                 let elapsed = |at: Instant| now.saturating_duration_since(at);
                 let share = elapsed(*since).as_secs_f64() / self.settings.ramp_up.as_secs_f64();
-                let is_isolated = last.replace(now).is_none_or(|last| elapsed(last) >= ISOLATED_GAP);
+                let is_isolated =
+                    last.replace(now).is_none_or(|last| elapsed(last) >= ISOLATED_GAP);
                 let admits = is_isolated || random < share.max(MIN_RAMP_SHARE);
-                if admits { Ok(permit(None)) } else { Err(BreakerRejection { retry_after: DEFAULT_RETRY_AFTER }) }
+                if admits {
+                    Ok(permit(None))
+                } else {
+                    Err(BreakerRejection { retry_after: DEFAULT_RETRY_AFTER })
+                }
             }
             State::Open { until } => {
                 Err(BreakerRejection { retry_after: until.saturating_duration_since(now) })
             }
             State::HalfOpen { in_flight, succeeded } => {
-                let taken = succeeded.saturating_add(u32::try_from(in_flight.len()).unwrap_or(u32::MAX));
+                let taken =
+                    succeeded.saturating_add(u32::try_from(in_flight.len()).unwrap_or(u32::MAX));
                 if taken >= self.settings.probes {
                     return Err(BreakerRejection { retry_after: DEFAULT_RETRY_AFTER });
                 }
@@ -427,7 +441,9 @@ impl Breaker {
                 in_flight.retain(|probe| Some(probe.number) != permit.probe);
                 let is_late = in_flight.len() == len_before; // it was replaced by another probe
                 match outcome {
-                    CallResult::Slow | CallResult::Started | CallResult::Success if is_late => return None,
+                    CallResult::Slow | CallResult::Started | CallResult::Success if is_late => {
+                        return None;
+                    }
                     CallResult::Slow | CallResult::Failure => {
                         self.open(now, random);
                         TransitionReason::ProbeFailed
@@ -530,7 +546,11 @@ fn record_outcome(
 }
 
 /// The reason to open, if there is one.
-fn find_trip_reason(settings: &BreakerSettings, failures: u32, sums: &[u32; 3]) -> Option<TransitionReason> {
+fn find_trip_reason(
+    settings: &BreakerSettings,
+    failures: u32,
+    sums: &[u32; 3],
+) -> Option<TransitionReason> {
     if settings.consecutive_failures > 0 && failures >= settings.consecutive_failures {
         return Some(TransitionReason::ConsecutiveFailures);
     }

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::resilience::breaker::{Breaker, DEFAULTS, CallResult, BreakerPhase, TransitionReason, BreakerSettings};
+use crate::resilience::breaker::{
+    Breaker, BreakerPhase, BreakerSettings, CallResult, DEFAULTS, TransitionReason,
+};
 
 const FLAPS: u32 = 60;
 /// Calls per second.
@@ -46,7 +48,9 @@ fn flap(settings: BreakerSettings, half: Duration) -> Course {
         served += u32::from(is_there);
         in_vain += u32::from(!is_there);
         let Some(change) = change else { continue };
-        trips += u32::from(change.to == BreakerPhase::Open && change.reason != TransitionReason::ProbeFailed);
+        trips += u32::from(
+            change.to == BreakerPhase::Open && change.reason != TransitionReason::ProbeFailed,
+        );
         if change.reason == TransitionReason::ProbesSucceeded {
             (closed_at, rush) = (Some(now), 0);
         }
@@ -98,7 +102,11 @@ fn the_limits_detect_bad_settings() {
     let rows = [
         (BreakerSettings { ramp_up: none, ..DEFAULTS }, "too many calls after"),
         (
-            BreakerSettings { cool_down: secs(10) / 100, cool_down_max: secs(10) / 100, ..DEFAULTS },
+            BreakerSettings {
+                cool_down: secs(10) / 100,
+                cool_down_max: secs(10) / 100,
+                ..DEFAULTS
+            },
             "too many useless calls",
         ),
         (BreakerSettings { cool_down: secs(10), ..DEFAULTS }, "it serves too little"),

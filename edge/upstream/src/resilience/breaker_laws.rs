@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
-use crate::resilience::breaker::{Breaker, Transition, ForcedState, CallResult, BreakerPermit, BreakerPhase, TransitionReason, BreakerSettings};
+use crate::resilience::breaker::{
+    Breaker, BreakerPermit, BreakerPhase, BreakerSettings, CallResult, ForcedState, Transition,
+    TransitionReason,
+};
 
 const SETTINGS: BreakerSettings = BreakerSettings {
     consecutive_failures: 2,
@@ -121,9 +124,9 @@ type Row = (Event, BreakerPhase, Option<TransitionReason>);
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table")]
 fn life_cycle_every_state_by_every_event() {
-    use Event::{Abandon, Admit, Force, Pass, Report};
-    use CallResult::{Failure, Slow, Success};
     use BreakerPhase::{Closed, HalfOpen, Open, RampingUp};
+    use CallResult::{Failure, Slow, Success};
+    use Event::{Abandon, Admit, Force, Pass, Report};
     let rows: [(&str, BreakerPhase, [Row; 10]); 6] = [
         (
             "closed",
@@ -301,7 +304,11 @@ fn a_started_response_is_not_a_success_yet() {
     };
     let mut world = World::new(SETTINGS);
     assert_eq!(broken(&mut world), None);
-    assert_eq!(broken(&mut world), Some(TransitionReason::ConsecutiveFailures), "in a row, whatever began");
+    assert_eq!(
+        broken(&mut world),
+        Some(TransitionReason::ConsecutiveFailures),
+        "in a row, whatever began"
+    );
     let mut world = World::new(BreakerSettings { consecutive_failures: 0, ..SETTINGS });
     let reasons: Vec<_> = (0..10).map(|_| broken(&mut world)).collect();
     assert_eq!(reasons[9], Some(TransitionReason::FailureShare), "each is one call: {reasons:?}");
@@ -319,7 +326,9 @@ fn a_started_response_is_not_a_success_yet() {
 
 #[test]
 fn slow_uploads_release_their_probe() {
-    for (outcome, want) in [(CallResult::Failure, BreakerPhase::Open), (CallResult::Success, BreakerPhase::HalfOpen)] {
+    for (outcome, want) in
+        [(CallResult::Failure, BreakerPhase::Open), (CallResult::Success, BreakerPhase::HalfOpen)]
+    {
         let mut world = World::at("half-open"); // one of two probes is in flight
         let mut upload = world.out.pop().expect("a probe is out");
         world.breaker.stop_timing(&upload);
@@ -439,7 +448,11 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Runs `script` on a breaker with `settings`, and checks it against `limits`: half-open, it never
 /// has more probes in flight than allowed, including hanging ones. If all calls hang, it admits
 /// another one after a limited time.
-fn obeys(settings: BreakerSettings, limits: &BreakerSettings, script: &[Step]) -> Result<(), String> {
+fn obeys(
+    settings: BreakerSettings,
+    limits: &BreakerSettings,
+    script: &[Step],
+) -> Result<(), String> {
     let mut world = World::new(settings);
     // Probes of the current half-open period without a report.
     let mut probes: Vec<BreakerPermit> = Vec::new();

@@ -18,8 +18,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use crate::resilience::breaker::{
+    self, Breaker, BreakerPhase, BreakerRejection, BreakerSettings, BreakerSnapshot, CallResult,
+    ForcedState, Transition, TransitionReason,
+};
 use crate::resilience::failure_scope::{CallKey, FailureScope, find_failure_scope};
-use crate::resilience::breaker::{self, Breaker, Transition, ForcedState, CallResult, BreakerPhase, TransitionReason, BreakerRejection, BreakerSettings, BreakerSnapshot};
 
 /// Limit of breakers, of failures and of paths.
 const MAX_ENTRIES: usize = 64;
@@ -101,8 +104,12 @@ impl BreakerSet {
         let scoped = self.scoped.iter().map(|scoped| scoped.breaker.snapshot(now));
         let worst = scoped.max_by_key(|view| severity(view.phase));
         let is_forced = general.forced != ForcedState::Auto;
-        let reported = worst.filter(|worst| !is_forced && severity(worst.phase) > severity(general.phase));
-        let reported = reported.unwrap_or(BreakerSnapshot { last_reason: general.last_reason.or(self.last_reason), ..general });
+        let reported =
+            worst.filter(|worst| !is_forced && severity(worst.phase) > severity(general.phase));
+        let reported = reported.unwrap_or(BreakerSnapshot {
+            last_reason: general.last_reason.or(self.last_reason),
+            ..general
+        });
         BreakerSnapshot { probes: self.probes, ..reported }
     }
 
@@ -185,7 +192,8 @@ impl BreakerSet {
     /// After a transition of the general breaker: turns it into a scoped one if the failures share
     /// a scope.
     fn try_narrow(&mut self, transition: Transition, now: Instant) -> Option<Transition> {
-        let (window, streak) = (self.settings.window, self.settings.consecutive_failures as usize);
+        let window = self.settings.window;
+        let streak = self.settings.consecutive_failures as usize;
         let recent = |call: &&BadCall| now.saturating_duration_since(call.at) < window;
         let calls: Vec<_> = match transition.reason {
             TransitionReason::ConsecutiveFailures => {
@@ -194,7 +202,9 @@ impl BreakerSet {
             TransitionReason::FailureShare => {
                 self.failures.iter().filter(recent).map(|call| call.key).collect()
             }
-            TransitionReason::SlowShare => self.slow.iter().filter(recent).map(|call| call.key).collect(),
+            TransitionReason::SlowShare => {
+                self.slow.iter().filter(recent).map(|call| call.key).collect()
+            }
             TransitionReason::CooledDown
             | TransitionReason::ProbeFailed
             | TransitionReason::ProbeExpired

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
-use crate::resilience::failure_scope::CallKey;
-use crate::resilience::breaker::{Breaker, DEFAULTS, CallResult, BreakerPhase, BreakerSettings};
+use crate::resilience::breaker::{Breaker, BreakerPhase, BreakerSettings, CallResult, DEFAULTS};
 use crate::resilience::breaker_set::BreakerSet;
+use crate::resilience::failure_scope::CallKey;
 
 #[expect(clippy::disallowed_methods, reason = "any point in time will do to begin with")]
 fn began() -> Instant {

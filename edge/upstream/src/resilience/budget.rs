@@ -60,7 +60,8 @@ mod tests {
 
     use super::*;
 
-    const SETTINGS: BudgetSettings = BudgetSettings { share: 0.2, floor: 0.5, window: Duration::from_secs(10) };
+    const SETTINGS: BudgetSettings =
+        BudgetSettings { share: 0.2, floor: 0.5, window: Duration::from_secs(10) };
 
     #[expect(clippy::disallowed_methods, reason = "any start time is fine")]
     fn began() -> Instant {

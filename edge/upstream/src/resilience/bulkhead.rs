@@ -15,11 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use meridian_config::edge::Upstream as Config;
 use meridian_control_node::open_files::clamp_to_limit;
 use meridian_edge_base::sys::open_files;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 
 use crate::resilience::permit::{BulkheadPermit, PermitHandle};
 
@@ -134,7 +134,10 @@ impl Bulkhead {
     /// Takes a permit, waiting in the queue if necessary.
     ///
     /// Cancel-safe: a dropped waiter leaves the queue.
-    pub async fn acquire(self: &Arc<Self>, kind: RequestKind) -> Result<BulkheadPermit, BulkheadFull> {
+    pub async fn acquire(
+        self: &Arc<Self>,
+        kind: RequestKind,
+    ) -> Result<BulkheadPermit, BulkheadFull> {
         match self.try_acquire(kind) {
             Ok(permit) => return Ok(permit),
             Err(TryAcquireError::NoPermits) => {}
@@ -145,7 +148,9 @@ impl Bulkhead {
         let wait = async |permits: &Arc<Semaphore>| Arc::clone(permits).acquire_owned().await;
         let kind_permit = match kind {
             RequestKind::Client => None,
-            RequestKind::Upload => Some(wait(&self.uploads).await.map_err(|_closed| self.full_error())?),
+            RequestKind::Upload => {
+                Some(wait(&self.uploads).await.map_err(|_closed| self.full_error())?)
+            }
         };
         let permit = wait(&self.permits).await.map_err(|_closed| self.full_error())?;
         Ok(BulkheadPermit::new(permit, kind_permit))
@@ -168,7 +173,8 @@ impl Bulkhead {
         if self.permits.available_permits() <= self.reserve as usize {
             return Err(self.full_error());
         }
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| self.full_error())?;
+        let permit =
+            Arc::clone(&self.permits).try_acquire_owned().map_err(|_none| self.full_error())?;
         Ok(BulkheadPermit::new(permit, Some(background)))
     }
 
@@ -193,7 +199,8 @@ impl Bulkhead {
 
     /// Whether so many bodies wait for slow clients that their buffers add up.
     pub(crate) fn has_many_slow_clients(&self) -> bool {
-        (self.max_slow as usize).saturating_sub(self.slow_pool.available_permits()) >= MANY_SLOW_CLIENTS
+        (self.max_slow as usize).saturating_sub(self.slow_pool.available_permits())
+            >= MANY_SLOW_CLIENTS
     }
 
     fn move_to_slow_pool(&self, slow_after: Duration, now: Instant) {
@@ -332,7 +339,10 @@ mod tests {
                 let mut place = bulkhead.acquire(RequestKind::Client).await.unwrap();
                 // None of its client's pauses is long.
                 for part in 0..4 {
-                    bulkhead.mark_waiting_for_client(&mut place, now + Duration::from_millis(400 * part));
+                    bulkhead.mark_waiting_for_client(
+                        &mut place,
+                        now + Duration::from_millis(400 * part),
+                    );
                 }
                 slow.push(place);
             }
@@ -364,7 +374,10 @@ mod tests {
         let mut second = Box::pin(bulkhead.acquire(RequestKind::Client));
         assert!(futures_pending(&mut second).await, "the second waits");
         assert_eq!(bulkhead.waiting(), 1);
-        assert_eq!(bulkhead.acquire(RequestKind::Client).await.map(drop), Err(BulkheadFull { limit: 1 }));
+        assert_eq!(
+            bulkhead.acquire(RequestKind::Client).await.map(drop),
+            Err(BulkheadFull { limit: 1 })
+        );
         drop(first);
         assert!(second.await.is_ok(), "the second moves up");
         assert_eq!(bulkhead.waiting(), 0);

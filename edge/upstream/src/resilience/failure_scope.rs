@@ -25,8 +25,11 @@ pub(crate) struct FailureScope {
 
 impl FailureScope {
     pub(crate) fn contains(&self, key: &CallKey) -> bool {
-        let matches = |expected: Option<u64>, value| expected.is_none_or(|expected| expected == value);
-        matches(self.client, key.client) && matches(self.path, key.path) && matches(self.url, key.url)
+        let matches =
+            |expected: Option<u64>, value| expected.is_none_or(|expected| expected == value);
+        matches(self.client, key.client)
+            && matches(self.path, key.path)
+            && matches(self.url, key.url)
     }
 
     /// The scope of the properties that both share; `None`: they share none.
@@ -50,9 +53,8 @@ impl FailureScope {
 pub(crate) fn find_failure_scope(failures: &[Option<CallKey>]) -> Option<FailureScope> {
     let path = find_majority(failures, |key| key.path);
     let url = find_majority(failures, |key| key.url);
-    let has_path = |key: &&Option<CallKey>| {
-        path.is_none_or(|path| key.is_some_and(|key| key.path == path))
-    };
+    let has_path =
+        |key: &&Option<CallKey>| path.is_none_or(|path| key.is_some_and(|key| key.path == path));
     let same_path: Vec<_> = failures.iter().filter(has_path).copied().collect();
     FailureScope { client: find_majority(&same_path, |key| key.client), path, url }.non_empty()
 }
@@ -61,7 +63,8 @@ pub(crate) fn find_failure_scope(failures: &[Option<CallKey>]) -> Option<Failure
 fn find_majority(failures: &[Option<CallKey>], select: impl Fn(&CallKey) -> u64) -> Option<u64> {
     let values = || failures.iter().map(|key| key.as_ref().map(&select));
     // Boyer-Moore majority vote: different values cancel out, so a majority value remains.
-    let (mut candidate, mut votes) = (None, 0_usize);
+    let mut candidate = None;
+    let mut votes = 0_usize;
     for value in values() {
         match votes {
             0 => (candidate, votes) = (value, 1),
@@ -104,7 +107,8 @@ mod tests {
         for (failures, about, others) in rows {
             let failures: Vec<_> = failures.iter().map(|text| asked(text)).collect();
             let scope = find_failure_scope(&failures);
-            let has = |text: &&str| scope.is_some_and(|scope| scope.contains(&asked(text).unwrap()));
+            let has =
+                |text: &&str| scope.is_some_and(|scope| scope.contains(&asked(text).unwrap()));
             assert!(about.iter().all(has), "{failures:?}: {scope:?}");
             assert!(!others.iter().any(has), "{failures:?}: {scope:?}");
             assert_eq!(scope.is_none(), about.is_empty(), "{failures:?}: {scope:?}");
@@ -116,7 +120,9 @@ mod tests {
         let of = |text: &str| find_failure_scope(&[asked(text)]).unwrap();
         assert_eq!(of("x /a").generalize(of("y /b")), None);
         let client = of("x /a").generalize(of("x /b")).unwrap();
-        assert!(client.contains(&asked("x /c").unwrap()) && !client.contains(&asked("y /a").unwrap()));
+        assert!(
+            client.contains(&asked("x /c").unwrap()) && !client.contains(&asked("y /a").unwrap())
+        );
         let path = of("x /a?1").generalize(of("y /a?2")).unwrap();
         assert!(path.contains(&asked("z /a").unwrap()) && !path.contains(&asked("x /b").unwrap()));
     }

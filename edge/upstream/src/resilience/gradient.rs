@@ -35,8 +35,10 @@ impl GradientLimiter {
     /// Adds a sample and returns the new limit.
     pub(crate) fn add_sample(&mut self, latency: Duration, in_flight: u32) -> u32 {
         let latency = latency.as_secs_f64().max(1e-6);
-        let mix = |old: Option<f64>, weight| old.map_or(latency, |old| old + weight * (latency - old));
-        let (mut long, short) = (mix(self.long, LONG_WEIGHT), mix(self.short, SHORT_WEIGHT));
+        let mix =
+            |old: Option<f64>, weight| old.map_or(latency, |old| old + weight * (latency - old));
+        let mut long = mix(self.long, LONG_WEIGHT);
+        let short = mix(self.short, SHORT_WEIGHT);
         if long > 2.0 * short {
             long *= 0.95; // forgets a slow period sooner, which would allow too much
         }

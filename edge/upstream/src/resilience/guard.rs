@@ -11,21 +11,23 @@ use std::time::{Duration, Instant, SystemTime};
 
 use foldhash::quality::RandomState;
 use http::{HeaderMap, StatusCode};
-use parking_lot::Mutex;
-use tracing::{info, warn};
 use meridian_config::edge::Upstream as Config;
 use meridian_config::edge::resilience::FirstByte;
 use meridian_control_client::liveness::Liveness;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::sys::meter::Meter;
+use parking_lot::Mutex;
+use tracing::{info, warn};
 
 use crate::resilience::backoff;
-use crate::resilience::failure_scope::CallKey;
-use crate::resilience::breaker::{self, Transition, ForcedState, CallResult, BreakerPhase, TransitionReason, BreakerSnapshot};
+use crate::resilience::breaker::{
+    self, BreakerPhase, BreakerSnapshot, CallResult, ForcedState, Transition, TransitionReason,
+};
 use crate::resilience::breaker_set::{BreakerSet, CallPermit};
 use crate::resilience::budget::{self, RetryBudget};
+use crate::resilience::failure_scope::CallKey;
 use crate::resilience::gradient::GradientLimiter;
-use crate::resilience::health::{self, HealthTracker, HealthSignal};
+use crate::resilience::health::{self, HealthSignal, HealthTracker};
 use crate::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
 
 #[derive(Debug)]
@@ -114,7 +116,9 @@ impl UpstreamGuard {
         now: Instant,
         previous: Option<&Self>,
     ) -> Arc<Self> {
-        let (retry, breaker, health) = (&config.retry, &config.breaker, &config.health);
+        let retry = &config.retry;
+        let breaker = &config.breaker;
+        let health = &config.health;
         let is_shield = liveness.is_some();
         let unless_shield = |statuses: &Vec<u16>| if is_shield { vec![] } else { statuses.clone() };
         let budget = budget::BudgetSettings {
@@ -145,7 +149,10 @@ impl UpstreamGuard {
                 retries: retry.retries,
                 statuses: unless_shield(&retry.statuses),
                 timeouts: retry.timeouts,
-                backoff: backoff::BackoffSettings { base: retry.pause.get(), max: retry.pause_max.get() },
+                backoff: backoff::BackoffSettings {
+                    base: retry.pause.get(),
+                    max: retry.pause_max.get(),
+                },
             },
             has_breaker: breaker.enabled,
             failure_statuses: unless_shield(&breaker.statuses),
@@ -200,7 +207,8 @@ impl UpstreamGuard {
         match admitted {
             Ok(permit) => Ok(UpstreamCall::new(self, key, Some(permit))),
             Err(rejection) => {
-                let (upstream, retry_after) = (self.name.clone(), rejection.retry_after);
+                let upstream = self.name.clone();
+                let retry_after = rejection.retry_after;
                 Err(FetchError::DestinationUnavailable { upstream, retry_after })
             }
         }
@@ -240,11 +248,16 @@ impl UpstreamGuard {
     }
 
     fn log_transition(&self, Transition { from, to, reason }: Transition) {
-        let count = TransitionReason::ALL.iter().zip(&self.counters.changes).find(|(candidate, _)| **candidate == reason);
+        let count = TransitionReason::ALL
+            .iter()
+            .zip(&self.counters.changes)
+            .find(|(candidate, _)| **candidate == reason);
         if let Some((_, count)) = count {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        let (origin, from, reason) = (&self.name, from.as_str(), reason.as_str());
+        let origin = &self.name;
+        let from = from.as_str();
+        let reason = reason.as_str();
         match to {
             BreakerPhase::Open => {
                 warn!(target: "event", origin, from, to = to.as_str(), reason, "breaker state changed");
@@ -320,7 +333,9 @@ impl UpstreamGuard {
     }
 }
 
-fn breaker_settings(config: &meridian_config::edge::resilience::Breaker) -> breaker::BreakerSettings {
+fn breaker_settings(
+    config: &meridian_config::edge::resilience::Breaker,
+) -> breaker::BreakerSettings {
     breaker::BreakerSettings {
         consecutive_failures: config.consecutive_failures,
         window: config.window.get(),

@@ -34,7 +34,11 @@ pub struct BalancingPolicy {
 }
 
 /// The indices of the origins in order. The random numbers are in `0.0..1.0`.
-pub fn rank_origins(candidates: &[Candidate], policy: BalancingPolicy, randoms: [f64; 2]) -> Vec<usize> {
+pub fn rank_origins(
+    candidates: &[Candidate],
+    policy: BalancingPolicy,
+    randoms: [f64; 2],
+) -> Vec<usize> {
     let mut order: Vec<usize> = (0..candidates.len()).collect();
     if candidates.len() < 2 {
         return order;
@@ -42,7 +46,9 @@ pub fn rank_origins(candidates: &[Candidate], policy: BalancingPolicy, randoms: 
     let healthy = candidates.iter().filter(|origin| origin.is_up).count();
     let panics = (healthy as f64) < policy.panic_threshold * candidates.len() as f64;
     let class = |index: &usize| {
-        candidates.get(*index).map_or((true, true), |origin| (!panics && !origin.is_up, origin.is_backup))
+        candidates
+            .get(*index)
+            .map_or((true, true), |origin| (!panics && !origin.is_up, origin.is_backup))
     };
     order.sort_by_key(class); // stable: keeps the configured order within a class
     if policy.spreads {
@@ -54,8 +60,7 @@ pub fn rank_origins(candidates: &[Candidate], policy: BalancingPolicy, randoms: 
             .filter_map(|index| candidates.get(*index))
             .map(|origin| origin.weight);
         let chosen = pick_by_weight(weights, randoms[0]);
-        if let Some(chosen) = chosen.or_else(|| better_of_two(&order, ties, candidates, randoms))
-        {
+        if let Some(chosen) = chosen.or_else(|| better_of_two(&order, ties, candidates, randoms)) {
             let chosen = order.remove(chosen);
             order.insert(0, chosen);
         }
@@ -91,7 +96,8 @@ fn better_of_two(
         Some(other) => other,
         None => return Some(picked),
     };
-    let (a, b) = (candidates.get(*order.get(picked)?)?, candidates.get(*order.get(other)?)?);
+    let a = candidates.get(*order.get(picked)?)?;
+    let b = candidates.get(*order.get(other)?)?;
     Some(if expected_wait(a, b) <= expected_wait(b, a) { picked } else { other })
 }
 
@@ -159,7 +165,11 @@ mod tests {
         ];
         for (texts, rule, chances, want) in rows {
             let candidates: Vec<_> = texts.iter().map(|text| candidate(text)).collect();
-            assert_eq!(rank_origins(&candidates, rule, chances), want, "{texts:?} {rule:?} {chances:?}");
+            assert_eq!(
+                rank_origins(&candidates, rule, chances),
+                want,
+                "{texts:?} {rule:?} {chances:?}"
+            );
         }
     }
 

@@ -44,7 +44,10 @@ impl State {
 }
 
 impl BulkheadPermit {
-    pub(crate) fn new(permit: OwnedSemaphorePermit, kind_permit: Option<OwnedSemaphorePermit>) -> Self {
+    pub(crate) fn new(
+        permit: OwnedSemaphorePermit,
+        kind_permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
         Self { exclusive: Some((permit, kind_permit)), shared: None }
     }
 
@@ -53,7 +56,9 @@ impl BulkheadPermit {
     pub(crate) fn mark_waiting_for_client(&mut self, now: Instant) -> Option<PermitHandle> {
         if let Some(permits) = self.exclusive.take() {
             let state = State { permits, idle: Duration::ZERO, idle_since: Some(now) };
-            return Some(PermitHandle(Arc::downgrade(self.shared.insert(Arc::new(Mutex::new(state))))));
+            return Some(PermitHandle(Arc::downgrade(
+                self.shared.insert(Arc::new(Mutex::new(state))),
+            )));
         }
         let mut state = self.shared.as_ref()?.lock();
         (state.idle, state.idle_since) = (state.idle_time(now), Some(now));

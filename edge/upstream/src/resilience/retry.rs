@@ -8,8 +8,8 @@
 
 use http::header::{ETAG, EXPIRES, LAST_MODIFIED};
 use http::{HeaderMap, StatusCode};
-use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_base::error::FetchError;
+use meridian_edge_semantics::cache_control::CacheControl;
 
 use crate::resilience::guard::RetryPolicy;
 
@@ -45,7 +45,11 @@ pub enum RetryDecision {
     Retry,
 }
 
-pub fn decide_retry(retry: &RetryPolicy, context: &RetryContext, result: AttemptResult<'_>) -> RetryDecision {
+pub fn decide_retry(
+    retry: &RetryPolicy,
+    context: &RetryContext,
+    result: AttemptResult<'_>,
+) -> RetryDecision {
     let is_retryable = match result {
         AttemptResult::Response(status, headers) => {
             let is_listed = retry.statuses.contains(&status.as_u16());
@@ -112,7 +116,7 @@ mod tests {
 
     #[test]
     fn decides_about_retries() {
-        use RetryDecision::{Retry, Failover, Stop};
+        use RetryDecision::{Failover, Retry, Stop};
         let [refused, late, full, open, of_client, broken] = &errors();
         let none = HeaderMap::new();
         let status = |code| AttemptResult::Response(StatusCode::from_u16(code).unwrap(), &none);

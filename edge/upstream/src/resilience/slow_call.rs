@@ -3,8 +3,8 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use tokio::time::timeout_at;
 use meridian_edge_base::sys::clock::Clock;
+use tokio::time::timeout_at;
 
 use crate::resilience::deadline::Deadline;
 use crate::resilience::guard::UpstreamCall;

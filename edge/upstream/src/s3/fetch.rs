@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Method, Response, StatusCode, header};
-use tokio_util::task::TaskTracker;
 use meridian_edge_base::error::FetchError;
+use tokio_util::task::TaskTracker;
 
-use crate::server::Upstream;
-use crate::exchange::{ExchangeFailure, ConnectionLease, send_request, map_exchange_error};
+use crate::exchange::{ConnectionLease, ExchangeFailure, map_exchange_error, send_request};
 use crate::request::OriginRequest;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::permit::BulkheadPermit;
 use crate::resilience::slow_call::CallTimer;
 use crate::s3::Bucket;
-use crate::s3::response::{filter_error_headers, filter_object_headers, is_directory, is_listing, map_error};
+use crate::s3::response::{
+    filter_error_headers, filter_object_headers, is_directory, is_listing, map_error,
+};
+use crate::server::Upstream;
 
 /// Max size of an error body.
 const MAX_ERROR_SIZE: usize = 64 << 10;
@@ -47,15 +49,19 @@ pub async fn fetch_object(
             request.method = Method::GET;
             request.headers.set(&header::RANGE, &HeaderValue::from_static("bytes=0-0"));
         }
-        let (first_status, signed) = (response.status(), sign(&request)?);
+        let first_status = response.status();
+        let signed = sign(&request)?;
         let permit = lease.into_permit(upstream.clock.mono());
         upstream.counters.requests.fetch_add(1, Ordering::Relaxed);
         (response, lease) =
             send_request(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
         if needs_code && response.status().is_success() {
             // The object is new, or the client's range was at fault.
-            *response.status_mut() =
-                if first_status == StatusCode::FORBIDDEN { StatusCode::NOT_FOUND } else { first_status };
+            *response.status_mut() = if first_status == StatusCode::FORBIDDEN {
+                StatusCode::NOT_FOUND
+            } else {
+                first_status
+            };
         }
     }
     let status =
@@ -107,7 +113,8 @@ async fn read_error(
         }
         Ok(body)
     };
-    let read = deadline.timeout(upstream.clock.mono(), upstream.limits.between_bytes, reading).await;
+    let read =
+        deadline.timeout(upstream.clock.mono(), upstream.limits.between_bytes, reading).await;
     read.map_err(|limit| FetchError::HttpResponseTimeout {
         upstream: upstream.name.clone(),
         limit,

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use meridian_edge_base::message::unkeyed_input::is_ambiguous;
 use percent_encoding::{
     AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
 };
-use meridian_edge_base::message::unkeyed_input::is_ambiguous;
 
 /// The characters that Signature Version 4 encodes in a path.
 const REQUEST_ENCODE_SET: &AsciiSet =
@@ -49,5 +49,6 @@ pub fn fold_path(path: &str) -> Cow<'_, str> {
 
 /// Like `fold_path` for a prefix, which may end within a character or a segment.
 pub fn fold_prefix(prefix: &str) -> String {
-    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), KEY_ENCODE_SET).to_string()
+    percent_encoding::percent_encode(&Cow::from(percent_decode_str(prefix)), KEY_ENCODE_SET)
+        .to_string()
 }

@@ -80,7 +80,8 @@ impl Signer {
         let names = headers.keys().copied().collect::<Vec<_>>().join(";");
         request.extend(["\n", &names, "\n", EMPTY_HASH]);
         let day = self.derive_key(time.split_once('T')?.0);
-        let (id, scope) = (&self.key.id, &day.scope);
+        let id = &self.key.id;
+        let scope = &day.scope;
         let hash = format_hex(digest(&SHA256, request.as_bytes()).as_ref());
         let text = format!("{ALGORITHM}\n{time}\n{scope}\n{hash}");
         let signature = format_hex(hmac::sign(&day.key, text.as_bytes()).as_ref());

@@ -7,7 +7,7 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::{SkippedLines, Reader};
+use super::{Reader, SkippedLines};
 use crate::error::TraceError;
 use crate::row::Row;
 
@@ -345,7 +345,10 @@ fn empty_files_hold_no_request() {
     for text in ["", "\n \n", "key\n", "key,size\n\n"] {
         let mut reader = open(text).unwrap();
         assert!(reader.next_row().unwrap().is_none(), "{text:?}");
-        assert_eq!(reader.no_requests_error().to_string(), "t.csv:1: the trace contains no request");
+        assert_eq!(
+            reader.no_requests_error().to_string(),
+            "t.csv:1: the trace contains no request"
+        );
     }
 }
 

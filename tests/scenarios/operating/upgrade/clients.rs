@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_tests::binary::meridian_binary;
 use meridian_tests::client::{Client, ClientError, get};
-use meridian_tests::edge::{EdgeProcess, ClientProtocol};
+use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Signal, send_signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause, timer};
@@ -138,7 +138,8 @@ impl Visitors {
         ];
         let (mut visiting, stop) = (JoinSet::new(), CancellationToken::new());
         let visitor = |(way, keeps)| {
-            let url = if way == ClientProtocol::ClearText { edge.url() } else { edge.https() }.to_owned();
+            let url =
+                if way == ClientProtocol::ClearText { edge.url() } else { edge.https() }.to_owned();
             let (answers, errors) = (AtomicUsize::default(), Mutex::default());
             let visitor = Arc::new(Visitor { way, keeps, url, answers, errors });
             visiting.spawn(Arc::clone(&visitor).visit(stop.clone()));

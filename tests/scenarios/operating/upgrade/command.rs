@@ -3,7 +3,7 @@
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, wait_for_exits, is_meridian_process};
+use meridian_tests::process::{Process, is_meridian_process, wait_for_exits};
 use serde_json::Value;
 
 use super::Service;

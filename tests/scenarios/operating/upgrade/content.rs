@@ -63,7 +63,8 @@ async fn the_disk_and_http3_pass_on() {
 
 /// A control replica, and an edge that follows it.
 async fn cluster(origin: &ScriptedOrigin) -> (Process, Control, EdgeProcess, tempfile::TempDir) {
-    let (home, own, token) = (tempfile::tempdir().unwrap(), reserve_port(), "a-token-for-everything");
+    let (home, own, token) =
+        (tempfile::tempdir().unwrap(), reserve_port(), "a-token-for-everything");
     let (address, secret) = (bound_address(&own), home.path().join("token"));
     std::fs::write(&secret, token).unwrap();
     let config = home.path().join("control.toml");

@@ -21,7 +21,8 @@ async fn the_new_process_becomes_the_main_one() {
     let manager = UnixDatagram::bind(&socket).unwrap();
     let heard = async || {
         let mut message = [0; 512];
-        let length = timeout(scaled(WAIT_TIMEOUT), manager.recv(&mut message)).await.unwrap().unwrap();
+        let length =
+            timeout(scaled(WAIT_TIMEOUT), manager.recv(&mut message)).await.unwrap().unwrap();
         String::from_utf8(message[..length].to_vec()).unwrap().trim().to_owned()
     };
     // As systemd does it: the watchdog is for this process alone.

@@ -9,23 +9,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_config::control::consistency::DataClass;
+use meridian_control_node::sys;
+use meridian_control_replication::command::{Condition, RegisterChange, Revision};
+use meridian_control_steering::api_error::ApiError;
+use meridian_control_tls::encrypted_sites::reencrypt_secrets;
+use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
-use meridian_config::control::consistency::DataClass;
-use meridian_control_steering::api_error::ApiError;
-use meridian_control_node::sys;
-use meridian_control_tls::encrypted_sites::reencrypt_secrets;
-use meridian_control_wire::rollout::{ROLLOUT_PREFIX, RolloutState, StoredRollout};
-use meridian_control_replication::command::{RegisterChange, Condition, Revision};
 
-use crate::api::validation::check_code_exists;
 use crate::api::config::site_recorder::SiteRecorder;
 use crate::api::consistency::store_error;
 use crate::api::site_secrets::parse_site;
+use crate::api::validation::check_code_exists;
 use crate::context::Context;
-use crate::rollout_plan::Decision;
 use crate::reencryption::SITE;
+use crate::rollout_plan::Decision;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -101,8 +101,12 @@ fn require_position(seq: Option<u64>) -> Condition {
 }
 
 impl<'c> RolloutDriver<'c> {
-    pub(super) async fn read(context: &'c Context, site: &'c str) -> Result<Option<Self>, ApiError> {
-        let found = context.store(DataClass::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
+    pub(super) async fn read(
+        context: &'c Context,
+        site: &'c str,
+    ) -> Result<Option<Self>, ApiError> {
+        let found =
+            context.store(DataClass::Config).register(&format!("{ROLLOUT_PREFIX}{site}")).await;
         Ok(found.map_err(store_error)?.and_then(|found| {
             let stored = StoredRollout::deserialize(found.value.as_ref()?).ok()?;
             Some(Self { context, site, stored, seq: Some(found.seq) })
@@ -121,7 +125,8 @@ impl<'c> RolloutDriver<'c> {
     }
 
     pub(super) fn decide(&self) -> Decision {
-        let (context, now) = (self.context, sys::now());
+        let context = self.context;
+        let now = sys::now();
         let edges = context.registry.table().list_rollout_edges(self.site, now);
         context.stages.lock().entry(self.site.to_owned()).or_default().decide(
             &self.stored.rollout,
@@ -141,9 +146,9 @@ impl<'c> RolloutDriver<'c> {
     /// Why the rollout cannot continue, whatever edges report.
     async fn find_interruption(&self) -> Result<Option<&'static str>, ApiError> {
         let secrets = self.context.keyring.as_ref().zip(self.stored.value.as_ref());
-        if secrets
-            .is_some_and(|(seals, value)| !matches!(reencrypt_secrets(seals, self.site, value), Ok(None)))
-        {
+        if secrets.is_some_and(|(seals, value)| {
+            !matches!(reencrypt_secrets(seals, self.site, value), Ok(None))
+        }) {
             return Ok(Some("the encryption key has changed"));
         }
         let is_changed = self.read_site().await?.map(|site| site.seq) != self.stored.base;
@@ -156,7 +161,8 @@ impl<'c> RolloutDriver<'c> {
         recorder: &mut SiteRecorder<'_>,
     ) -> Result<(), ApiError> {
         let Some(value) = self.stored.value.clone() else { return Ok(()) };
-        let (context, current) = (self.context, self.read_site().await?);
+        let context = self.context;
+        let current = self.read_site().await?;
         if !recorder.is_same(current.as_ref().and_then(|site| site.value.as_ref()), Some(&value)) {
             if let Some(reason) = self.find_interruption().await? {
                 return self.end(RolloutState::Aborted, reason.to_owned()).await;
@@ -164,9 +170,11 @@ impl<'c> RolloutDriver<'c> {
                 return Ok(());
             }
             recorder.save_current().await;
-            let (key, by) = (format!("{SITE}{}", self.site), &self.stored.rollout.by);
+            let key = format!("{SITE}{}", self.site);
+            let by = &self.stored.rollout.by;
             let condition = require_position(self.stored.base);
-            let change = RegisterChange { key, value: Some(value.clone()), condition, by: by.clone() };
+            let change =
+                RegisterChange { key, value: Some(value.clone()), condition, by: by.clone() };
             context.store(DataClass::Config).change_register(change).await.map_err(store_error)?;
             recorder.record(Some(&value), by, None).await;
         }
@@ -209,7 +217,9 @@ impl<'c> RolloutDriver<'c> {
     }
 
     pub(super) async fn save(&mut self) -> Result<(), ApiError> {
-        let (context, site, rollout) = (self.context, self.site, &self.stored.rollout);
+        let context = self.context;
+        let site = self.site;
+        let rollout = &self.stored.rollout;
         let edges = context.registry.table().list_rollout_edges(site, sys::now());
         self.stored.uses_shields =
             rollout.stage == rollout.last_stage() && !edges.iter().any(|edge| edge.is_old);
@@ -219,8 +229,16 @@ impl<'c> RolloutDriver<'c> {
             condition: require_position(self.seq),
             by: rollout.by.clone(),
         };
-        self.seq = Some(context.store(DataClass::Config).change_register(change).await.map_err(store_error)?.seq);
-        let (stage, reason) = (rollout.stage, &rollout.reason);
+        self.seq = Some(
+            context
+                .store(DataClass::Config)
+                .change_register(change)
+                .await
+                .map_err(store_error)?
+                .seq,
+        );
+        let stage = rollout.stage;
+        let reason = &rollout.reason;
         match rollout.state {
             RolloutState::RolledBack => tracing::warn!(site, stage, reason, "rollout rolled back"),
             state => tracing::info!(site, stage, ?state, reason, "rollout changed"),

@@ -239,7 +239,8 @@ mod tests {
         for (sent, last_count, expected) in rows {
             history.sent = sent;
             history.update_origin_count(last_count);
-            let load = history.findings().into_iter().find(|(name, _)| *name == "Fails: origin gets");
+            let load =
+                history.findings().into_iter().find(|(name, _)| *name == "Fails: origin gets");
             assert_eq!(load.map(|(_, cell)| cell), expected, "{sent} {last_count}");
         }
     }

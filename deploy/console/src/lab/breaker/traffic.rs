@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn clients_have_neither_address_nor_path_in_common() {
-        let clients: Vec<_> = (0..600).map(|number| (page_path(number), client_address(number))).collect();
+        let clients: Vec<_> =
+            (0..600).map(|number| (page_path(number), client_address(number))).collect();
         for (client, next) in clients.iter().zip(clients.iter().skip(1)) {
             assert!(client.0 != next.0 && client.1 != next.1, "{client:?} {next:?}");
         }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{Colour, Curve, RIGHT_MARGIN, PlotLayout, LEADER_LENGTH, Plot, render_plots};
+use super::{Colour, Curve, LEADER_LENGTH, Plot, PlotLayout, RIGHT_MARGIN, render_plots};
 use crate::page::layout::{Label, MIN_WIDTH};
 use crate::page::scale::Scale;
 

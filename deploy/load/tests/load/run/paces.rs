@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meridian_load::compare::{self, compare};
 use meridian_load::mix::RequestMix;
-use meridian_load::options::{OriginStatsUrl, Pacing, Protocol, CacheSettings};
+use meridian_load::options::{CacheSettings, OriginStatsUrl, Pacing, Protocol};
 use meridian_load::policies::Policy;
 use meridian_load::predict::{Cause, CauseCount};
 use meridian_load::report::page::render_page;
@@ -62,7 +62,8 @@ async fn warm_up_is_not_measured() {
         options(vec![region("fra", &[&fra])], trace(&folder, &format!("key,size\n{rows}")));
     options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
     options.warm_up = 20;
-    options.caches = Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
+    options.caches =
+        Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
 
     let report = finish(options).await;
 
@@ -117,7 +118,8 @@ async fn other_caches_are_measured_by_their_origin() {
     options.regions[0].edges[0].name = "target-1".parse().unwrap();
     options.regions[0].edges[0].admin = None;
     options.is_third_party = true;
-    options.caches = Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
+    options.caches =
+        Some(CacheSettings { policy: Policy::Lru, memory: None, overhead: 0, disk: None });
     options.origins = vec![OriginStatsUrl::for_origin(origin.url())];
 
     let report = finish(options).await;

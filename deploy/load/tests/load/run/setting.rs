@@ -9,9 +9,9 @@ use meridian_load::options::{
     EdgeTarget, Objects, Options, Pacing, Protocol, RegionTarget, Workload,
 };
 use meridian_load::progress::NoProgress;
+use meridian_load::region_shares::RegionShares;
 use meridian_load::report::Report;
 use meridian_load::run::run;
-use meridian_load::region_shares::RegionShares;
 use meridian_load::table::render;
 use tokio_util::sync::CancellationToken;
 

@@ -21,8 +21,8 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::{Tokens, read_secret};
-use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::encryption::Keyring;
+use meridian_control_tls::node_role::NodeRole;
 
 use crate::commands::node::run::edge::check_sandbox;
 

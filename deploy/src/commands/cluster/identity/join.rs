@@ -17,26 +17,31 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-use serde_json::json;
 use meridian_config::text::read_all_text;
 use meridian_config::units::Address;
-use meridian_control::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text, write_text};
+use meridian_control::joins::directory::{
+    CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text,
+    write_text,
+};
 use meridian_control_client::client::ClusterCa;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::{JoinRequest, JoinRole, JoinResponse};
+use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole};
+use serde_json::json;
 
 use crate::cli::join::{InitArgs, JoinArgs, NewNodeArgs};
 use crate::client::Client;
 use crate::client::base_address::BaseAddress;
-use crate::error::CommandError;
 use crate::commands::cluster::identity::join::manage::retry_call;
-use crate::commands::cluster::identity::join::node_config::{ACME_ROOTS, FIRST_REPLICA, Listeners, to_failure};
+use crate::commands::cluster::identity::join::node_config::{
+    ACME_ROOTS, FIRST_REPLICA, Listeners, to_failure,
+};
 use crate::commands::cluster::identity::node_certificates::CertDir;
-use crate::output::{Format, print_notice, write_result};
 use crate::commands::node::run::runtime;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_result};
 
 const MAX_TOKEN_FILE: u64 = 4_096;
 
@@ -74,7 +79,8 @@ impl<'a> NewNode<'a> {
 
     fn create_directory(&self) -> Result<(), CommandError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        created.map_err(|error| to_failure(format!("cannot create {}: {error}", self.path.display())))
+        created
+            .map_err(|error| to_failure(format!("cannot create {}: {error}", self.path.display())))
     }
 
     fn build_address(&self, host: &str) -> Result<Address, CommandError> {
@@ -105,7 +111,8 @@ impl<'a> NewNode<'a> {
 
     /// Writes the configuration, reports the result, and runs the node if that was requested.
     fn finish(&self, name: &str, config: &str) -> Result<(), CommandError> {
-        let (file, role) = (self.directory.config(self.role), self.role.as_str());
+        let file = self.directory.config(self.role);
+        let role = self.role.as_str();
         write_text(&file, config).map_err(to_failure)?;
         let file = file.display().to_string();
         let result = json!({"name": name, "role": role, "config": file});
@@ -180,7 +187,8 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     if node.is_restart()? {
         return node.run();
     }
-    let (listeners, runtime) = (Listeners::parse(args, token.role)?, runtime(1)?);
+    let listeners = Listeners::parse(args, token.role)?;
+    let runtime = runtime(1)?;
     let authority = runtime.block_on(fetch_authority(&base, &token.fingerprint))?;
     let address = match &args.address {
         Some(host) => node.build_address(host)?,
@@ -193,10 +201,12 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     node.create_directory()?;
     node.write_secret("ca.pem", &authority)?;
     if !directory.renewal_secret().exists() {
-        write_text(&directory.key(), &new_key().map_err(to_failure)?.serialize_pem()).map_err(to_failure)?;
+        write_text(&directory.key(), &new_key().map_err(to_failure)?.serialize_pem())
+            .map_err(to_failure)?;
         write_text(&directory.renewal_secret(), &generate_secret()).map_err(to_failure)?;
     }
-    let request = JoinRequest { credentials: directory.read_credentials().map_err(to_failure)?, address };
+    let request =
+        JoinRequest { credentials: directory.read_credentials().map_err(to_failure)?, address };
     let trusted = ClusterCa::read(&directory.secret("ca.pem")).map_err(to_failure)?;
     let client = Client::new(&args.url, Some(token.text))?.with_ca(trusted);
     let joined: JoinResponse =

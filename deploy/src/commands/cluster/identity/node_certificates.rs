@@ -144,11 +144,13 @@ impl CertDir {
             return Err(IssueError::Reserved { name: name.clone() });
         }
         let identity = self.identity(name.as_str(), false);
-        let (certificate, key) = (identity.certificate_file(), identity.key_file());
+        let certificate = identity.certificate_file();
+        let key = identity.key_file();
         let created = authority.issue(&[name.as_str(), role.name()], lifetime, sys::wall());
         let created = created.map_err(tls_error(&certificate))?;
         write(&key, created.key.as_bytes(), OWNER_ONLY).map_err(file_error("write", &key))?;
-        write(&certificate, created.chain.as_bytes(), 0o644).map_err(file_error("write", &certificate))?;
+        write(&certificate, created.chain.as_bytes(), 0o644)
+            .map_err(file_error("write", &certificate))?;
         let until = timestamp::format_date(sys::wall() + lifetime);
         Ok(NodeCert { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
     }
@@ -169,7 +171,8 @@ impl CertDir {
             let info = read_file(&path).and_then(|pem| parse_info(&parse_chain(&pem)?));
             let info = info.map_err(tls_error(&path))?;
             let Some(role) = NodeRole::from_names(&info.names) else { continue };
-            let (certificate, until) = (path, timestamp::format_date(info.not_after));
+            let certificate = path;
+            let until = timestamp::format_date(info.not_after);
             let lifetime = info.not_after.saturating_sub(info.not_before + BACKDATE).max(DAY);
             let cert = NodeCert { name, role: role.as_str(), certificate, key, until, lifetime };
             issued.push((role, cert));
@@ -180,7 +183,8 @@ impl CertDir {
 
     /// Renews the certificates of `names`, or all. Each keeps its validity period.
     pub(crate) fn renew(&self, names: &[NodeName]) -> Result<Vec<NodeCert>, IssueError> {
-        let (authority, issued) = (self.load_ca()?, self.list_issued()?);
+        let authority = self.load_ca()?;
+        let issued = self.list_issued()?;
         let is_known = |name: &&NodeName| issued.iter().any(|(_, issued)| issued.name == **name);
         if let Some(name) = names.iter().find(|name| !is_known(name)) {
             return Err(IssueError::Unknown { name: name.clone(), dir: self.0.clone() });

@@ -30,7 +30,10 @@ pub(super) fn assign_field(object: &mut Value, text: &str) -> Result<(), String>
 }
 
 /// The new value may be a secret, so the error has only the names.
-fn object_fields<'v>(value: &'v mut Value, names: &str) -> Result<&'v mut Map<String, Value>, String> {
+fn object_fields<'v>(
+    value: &'v mut Value,
+    names: &str,
+) -> Result<&'v mut Map<String, Value>, String> {
     value.as_object_mut().ok_or_else(|| format!("{names}: the value to change is not an object"))
 }
 

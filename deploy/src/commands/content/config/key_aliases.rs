@@ -2,8 +2,8 @@
 //!
 //! The replica may be an earlier release, so a site is sent with the old names, as it is stored.
 
-use serde_json::Value;
 use meridian_config::renamed::{other_site_name, respell_violation, to_stored_site};
+use serde_json::Value;
 
 use crate::client::error::ClientError;
 use crate::commands::content::config::assign::assign_field;

@@ -92,7 +92,8 @@ pub(crate) async fn check_origins(
 fn named_origins(site: &Value) -> BTreeSet<String> {
     let list = |key| site.get(key).and_then(Value::as_array).into_iter().flatten();
     let all = list("origins").chain(list("backup_origins")).chain(site.get("origin"));
-    let is_inline = |name: &Value| list("upstream").any(|upstream| upstream.get("name") == Some(name));
+    let is_inline =
+        |name: &Value| list("upstream").any(|upstream| upstream.get("name") == Some(name));
     let names = all.filter(|name| !is_inline(name)).filter_map(Value::as_str);
     names.filter(|name| !name.contains([':', '.'])).map(str::to_owned).collect()
 }

@@ -10,20 +10,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use parking_lot::Mutex;
 use meridian_config::origin_url::OriginUrl;
-use meridian_edge::standalone::{LocalCache, check_options, format_request_cf, is_at_origin, remove_client_headers};
-use meridian_edge_function::call::{CacheCall, FunctionRequest, FunctionBody, FunctionError, FetchOptions, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse};
+use meridian_edge::standalone::{
+    LocalCache, check_options, format_request_cf, is_at_origin, remove_client_headers,
+};
+use meridian_edge_function::call::{
+    CacheCall, CallOutcome, FetchOptions, FunctionBody, FunctionError, FunctionRequest,
+    FunctionResponse, Host, HostFuture, LogLevel,
+};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options};
 use meridian_edge_function::stream::BodyStream;
+use parking_lot::Mutex;
 
 use crate::cli::function::FunctionTestArgs;
 use crate::client::Client;
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::function::module::{Module, parse_env};
-use crate::output::{print_notice, write_text};
 use crate::commands::node::run::runtime;
+use crate::error::{CommandError, error_chain};
+use crate::output::{print_notice, write_text};
 use crate::url_input;
 
 /// Used if the URL is only a path.
@@ -47,7 +52,8 @@ pub(super) fn run_test(args: &FunctionTestArgs) -> Result<(), CommandError> {
     runtime(1)?.block_on(async {
         module.check().await?;
         let functions = FunctionPool::new(Options::new(Limits::default()));
-        let CallOutcome { result, cost } = functions.call(&code, call, Arc::clone(&host) as _).await;
+        let CallOutcome { result, cost } =
+            functions.call(&code, call, Arc::clone(&host) as _).await;
         print_notice(&format!("{:.2} ms of CPU time", cost.cpu.as_secs_f64() * 1e3));
         let reply = result.map_err(|failure| CommandError::Failed(format_failure(&failure)))?;
         print_reply(reply, &host).await?;
@@ -80,7 +86,8 @@ fn build_call(args: &FunctionTestArgs) -> Result<FunctionRequest, CommandError> 
     let method = Method::from_bytes(method.as_bytes()).map_err(|_invalid| {
         CommandError::Usage(format!("--method {method:?}: is not an HTTP method"))
     })?;
-    let body = args.data.clone().map_or(FunctionBody::Empty, |data| FunctionBody::Bytes(data.into()));
+    let body =
+        args.data.clone().map_or(FunctionBody::Empty, |data| FunctionBody::Bytes(data.into()));
     let client = Some(Ipv4Addr::LOCALHOST.into());
     let cf = Some(format_request_cf("LOCAL", http::Version::HTTP_11, None, None));
     Ok(FunctionRequest { method, url, headers, body, client, cf, options: FetchOptions::default() })
@@ -131,7 +138,8 @@ impl TestHost {
     /// The client for `url`, if `--fetch-origin` names its server.
     fn open_external(&self, url: &http::Uri) -> Result<Option<Client>, String> {
         if let Some(origin) = self.fetch_origins.iter().find(|origin| is_at_origin(url, origin)) {
-            let client_headers = Client::for_site(origin.as_str(), None).map_err(|error| error_chain(&error))?;
+            let client_headers =
+                Client::for_site(origin.as_str(), None).map_err(|error| error_chain(&error))?;
             return Ok(Some(client_headers.with_timeout(FETCH_TIMEOUT)));
         }
         if let Some(host) = url
@@ -156,7 +164,8 @@ impl TestHost {
         let FunctionRequest { method, mut headers, body, .. } = call;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let body = self.stream_body(body).read_all(MAX_UPLOAD).await?;
-        let (status, mut response_headers, body) = match external.as_ref().or(self.origin.as_ref()) {
+        let (status, mut response_headers, body) = match external.as_ref().or(self.origin.as_ref())
+        {
             None => echo_response(&method, &url, &headers, &body),
             Some(origin) => {
                 headers.remove(HOST); // the HTTP client sets the origin's host
@@ -218,9 +227,14 @@ impl Host for TestHost {
         Box::pin(self.send_fetch(call))
     }
 
-    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
+    fn use_cache(
+        &self,
+        call: CacheCall,
+    ) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         let found = self.cache.lock().run(call, &print_warning).map(|reply| match reply.body {
-            FunctionBody::Bytes(bytes) => FunctionResponse { body: self.store_body(bytes), ..reply },
+            FunctionBody::Bytes(bytes) => {
+                FunctionResponse { body: self.store_body(bytes), ..reply }
+            }
             _ => reply,
         });
         Box::pin(async { Ok(found) })

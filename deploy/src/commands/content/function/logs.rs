@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use meridian_config::timestamp;
+use meridian_control_wire::function::{FunctionLog, FunctionLogLine};
 use serde::Serialize;
 use tokio::time::sleep;
-use meridian_config::timestamp;
-use meridian_control_wire::function::{FunctionLogLine, FunctionLog};
 
 use crate::cli::function::FunctionLogsArgs;
 use crate::client::{Client, encode_query};
+use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result, write_text};
-use crate::commands::node::run::runtime;
 use crate::target::Target;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,8 +38,14 @@ pub(super) fn print_logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
     runtime(1)?.block_on(async {
         let mut sources = Vec::new();
         for edge in target.edges().await? {
-            let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
-            sources.push(Source { edge: edge.name.to_string(), client, next: 0, is_failing: false });
+            let client =
+                Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            sources.push(Source {
+                edge: edge.name.to_string(),
+                client,
+                next: 0,
+                is_failing: false,
+            });
         }
         let format = Format::from_flag(args.target.json);
         let lines = fetch_new_lines(&mut sources, &args.site).await;
@@ -82,7 +88,9 @@ async fn fetch_new_lines(sources: &mut [Source], site: &str) -> Vec<EdgeLine> {
                 source.next = if has_restarted { 0 } else { log.next };
                 source.is_failing = false;
                 let edge = &source.edge;
-                lines.extend(log.lines.into_iter().map(|line| EdgeLine { edge: edge.clone(), line }));
+                lines.extend(
+                    log.lines.into_iter().map(|line| EdgeLine { edge: edge.clone(), line }),
+                );
             }
             Err(error) => {
                 if !source.is_failing {

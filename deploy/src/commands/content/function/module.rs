@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use http::StatusCode;
-use serde_json::json;
-use sha2::{Digest, Sha256};
 use meridian_config::text::read_text_file;
 use meridian_config::units::CodeName;
 use meridian_edge::code_parts::{CodeParts, MAX_CODE_SIZE, hash_code, list_parts, split_code};
@@ -14,12 +12,14 @@ use meridian_edge::suggest_bundling;
 use meridian_edge_function::call::{FunctionCode, ScriptError};
 use meridian_edge_function::limits::Limits;
 use meridian_edge_function::pool::{FunctionPool, Options};
+use serde_json::json;
+use sha2::{Digest, Sha256};
 
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::fetch_value;
-use crate::error::{CommandError, error_chain};
 use crate::commands::node::run::runtime;
+use crate::error::{CommandError, error_chain};
 
 /// Larger code fits no register, whatever `journal.register_size` is.
 const MAX_REGISTER_SIZE: usize = (1 << 20) - 16;
@@ -45,7 +45,8 @@ pub(crate) struct Module {
 impl Module {
     pub(crate) fn read(file: &Path) -> Result<Self, CommandError> {
         let invalid = |rule: String| CommandError::Usage(format!("{}: {rule}", file.display()));
-        let source = read_text_file(file, MAX_CODE_SIZE).map_err(|error| invalid(error.to_string()))?;
+        let source =
+            read_text_file(file, MAX_CODE_SIZE).map_err(|error| invalid(error.to_string()))?;
         if source.trim().is_empty() {
             return Err(invalid("is empty".to_owned()));
         }
@@ -134,7 +135,8 @@ pub(crate) fn check_module_file(file: &Path) -> Result<PathBuf, CommandError> {
 
 /// Formats a script error with its position.
 pub(super) fn format_script_error(file: &str, error: &ScriptError) -> String {
-    let at = error.position.as_ref().map(|position| format!(":{}:{}", position.line, position.column));
+    let at =
+        error.position.as_ref().map(|position| format!(":{}:{}", position.line, position.column));
     format!("{file}{}: {}{}", at.unwrap_or_default(), error.message, suggest_bundling(file))
 }
 

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
-use tokio::time::{Instant, sleep};
 use meridian_config::units::{CodeName, Region};
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::wait::PurgeWait;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::function::FunctionRolloutArgs;
 use crate::client::{Client, encode_query};
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::function::names::format_version;
+use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::{EdgeAddress, Target};
 
@@ -62,7 +62,10 @@ async fn fetch_view(
 }
 
 /// The function status from all edges that respond.
-pub(super) async fn fetch_views(target: &Target, site: &str) -> Result<Vec<FunctionView>, CommandError> {
+pub(super) async fn fetch_views(
+    target: &Target,
+    site: &str,
+) -> Result<Vec<FunctionView>, CommandError> {
     let mut all = Vec::new();
     for edge in target.edges().await? {
         match fetch_view(target, &edge, site).await {
@@ -101,17 +104,22 @@ impl Rollout<'_> {
 
     async fn poll_edges(&self, edges: &[EdgeAddress], wanted: usize) -> RolloutResult {
         let version = self.code.to_string();
-        let (mut using, mut missing) = (Vec::new(), Vec::new());
+        let mut using = Vec::new();
+        let mut missing = Vec::new();
         for edge in edges.iter().filter(|_| wanted > 0) {
             let name = edge.name.to_string();
             match fetch_view(self.target, edge, self.site).await {
                 Ok(view) => match missing_reason(&view, &version) {
                     None => using.push(name),
-                    Some((why, is_final)) => missing.push(MissingEdge { edge: name, why, is_final }),
+                    Some((why, is_final)) => {
+                        missing.push(MissingEdge { edge: name, why, is_final })
+                    }
                 },
-                Err(error) => {
-                    missing.push(MissingEdge { edge: name, why: error_chain(&error), is_final: false })
-                }
+                Err(error) => missing.push(MissingEdge {
+                    edge: name,
+                    why: error_chain(&error),
+                    is_final: false,
+                }),
             }
         }
         RolloutResult { site: self.site.to_owned(), version, edges: using, missing, wanted }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::site_function::{Canary, Function};
 use meridian_config::units::{CodeName, Ratio, Region};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::cli::function::OnErrorArg;
 use crate::commands::content::config::{fetch_effective, write_register};
@@ -107,7 +107,8 @@ impl<'t> SiteFunction<'t> {
     /// The clients that get a version.
     pub(super) fn describe_clients(&self, code: &CodeName) -> Option<String> {
         let function = self.function()?;
-        let canaries = function.canary.iter().filter(|canary| canary.code == *code).map(describe_canary);
+        let canaries =
+            function.canary.iter().filter(|canary| canary.code == *code).map(describe_canary);
         let canaries: Vec<String> = canaries.collect();
         match (function.code.as_ref() == Some(code), function.canary.is_empty()) {
             (true, true) => Some("all".to_owned()),
@@ -145,8 +146,8 @@ mod tests {
     fn a_change_keeps_the_rest_of_the_function() {
         let name = |n: u8| CodeName::from_digest(&[n; 32]);
         let (one, two) = (name(1), name(2));
-        let first =
-            Change { on_error: Some(OnErrorArg::Pass), ..Change::for_all_clients(&one) }.apply_to(None);
+        let first = Change { on_error: Some(OnErrorArg::Pass), ..Change::for_all_clients(&one) }
+            .apply_to(None);
         assert_eq!(first, json!({"code": one, "canary": [], "file": null, "on_error": "pass"}));
 
         let (env, regions) = ([("A".to_owned(), "b".to_owned())].into(), ["nrt".parse().unwrap()]);
@@ -161,7 +162,8 @@ mod tests {
         assert_eq!((function.code.as_ref(), &function.env), (Some(&one), &env));
         assert_eq!(describe_canary(&function.canary[0]), "50% in nrt");
 
-        let all = Function::deserialize(Change::for_all_clients(&two).apply_to(Some(&canary))).unwrap();
+        let all =
+            Function::deserialize(Change::for_all_clients(&two).apply_to(Some(&canary))).unwrap();
         assert_eq!((all.code, all.canary, all.env), (Some(two), vec![], env));
     }
 }

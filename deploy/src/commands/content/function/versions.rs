@@ -6,20 +6,20 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use meridian_config::timestamp;
 use meridian_config::units::CodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::function::FunctionView;
 use meridian_control_wire::register::{Register, Registers};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::{fetch_value, write_register};
-use crate::error::CommandError;
 use crate::commands::content::function::module::remove_code;
 use crate::commands::content::function::names::short_code_name;
 use crate::commands::content::function::site_function::SiteFunction;
+use crate::error::CommandError;
 use crate::table::Table;
 
 /// Max versions available for rollback.
@@ -67,7 +67,8 @@ pub(super) struct VersionStats {
 
 impl Versions {
     pub(super) async fn read(control: &Client, site: &str) -> Result<Self, CommandError> {
-        let Some((value, seen)) = fetch_value(control, &format!("{VERSIONS_PREFIX}{site}")).await? else {
+        let Some((value, seen)) = fetch_value(control, &format!("{VERSIONS_PREFIX}{site}")).await?
+        else {
             return Ok(Self::default());
         };
         let list = Self::deserialize(value).map_err(|error| {
@@ -110,7 +111,13 @@ impl Versions {
         site: &str,
     ) -> Result<Vec<CodeName>, CommandError> {
         let dropped = self.versions.split_off(self.count_retained());
-        write_register(control, &format!("{VERSIONS_PREFIX}{site}"), &json!(self), self.seen.as_deref()).await?;
+        write_register(
+            control,
+            &format!("{VERSIONS_PREFIX}{site}"),
+            &json!(self),
+            self.seen.as_deref(),
+        )
+        .await?;
         Ok(dropped.into_iter().map(|version| version.code).collect())
     }
 
@@ -121,7 +128,8 @@ impl Versions {
             return previous.ok_or_else(|| "there is no previous version".to_owned());
         }
         let prefix = wanted.strip_prefix("sha256:").unwrap_or(wanted).to_ascii_lowercase();
-        let mut found = self.versions.iter().filter(|version| version.code.hash().starts_with(&prefix));
+        let mut found =
+            self.versions.iter().filter(|version| version.code.hash().starts_with(&prefix));
         match (found.next(), found.next()) {
             (Some(one), None) => Ok(one),
             (Some(_), Some(_)) => {
@@ -139,7 +147,11 @@ impl Versions {
     }
 
     /// All versions, with their clients and statistics.
-    pub(super) fn into_stats(self, site: &SiteFunction<'_>, views: &[FunctionView]) -> Vec<VersionStats> {
+    pub(super) fn into_stats(
+        self,
+        site: &SiteFunction<'_>,
+        views: &[FunctionView],
+    ) -> Vec<VersionStats> {
         let to_stats = |version: Version| {
             let counts = views.iter().flat_map(|view| &view.versions);
             let counts: Vec<_> =
@@ -171,7 +183,8 @@ pub(super) fn format_versions(site: &str, stats: &[VersionStats]) -> String {
     for row in stats {
         let requests = row.answered + row.failed;
         #[expect(clippy::cast_precision_loss, reason = "for display")]
-        let ms_per_request = if requests == 0 { 0.0 } else { row.cpu_seconds * 1e3 / requests as f64 };
+        let ms_per_request =
+            if requests == 0 { 0.0 } else { row.cpu_seconds * 1e3 / requests as f64 };
         table.add_row([
             short_code_name(&row.version.code).to_owned(),
             row.version.file.clone(),
@@ -186,7 +199,10 @@ pub(super) fn format_versions(site: &str, stats: &[VersionStats]) -> String {
 }
 
 /// Removes code from the control plane that no site can roll back to.
-pub(super) async fn remove_unused(control: &Client, dropped: Vec<CodeName>) -> Result<(), CommandError> {
+pub(super) async fn remove_unused(
+    control: &Client,
+    dropped: Vec<CodeName>,
+) -> Result<(), CommandError> {
     if dropped.is_empty() {
         return Ok(());
     }

@@ -13,7 +13,12 @@ pub(crate) async fn describe_served(cluster: &Cluster) -> Option<String> {
     let admin = cluster.origins.first().and_then(|origin| origin.admin.as_deref());
     let origin = admin.and_then(|admin| OriginClient::new(admin, None).ok());
     let release = match origin {
-        Some(origin) => origin.with_timeout(ORIGIN_TIMEOUT).list_releases().await.ok().and_then(|list| list.current),
+        Some(origin) => origin
+            .with_timeout(ORIGIN_TIMEOUT)
+            .list_releases()
+            .await
+            .ok()
+            .and_then(|list| list.current),
         None => None, // a web server has no releases
     };
     Some(format_served(content, release.as_deref()))

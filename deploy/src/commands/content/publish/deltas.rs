@@ -12,17 +12,17 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH};
 use http::{HeaderMap, HeaderValue, Method};
-use serde::Serialize;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout_at};
 use meridian_config::edge::compression::Compression;
 use meridian_config::hex;
 use meridian_origin::manifest::{Entry, Manifest, encode_path};
 use meridian_origin::versioned_name::split_at_hash;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout_at};
 
 use crate::client::Client;
-use crate::output::print_notice;
 use crate::commands::content::publish::rollout::Rollout;
+use crate::output::print_notice;
 
 /// Only the largest files are warmed; deltas of the others are built on demand.
 const MAX_FILES: usize = 20;
@@ -54,7 +54,8 @@ pub(crate) async fn warm_deltas(
     previous: Option<&str>,
     manifest: &Manifest,
 ) -> Option<Vec<Delta>> {
-    let pairs = list_pairs(&rollout.origins.first()?.fetch_manifest(previous?).await.ok()?, manifest);
+    let pairs =
+        list_pairs(&rollout.origins.first()?.fetch_manifest(previous?).await.ok()?, manifest);
     if pairs.is_empty() {
         return None;
     }
@@ -101,7 +102,11 @@ fn list_pairs(before: &Manifest, after: &Manifest) -> Vec<FilePair> {
     new.sort_by_key(|(_, entry)| Reverse(entry.size));
     let pairs = new.into_iter().filter_map(|(new, _)| {
         let (old, entry) = old.get(&split_at_hash(new)?)?;
-        Some(FilePair { old: encode_path(old), old_sha256: entry.sha256.clone(), new: encode_path(new) })
+        Some(FilePair {
+            old: encode_path(old),
+            old_sha256: entry.sha256.clone(),
+            new: encode_path(new),
+        })
     });
     pairs.take(MAX_FILES).collect()
 }

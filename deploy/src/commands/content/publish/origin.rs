@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use meridian_origin::manifest::Manifest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
-use meridian_origin::manifest::Manifest;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::CommandError;
 use crate::commands::content::publish::upload::Upload;
 use crate::commands::start::purge::random_key;
+use crate::error::CommandError;
 
 /// Upload chunk size that every origin accepts.
 const CHUNK_SIZE: u64 = 4 << 20;
@@ -109,7 +109,8 @@ impl OriginClient {
         bar: &ProgressBar,
         deadline: Instant,
     ) -> Result<UploadStats, CommandError> {
-        let (key, mut sent) = (random_key(), UploadStats::default());
+        let key = random_key();
+        let mut sent = UploadStats::default();
         let manifest = serde_json::to_vec(&upload.manifest)
             .map_err(|error| CommandError::Failed(error.to_string()))?;
         let manifest = Bytes::from(manifest);
@@ -146,8 +147,11 @@ impl OriginClient {
             while tasks.len() < MAX_CONCURRENT
                 && let Some((sha256, from)) = missing.next()
             {
-                let (client, upload, bar) = (self.client.clone(), Arc::clone(upload), bar.clone());
-                tasks.spawn(async move { upload_file(&client, &upload, &sha256, from, &bar).await });
+                let client = self.client.clone();
+                let upload = Arc::clone(upload);
+                let bar = bar.clone();
+                tasks
+                    .spawn(async move { upload_file(&client, &upload, &sha256, from, &bar).await });
             }
             let Some(joined) = tasks.join_next().await else { return Ok(()) };
             let bytes = joined.map_err(|error| CommandError::Failed(error.to_string()))??;
@@ -162,9 +166,12 @@ impl OriginClient {
         release: Option<&str>,
         deadline: Instant,
     ) -> Result<SwitchResult, CommandError> {
-        let (body, key) = (json!({ "release": release }), random_key());
-        retry_until(deadline, async || self.client.put_once("/v1/releases/current", &body, &key).await)
-            .await
+        let body = json!({ "release": release });
+        let key = random_key();
+        retry_until(deadline, async || {
+            self.client.put_once("/v1/releases/current", &body, &key).await
+        })
+        .await
     }
 }
 
@@ -207,7 +214,9 @@ async fn retry_until<T>(
 ) -> Result<T, CommandError> {
     loop {
         match call().await {
-            Err(error) if error.is_retryable() && Instant::now() < deadline => sleep(RETRY_DELAY).await,
+            Err(error) if error.is_retryable() && Instant::now() < deadline => {
+                sleep(RETRY_DELAY).await
+            }
             result => return Ok(result?),
         }
     }

@@ -1,16 +1,16 @@
 //! The output of `publish` and `rollback`, as text and JSON.
 
-use serde::Serialize;
 use meridian_origin::manifest::Manifest;
-use meridian_origin_release::report::{Skipped, Report};
+use meridian_origin_release::report::{Report, Skipped};
 use meridian_origin_release::site::Release;
+use serde::Serialize;
 
 use crate::cli::publish::RolloutArgs;
-use crate::error::CommandError;
-use crate::commands::content::publish::upload::Upload;
 use crate::commands::content::publish::deltas::Delta;
 use crate::commands::content::publish::origin::{ReleaseInfo, UploadStats};
 use crate::commands::content::publish::rollout::{OWN_CONTENT, RolloutResult};
+use crate::commands::content::publish::upload::Upload;
+use crate::error::CommandError;
 use crate::table::Table;
 
 /// Max lines per list in the text output. JSON is not truncated.
@@ -171,7 +171,8 @@ pub(crate) fn format_releases(releases: &[ReleaseInfo]) -> String {
     if releases.is_empty() {
         return "no release has been published yet\n".to_owned();
     }
-    let columns = Table::default().text_col("release").text_col("state").text_col("at").text_col("by");
+    let columns =
+        Table::default().text_col("release").text_col("state").text_col("at").text_col("by");
     let mut table = columns.num_col("files").num_col("bytes");
     for info in releases {
         let unreadable = if info.unreadable.is_some() { ", unreadable" } else { "" };
@@ -207,7 +208,8 @@ fn format_skipped(references: &Report) -> String {
     }
     let mut left: Vec<&Skipped> = references.left.iter().collect();
     left.sort_by_key(|left| !left.why.is_suspicious());
-    let mut table = Table::default().text_col("file").text_col("reference").text_col("not rewritten: it");
+    let mut table =
+        Table::default().text_col("file").text_col("reference").text_col("not rewritten: it");
     for entry in left.iter().take(MAX_LISTED) {
         let reference = entry.reference.clone().unwrap_or_default();
         let short: String = reference.chars().take(60).collect();
@@ -217,7 +219,10 @@ fn format_skipped(references: &Report) -> String {
 }
 
 /// Fails if an edge has not applied the purge, or has served a wrong response.
-pub(crate) fn check_rollout(rolled: &RolloutResult, args: &RolloutArgs) -> Result<(), CommandError> {
+pub(crate) fn check_rollout(
+    rolled: &RolloutResult,
+    args: &RolloutArgs,
+) -> Result<(), CommandError> {
     let missing = rolled.purge.iter().flat_map(|purge| purge.missing.iter().cloned());
     let missing: Vec<String> = missing.collect();
     if !missing.is_empty() {

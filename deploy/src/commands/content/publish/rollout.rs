@@ -6,19 +6,19 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
-use sha2::{Digest, Sha256};
-use tokio::time::Instant;
 use meridian_config::hex;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::{Selector, check_batch};
-use meridian_origin::manifest::{Manifest, UNVERSIONED, file_tag, encode_path};
+use meridian_origin::manifest::{Manifest, UNVERSIONED, encode_path, file_tag};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use crate::cli::publish::RolloutArgs;
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::publish::origin::{OriginClient, SwitchResult};
 use crate::commands::content::publish::verify::{VerifyResult, verify_release};
 use crate::commands::start::purge::{PurgeOutcome as Purged, send_purge};
+use crate::error::{CommandError, error_chain};
 use crate::target::Target;
 
 /// The file that is served for a directory's URL.
@@ -102,9 +102,10 @@ impl<'a> Rollout<'a> {
         changed.dedup();
         let is_effective = purge.as_ref().is_none_or(|purge| purge.missing.is_empty());
         let verified = match manifest.filter(|_| self.args.verify && is_effective) {
-            Some(manifest) => {
-                Some(verify_release(&self.target, self.args.host.as_deref(), &manifest, &changed).await?)
-            }
+            Some(manifest) => Some(
+                verify_release(&self.target, self.args.host.as_deref(), &manifest, &changed)
+                    .await?,
+            ),
             None => None,
         };
         let before = switched.first().and_then(|done| done.before.clone());
@@ -165,8 +166,8 @@ fn path_selectors(host: Option<&str>, paths: &[&str]) -> Vec<Selector> {
         let dir = path.strip_suffix(INDEX).map(|dir| format!("{dir}/"));
         [Some((*path).to_owned()), dir].into_iter().flatten()
     });
-    let urls =
-        urls.map(|path| Selector::Url(format!("{}{}", host.unwrap_or_default(), encode_path(&path))));
+    let urls = urls
+        .map(|path| Selector::Url(format!("{}{}", host.unwrap_or_default(), encode_path(&path))));
     let candidates: [Vec<Selector>; 2] = [urls.chain(tags()).collect(), tags().collect()];
     let fitting = candidates.into_iter().find(|batch| check_batch(batch).is_ok());
     fitting.unwrap_or_else(|| vec![Selector::Tag(UNVERSIONED.to_owned())])

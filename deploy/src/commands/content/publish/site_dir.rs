@@ -59,7 +59,8 @@ impl SiteDir {
             let entries = fs::read_dir(&dir).map_err(|error| unreadable(&dir, &error))?;
             for entry in entries {
                 let entry = entry.map_err(|error| unreadable(&dir, &error))?;
-                let (path, name) = (entry.path(), entry.file_name());
+                let path = entry.path();
+                let name = entry.file_name();
                 let Some(name) = name.to_str().filter(|name| is_valid_name(name)) else {
                     result.skipped.push(format!("{path:?}: the name is not valid in a URL"));
                     continue;
@@ -69,7 +70,8 @@ impl SiteDir {
                 } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     dirs.push((path, format!("{prefix}{name}/")));
                 } else if fs::metadata(&path).is_ok_and(|file| file.is_file()) {
-                    let loaded = read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
+                    let loaded =
+                        read_content(&path, name).map_err(|error| unreadable(&path, &error))?;
                     let Some((content, size)) = loaded else {
                         result.skipped.push(format!("{prefix}{name}: is a private key"));
                         continue;
@@ -118,7 +120,8 @@ fn read_content(path: &Path, name: &str) -> io::Result<Option<(Content, u64)>> {
         };
         return Ok(Some((content, size)));
     }
-    let (mut digest, mut size) = (Sha256::new(), 0);
+    let mut digest = Sha256::new();
+    let mut size = 0;
     let mut chunk = vec![0; CHUNK_SIZE];
     loop {
         let len = file.read(&mut chunk)?;

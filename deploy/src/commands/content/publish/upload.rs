@@ -31,7 +31,8 @@ pub(crate) struct UploadFile {
 impl UploadFile {
     /// Reads up to `max_len` bytes from `offset`. Blocks.
     pub(crate) fn read_chunk(&self, offset: u64, max_len: u64) -> io::Result<Bytes> {
-        let length = usize::try_from(max_len.min(self.size.saturating_sub(offset))).unwrap_or_default();
+        let length =
+            usize::try_from(max_len.min(self.size.saturating_sub(offset))).unwrap_or_default();
         match &self.source {
             Source::Text(text) => {
                 let offset = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -72,7 +73,8 @@ impl Upload {
                 }
                 (None, None) => continue, // the release only contains files of the site
             };
-            let (size, immutable) = (content.size, file.is_immutable);
+            let size = content.size;
+            let immutable = file.is_immutable;
             upload.files.insert(sha256.clone(), content);
             upload.manifest.files.insert(path.clone(), Entry { sha256, size, immutable });
         }

@@ -47,7 +47,8 @@ pub(crate) async fn verify_release(
             Some(host) => client.with_host(host),
             None => client,
         };
-        let (edge, manifest) = (edge.clone(), manifest.clone());
+        let edge = edge.clone();
+        let manifest = manifest.clone();
         let pages: Vec<String> = pages.iter().map(|page| (*page).clone()).collect();
         tasks.spawn(async move { verify_edge(&client, &edge, &manifest, pages).await });
     }
@@ -67,9 +68,12 @@ async fn verify_edge(
     manifest: &Manifest,
     pages: Vec<String>,
 ) -> (usize, Vec<String>) {
-    let (mut queue, mut seen, mut wrong) = (pages, BTreeSet::new(), Vec::new());
+    let mut queue = pages;
+    let mut seen = BTreeSet::new();
+    let mut wrong = Vec::new();
     while let Some(path) = queue.pop() {
-        let Some(entry) = manifest.files.get(&path).filter(|entry| entry.size <= MAX_FILE_SIZE) else {
+        let Some(entry) = manifest.files.get(&path).filter(|entry| entry.size <= MAX_FILE_SIZE)
+        else {
             continue;
         };
         if seen.len() >= MAX_PAGES + MAX_ASSETS || !seen.insert(path.clone()) {

@@ -13,7 +13,7 @@
 //! - Only lines above the first URL are headers or titles. Any other line without a URL is an
 //!   error.
 
-use meridian_config::rows::{Row, parse_rows, detect_separator};
+use meridian_config::rows::{Row, detect_separator, parse_rows};
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
 use crate::url_input;
@@ -54,11 +54,13 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
         .position(|(_, line)| is_entry(line) || has_url(line))
         .and_then(|at| lines.split_at_checked(at))
     else {
-        let invalid = |(number, line): &(usize, &str)| format!("line {number}: {}", not_a_url(line));
+        let invalid =
+            |(number, line): &(usize, &str)| format!("line {number}: {}", not_a_url(line));
         return lines.first().map_or_else(|| Ok(UrlList::default()), |line| Err(invalid(line)));
     };
     let header = above.last().copied();
-    let splits_first = |delimiter: &u8| parse_rows(first, Some(*delimiter)).any(|row| row.cells.len() > 1);
+    let splits_first =
+        |delimiter: &u8| parse_rows(first, Some(*delimiter)).any(|row| row.cells.len() > 1);
     let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(splits_first);
     if delimiter.is_some() || !is_entry(first) {
         let delimiter = delimiter.or_else(|| detect_separator(first));
@@ -79,7 +81,8 @@ fn is_entry(line: &str) -> bool {
 
 /// Whether a column of `line` has an absolute URL or path.
 fn has_url(line: &str) -> bool {
-    parse_rows(line, detect_separator(line)).any(|row| row.cells.iter().any(|cell| is_absolute(cell)))
+    parse_rows(line, detect_separator(line))
+        .any(|row| row.cells.iter().any(|cell| is_absolute(cell)))
 }
 
 fn is_absolute(text: &str) -> bool {
@@ -106,12 +109,17 @@ fn parse_url(text: &str) -> Result<SeedUrl, String> {
 
 /// Warnings for a list without a header row that may have been meant as a table.
 fn list_warnings(header: Option<(usize, &str)>, entries: &[(usize, &str)]) -> Vec<String> {
-    let is_name = |line: &str| parse_rows(line, None).any(|row| row.find_column(&URL_COLUMNS).is_some());
+    let is_name =
+        |line: &str| parse_rows(line, None).any(|row| row.find_column(&URL_COLUMNS).is_some());
     let skipped = header.filter(|(_, line)| !is_name(line));
     let skipped =
         skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
-    let delimiter = entries.first().and_then(|(_, line)| detect_separator(line)).filter(|delimiter| *delimiter != b'\t');
-    let is_in_all = |delimiter: &u8| entries.iter().all(|(_, line)| line.as_bytes().contains(delimiter));
+    let delimiter = entries
+        .first()
+        .and_then(|(_, line)| detect_separator(line))
+        .filter(|delimiter| *delimiter != b'\t');
+    let is_in_all =
+        |delimiter: &u8| entries.iter().all(|(_, line)| line.as_bytes().contains(delimiter));
     let delimiter = delimiter.filter(|delimiter| entries.len() > 1 && is_in_all(delimiter));
     let joined = delimiter.zip(entries.first()).map(|(delimiter, (number, line))| {
         let delimiter = char::from(delimiter);
@@ -131,7 +139,9 @@ fn parse_table(
     lines: &[(usize, &str)],
 ) -> Result<UrlList, String> {
     let begin = lines.first().map_or(0, |(number, _)| *number);
-    let (mut header, mut columns, mut urls) = (None, None, Vec::new());
+    let mut header = None;
+    let mut columns = None;
+    let mut urls = Vec::new();
     for row in parse_rows(text, separator) {
         if row.line < begin {
             header = Some(row).filter(|row| row.line == names).or(header);
@@ -157,7 +167,8 @@ fn parse_table(
         let cell = |names: &[&str]| named(names).map_or("", |column| row.cell(column));
         // Unparsable hashes and sizes are ignored: both are optional, and programs format sizes in
         // many ways.
-        let (sha256, size) = (cell(&HASH_COLUMNS).parse().ok(), cell(&SIZE_COLUMNS).parse().ok());
+        let sha256 = cell(&HASH_COLUMNS).parse().ok();
+        let size = cell(&SIZE_COLUMNS).parse().ok();
         urls.push(SeedUrl { sha256, size, ..url });
     }
     let title = header.filter(|header| header.find_column(&URL_COLUMNS).is_none());
@@ -258,7 +269,8 @@ mod tests {
         assert_eq!(typed[..3], want);
         assert_eq!(typed[3], "http://www.shop.example");
         let sum = "ab".repeat(32);
-        let full = parse_manifest(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
+        let full =
+            parse_manifest(&format!("path,size,sha256\n/a b,7,{sum}\n/c,7 KB,\n")).unwrap().urls;
         assert_eq!((full[0].url.as_str(), full[0].size), ("/a%20b", Some(7)));
         assert!(full[0].sha256.is_some() && full[1].size.is_none());
     }

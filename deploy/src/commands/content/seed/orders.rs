@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use tokio::time::sleep;
 use meridian_control_wire::seed::{SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds};
+use tokio::time::sleep;
 
 use crate::client::Client;
+use crate::commands::content::seed::retry::{POLL_INTERVAL, with_retries};
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::commands::content::seed::retry::{POLL_INTERVAL, with_retries};
 
 /// Default limits, for replicas that do not report theirs.
 const MAX_URLS: usize = 10_000;
@@ -31,7 +31,8 @@ pub(super) async fn submit_orders(
     let total = seed.urls.iter().map(SeedUrl::min_memory).fold(0, u64::saturating_add);
     let orders = if seed.urls.len() > 1 {
         let limits: Seeds = with_retries(async || control.get("/v1/seeds").await).await?;
-        let (urls, size) = (limits.max_urls.unwrap_or(MAX_URLS), limits.max_size.unwrap_or(MAX_SIZE));
+        let urls = limits.max_urls.unwrap_or(MAX_URLS);
+        let size = limits.max_size.unwrap_or(MAX_SIZE);
         split_order(seed, urls, size)?
     } else {
         vec![seed]
@@ -46,7 +47,8 @@ pub(super) async fn submit_orders(
         let result = with_retries(async || control.post_once(&target, body.clone(), &key).await);
         views.push(result.await.inspect_err(|_error| {
             if !views.is_empty() {
-                let (all, ids) = (orders.len(), join_ids(&views));
+                let all = orders.len();
+                let ids = join_ids(&views);
                 print_notice(&format!(
                     "batch {number} of {all} was not accepted; stop the earlier ones with \
                      `meridian seed --cancel {ids}`"
@@ -66,7 +68,8 @@ fn encode_order(order: &SeedOrder) -> Result<Bytes, CommandError> {
 fn split_order(seed: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrder>, CommandError> {
     let template = SeedOrder { urls: Vec::new(), ..seed.clone() };
     let overhead = encode_order(&template)?.len() - 1; // the last URL has no comma
-    let (mut orders, mut length) = (vec![template.clone()], overhead);
+    let mut orders = vec![template.clone()];
+    let mut length = overhead;
     for url in seed.urls {
         let url_len = serde_json::to_vec(&url).map_or(0, |json| json.len()) + 1; // with a comma
         if let Some(last) = orders.last_mut()
@@ -80,8 +83,8 @@ fn split_order(seed: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrde
         length = overhead + url_len;
     }
     if orders.len() > MAX_ORDERS {
-        let (count, all) =
-            (orders.iter().map(|order| order.urls.len()).sum::<usize>(), orders.len());
+        let count = orders.iter().map(|order| order.urls.len()).sum::<usize>();
+        let all = orders.len();
         let rule = format!(
             "{count} URLs are too many: they take {all} batches, and a seed has at most \
              {MAX_ORDERS}; seed fewer, or raise seeds.max_urls and limits.body_size of the \
@@ -93,7 +96,10 @@ fn split_order(seed: SeedOrder, urls: usize, size: usize) -> Result<Vec<SeedOrde
 }
 
 /// Fetches the orders with these `ids`.
-pub(super) async fn fetch_orders(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
+pub(super) async fn fetch_orders(
+    control: &Client,
+    ids: &str,
+) -> Result<Vec<SeedView>, CommandError> {
     let mut views = Vec::new();
     for id in ids.split(',') {
         views.push(control.get(&format!("/v1/seeds/{id}")).await?);
@@ -102,7 +108,10 @@ pub(super) async fn fetch_orders(control: &Client, ids: &str) -> Result<Vec<Seed
 }
 
 /// Cancels the orders with these `ids`.
-pub(super) async fn cancel_orders(control: &Client, ids: &str) -> Result<Vec<SeedView>, CommandError> {
+pub(super) async fn cancel_orders(
+    control: &Client,
+    ids: &str,
+) -> Result<Vec<SeedView>, CommandError> {
     let mut views = Vec::new();
     for id in ids.split(',') {
         views.push(control.delete(&format!("/v1/seeds/{id}")).await?);
@@ -145,7 +154,8 @@ fn join_ids(views: &[SeedView]) -> String {
 fn show_progress(views: &[SeedView], bar: &ProgressBar) {
     let edges = || views.iter().flat_map(|view| &view.edges);
     let sum = |field: fn(&SeedProgress) -> u64| edges().map(field).sum::<u64>();
-    let (stored, failed) = (sum(|edge| edge.stored), sum(|edge| edge.failed));
+    let stored = sum(|edge| edge.stored);
+    let failed = sum(|edge| edge.failed);
     bar.set_length(stored + failed + sum(|edge| edge.left));
     bar.set_position(stored + failed);
     if failed > 0 {
@@ -198,7 +208,7 @@ mod tests {
     use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
     use serde_json::{Value, json};
 
-    use super::{MAX_ORDERS, encode_order as bytes, submit_orders, split_order, merge_views};
+    use super::{MAX_ORDERS, encode_order as bytes, merge_views, split_order, submit_orders};
     use crate::client::Client;
     use crate::scripted::{Scripted, ok};
 

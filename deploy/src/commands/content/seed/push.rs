@@ -14,19 +14,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use indicatif::ProgressBar;
+use meridian_config::units::HumanDuration;
+use meridian_control_wire::edge_admin::StoreView;
+use meridian_control_wire::seed::{SeedFailure, SeedProgress, Timestamp};
+use meridian_origin::charset::CharsetDetector;
+use meridian_origin::media::content_type;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::task::{JoinSet, spawn_blocking};
-use meridian_config::units::HumanDuration;
-use meridian_control_wire::edge_admin::StoreView;
-use meridian_control_wire::seed::{Timestamp, SeedFailure, SeedProgress};
-use meridian_origin::charset::CharsetDetector;
-use meridian_origin::media::content_type;
 
 use crate::client::{Client, encode_query};
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::publish::site_dir::SiteDir;
 use crate::commands::content::seed::retry::with_retries;
+use crate::error::{CommandError, error_chain};
 use crate::target::{EdgeAddress, Target};
 
 /// Concurrent uploads per edge.
@@ -101,7 +101,8 @@ pub(super) async fn push_dir(
         }
     }
     let urls = u64::try_from(files.len()).unwrap_or(u64::MAX);
-    let mut result = PushResult { urls, pin_until: options.pin_until, edges: vec![], failures: vec![] };
+    let mut result =
+        PushResult { urls, pin_until: options.pin_until, edges: vec![], failures: vec![] };
     while let Some(joined) = tasks.join_next().await {
         let (progress, failures) =
             joined.map_err(|error| CommandError::Failed(error.to_string()))?;
@@ -127,8 +128,14 @@ async fn upload_worker(
     options: PushOptions,
     bar: ProgressBar,
 ) -> (SeedProgress, Vec<SeedFailure>) {
-    let (edge, region) = (to.edge.name.clone(), to.edge.region.clone());
-    let (stored, fetched, failed, left, bytes, heard) = (0, 0, 0, 0, 0, true);
+    let edge = to.edge.name.clone();
+    let region = to.edge.region.clone();
+    let stored = 0;
+    let fetched = 0;
+    let failed = 0;
+    let left = 0;
+    let bytes = 0;
+    let heard = true;
     let mut progress = SeedProgress { edge, region, stored, fetched, failed, left, bytes, heard };
     let mut failures = Vec::new();
     while let Some((path, file)) = queue.files.get(queue.next.fetch_add(1, Ordering::Relaxed)) {
@@ -139,7 +146,9 @@ async fn upload_worker(
             }
             Err(error) => {
                 progress.failed += 1;
-                let (edge, url, why) = (progress.edge.clone(), url_for(path).to_owned(), error_chain(&error));
+                let edge = progress.edge.clone();
+                let url = url_for(path).to_owned();
+                let why = error_chain(&error);
                 failures.push(SeedFailure { edge, url, why });
             }
         }
@@ -153,14 +162,20 @@ fn url_for(path: &str) -> &str {
     path.strip_suffix("index.html").filter(|dir| dir.ends_with('/')).unwrap_or(path)
 }
 
-async fn upload_file(to: &PushTarget, path: &str, file: &Path, options: PushOptions) -> Result<u64, CommandError> {
+async fn upload_file(
+    to: &PushTarget,
+    path: &str,
+    file: &Path,
+    options: PushOptions,
+) -> Result<u64, CommandError> {
     let unreadable =
         |error| CommandError::Failed(format!("cannot read {}: {error}", file.display()));
     let read = file.to_owned();
     let read = spawn_blocking(move || fs::read(read)).await;
     let body = read.map_err(io::Error::other).flatten().map_err(unreadable)?;
     let content_type = content_type(path, &CharsetDetector::from_bytes(&body));
-    let (size, body) = (body.len() as u64, bytes::Bytes::from(body));
+    let size = body.len() as u64;
+    let body = bytes::Bytes::from(body);
     let header = |text: String| {
         HeaderValue::try_from(text).map_err(|error| CommandError::Failed(error.to_string()))
     };

@@ -20,7 +20,9 @@ pub(crate) async fn with_retries<T>(
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match call().await {
-            Err(error) if error.is_retryable() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            Err(error) if error.is_retryable() && Instant::now() < deadline => {
+                sleep(POLL_INTERVAL).await
+            }
             outcome => return Ok(outcome?),
         }
     }

@@ -10,17 +10,17 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
+use meridian_config::text::{read_all_text, read_text_file};
+use meridian_control_wire::seed::SeedUrl;
 use quick_xml::Reader;
 use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::Event;
-use meridian_config::text::{read_all_text, read_text_file};
-use meridian_control_wire::seed::SeedUrl;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::commands::content::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::commands::content::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
 use crate::url_input;
 
 /// Limit of nested sitemaps.
@@ -50,7 +50,10 @@ struct SitemapRef {
 
 /// The pages of the sitemap at `source`: a file or a URL. `ca` is a file with the CAs for `https`
 /// servers.
-pub(crate) async fn read_pages(source: &str, ca: Option<&Path>) -> Result<Vec<SeedUrl>, CommandError> {
+pub(crate) async fn read_pages(
+    source: &str,
+    ca: Option<&Path>,
+) -> Result<Vec<SeedUrl>, CommandError> {
     collect_pages(source, None, ca).await
 }
 
@@ -59,8 +62,10 @@ pub(crate) async fn read_pages_at(
     server: &Client,
     path: &str,
 ) -> Result<Vec<SeedUrl>, CommandError> {
-    let server =
-        server.clone().with_timeout(FETCH_TIMEOUT).with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX));
+    let server = server
+        .clone()
+        .with_timeout(FETCH_TIMEOUT)
+        .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX));
     collect_pages(path, Some(&server), None).await
 }
 
@@ -69,7 +74,8 @@ async fn collect_pages(
     only_server: Option<&Client>,
     ca: Option<&Path>,
 ) -> Result<Vec<SeedUrl>, CommandError> {
-    let (mut pages, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut pages = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut queue = VecDeque::from([SitemapRef { name: source.to_owned(), server: None }]);
     while let Some(SitemapRef { name, server }) = queue.pop_front() {
         if !seen.insert(name.clone()) {
@@ -81,7 +87,9 @@ async fn collect_pages(
             None => load_sitemap(&name, server, ca).await?,
         };
         let map = parse_sitemap(&text).map_err(invalid)?;
-        map.warnings.iter().for_each(|warning| print_notice(&format!("--sitemap {name}: {warning}")));
+        map.warnings
+            .iter()
+            .for_each(|warning| print_notice(&format!("--sitemap {name}: {warning}")));
         pages.extend(map.pages);
         for link in map.nested {
             let name = if link.contains("://") {
@@ -125,7 +133,8 @@ async fn load_sitemap(
     let invalid =
         |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {source}: {error}"));
     let Some((scheme, rest)) = source.split_once("://") else {
-        let read = read_text_file(Path::new(source), MAX_LIST_SIZE).map_err(|error| invalid(&error))?;
+        let read =
+            read_text_file(Path::new(source), MAX_LIST_SIZE).map_err(|error| invalid(&error))?;
         return Ok((read, None));
     };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -257,7 +266,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{read_pages, parse_sitemap};
+    use super::{parse_sitemap, read_pages};
     use crate::scripted::{Reaction, Scripted};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {

@@ -5,12 +5,12 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use serde_json::Value;
-use tokio::time::sleep;
 use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::replace_secrets;
 use meridian_config::units::SiteName;
 use meridian_control_wire::edge_status::EdgeStatus;
+use serde_json::Value;
+use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
@@ -82,8 +82,8 @@ impl<'c> Confirmation<'c> {
     pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
-            let (name, client) =
-                (edge.name.to_string(), Client::for_edge(&edge.admin, target.find_admin_token())?);
+            let name = edge.name.to_string();
+            let client = Client::for_edge(&edge.admin, target.find_admin_token())?;
             match find_rejection(&client, site).await {
                 Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
                 Err(error) => skip_edge(&name, &error),
@@ -101,8 +101,9 @@ impl<'c> Confirmation<'c> {
         value: &Value,
         timeout: Duration,
     ) -> Result<Vec<String>, CommandError> {
-        let (wanted, deadline, site) =
-            (remove_secrets(value.clone()), Instant::now() + timeout, self.site);
+        let wanted = remove_secrets(value.clone());
+        let deadline = Instant::now() + timeout;
+        let site = self.site;
         let mut done = Vec::new();
         for Edge { name, client, old_rejection } in self.edges {
             loop {
@@ -113,8 +114,8 @@ impl<'c> Confirmation<'c> {
                     }
                     Ok(_) | Err(_) => {}
                 }
-                let (rejection, timed_out) =
-                    (find_rejection(&client, site).await?, Instant::now() >= deadline);
+                let rejection = find_rejection(&client, site).await?;
+                let timed_out = Instant::now() >= deadline;
                 if let Some(reason) =
                     rejection.filter(|reason| timed_out || Some(reason) != old_rejection.as_ref())
                 {

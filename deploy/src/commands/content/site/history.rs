@@ -3,15 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::json;
 use meridian_config::edge::site_json::format_site_file;
-use meridian_control_wire::site_history::{RollbackRequest, RollbackReceipt, SiteDiff, SiteHistory, SiteRevision};
+use meridian_control_wire::site_history::{
+    RollbackReceipt, RollbackRequest, SiteDiff, SiteHistory, SiteRevision,
+};
+use serde_json::json;
 
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::client::error::ClientError;
+use crate::commands::content::site::confirm::Confirmation;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::content::site::confirm::Confirmation;
 use crate::table::Table;
 use crate::target::Target;
 
@@ -27,11 +29,15 @@ pub(super) fn explain_error(error: ClientError) -> CommandError {
 }
 
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let (target, path) = (Target::find(&args.target)?, format!("/v1/sites/{}/history", args.name));
+    let target = Target::find(&args.target)?;
+    let path = format!("/v1/sites/{}/history", args.name);
     let history: SiteHistory = target.control.get(&path).await.map_err(explain_error)?;
     write_result(&history, Format::from_flag(args.target.json), |history| {
-        let mut table =
-            Table::default().num_col("revision").text_col("time").text_col("token").text_col("change");
+        let mut table = Table::default()
+            .num_col("revision")
+            .text_col("time")
+            .text_col("token")
+            .text_col("change");
         for (index, entry) in history.revisions.iter().enumerate() {
             let [at, by] = [&entry.at, &entry.by]
                 .map(|text| text.as_deref().unwrap_or("-").escape_debug().to_string());
@@ -66,7 +72,8 @@ fn describe_change(old: Option<&SiteRevision>, new: &SiteRevision) -> String {
 }
 
 pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> {
-    let (target, name) = (Target::find(&args.target)?, &args.name);
+    let target = Target::find(&args.target)?;
+    let name = &args.name;
     let query = [("from", args.from), ("to", args.to)].into_iter();
     let query: Vec<_> =
         query.filter_map(|(key, number)| Some(format!("{key}={}", number?))).collect();
@@ -81,7 +88,8 @@ pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> 
 }
 
 pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandError> {
-    let (target, name) = (Target::find(&args.write.target)?, &args.name);
+    let target = Target::find(&args.write.target)?;
+    let name = &args.name;
     let history = target.control.get(&format!("/v1/sites/{name}/history")).await;
     let SiteHistory { revisions, previous } = history.map_err(explain_error)?;
     let to = args.to.or(previous).ok_or_else(|| {

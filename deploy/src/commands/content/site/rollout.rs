@@ -2,18 +2,21 @@
 
 use std::time::{Duration, Instant};
 
+use meridian_config::units::SiteName;
+use meridian_control_wire::rollout::{
+    AbortRequest, PromoteRequest, Rollout, RolloutCounts, RolloutRequest, RolloutState,
+    RolloutStatus,
+};
 use serde_json::Value;
 use tokio::time::sleep;
-use meridian_config::units::SiteName;
-use meridian_control_wire::rollout::{AbortRequest, PromoteRequest, Rollout, RolloutCounts, RolloutRequest, RolloutState, RolloutStatus};
 
 use crate::cli::site::{SiteNameArgs, SitePromoteArgs, SitePutArgs};
 use crate::client::Client;
 use crate::commands::content::config::site::{SITE_PREFIX, check_origins};
-use crate::error::CommandError;
-use crate::output::{Format, print_notice, write_result};
 use crate::commands::content::site::confirm::Confirmation;
 use crate::commands::content::site::history::explain_error;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
 
@@ -26,7 +29,8 @@ fn format_path(site: &SiteName) -> String {
 }
 
 pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<(), CommandError> {
-    let (target, name) = (Target::find(&args.write.target)?, &args.name);
+    let target = Target::find(&args.write.target)?;
+    let name = &args.name;
     check_origins(&target, &format!("{SITE_PREFIX}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
     let request = RolloutRequest {
@@ -63,7 +67,8 @@ async fn follow_rollout(
     site: &SiteName,
     mut status: RolloutStatus,
 ) -> Result<RolloutStatus, CommandError> {
-    let (mut shown, mut last_response) = (None, Instant::now());
+    let mut shown = None;
+    let mut last_response = Instant::now();
     while status.rollout.state == RolloutState::Running {
         // Ignore digits, so that a countdown does not print a line each second.
         let step =
@@ -84,7 +89,9 @@ async fn follow_rollout(
             }
             Err(error) if error.is_retryable() && last_response.elapsed() < MAX_UNAVAILABLE => {}
             Err(error) => {
-                print_notice(&format!("the rollout may still run: see `meridian site status {site}`"));
+                print_notice(&format!(
+                    "the rollout may still run: see `meridian site status {site}`"
+                ));
                 return Err(error.into());
             }
         }
@@ -94,13 +101,19 @@ async fn follow_rollout(
 
 pub(super) async fn print_status(args: &SiteNameArgs) -> Result<(), CommandError> {
     let status = Target::find(&args.target)?.control.get(&format_path(&args.name)).await;
-    write_result(&status.map_err(explain_error)?, Format::from_flag(args.target.json), format_details)
+    write_result(
+        &status.map_err(explain_error)?,
+        Format::from_flag(args.target.json),
+        format_details,
+    )
 }
 
 pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), CommandError> {
-    let (control, path) = (Target::find(&args.target)?.control, format_path(&args.name));
+    let control = Target::find(&args.target)?.control;
+    let path = format_path(&args.name);
     let RolloutStatus { rollout, .. } = control.get(&path).await.map_err(explain_error)?;
-    let request = PromoteRequest { id: Some(rollout.id), stage: Some(rollout.stage), all: args.all };
+    let request =
+        PromoteRequest { id: Some(rollout.id), stage: Some(rollout.stage), all: args.all };
     write_result(
         &control.post(&format!("{path}/promote"), &request).await?,
         Format::from_flag(args.target.json),
@@ -109,9 +122,14 @@ pub(super) async fn promote_rollout(args: &SitePromoteArgs) -> Result<(), Comman
 }
 
 pub(super) async fn abort_rollout(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let (control, path) = (Target::find(&args.target)?.control, format_path(&args.name));
+    let control = Target::find(&args.target)?.control;
+    let path = format_path(&args.name);
     let status = control.post(&format!("{path}/abort"), &AbortRequest { id: None }).await;
-    write_result(&status.map_err(explain_error)?, Format::from_flag(args.target.json), format_summary)
+    write_result(
+        &status.map_err(explain_error)?,
+        Format::from_flag(args.target.json),
+        format_summary,
+    )
 }
 
 fn format_summary(status: &RolloutStatus) -> String {

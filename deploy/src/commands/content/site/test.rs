@@ -9,7 +9,6 @@ mod steps;
 
 use std::path::Path;
 
-use serde_json::json;
 use meridian_config::edge::Site;
 use meridian_config::load::{load_site, parse_site};
 use meridian_config::origin_url::{OriginRef, OriginUrl};
@@ -17,13 +16,14 @@ use meridian_config::preset::Preset;
 use meridian_config::text::read_text_file;
 use meridian_config::violation::{KeyPath, Violations};
 use meridian_control_node::sys;
+use serde_json::json;
 
 use crate::cli::site::SiteTestArgs;
-use crate::error::CommandError;
-use crate::output::{Format, write_file, write_result, write_text};
 use crate::commands::content::site::test::edge::TestEdge;
 use crate::commands::content::site::test::file::TestFile;
 use crate::commands::content::site::test::report::{Report, TestResult};
+use crate::error::CommandError;
+use crate::output::{Format, write_file, write_result, write_text};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
@@ -43,9 +43,11 @@ pub(super) async fn run_tests(args: &SiteTestArgs) -> Result<(), CommandError> {
     };
     let file =
         TestFile::parse(&text).map_err(|rule| CommandError::Usage(format!("{name}: {rule}")))?;
-    let (site, mut tests) = (read_site(args)?, Vec::new());
+    let site = read_site(args)?;
+    let mut tests = Vec::new();
     for test in &file.test {
-        let (started_at, edge) = (sys::now(), TestEdge::start(&site, args.host.as_deref())?);
+        let started_at = sys::now();
+        let edge = TestEdge::start(&site, args.host.as_deref())?;
         let failure = steps::run_test(&edge, test.get_ref()).await.err();
         edge.stop().await?;
         let failure = failure.map(|failure| failure.locate(&text, test.span().start));
@@ -89,8 +91,8 @@ pub(crate) fn build_site(
         }
     };
     if let Some(url) = origin {
-        let (replaced, new) =
-            (site.primary_origins().cloned().collect::<Vec<_>>(), OriginRef::Url(url.clone()));
+        let replaced = site.primary_origins().cloned().collect::<Vec<_>>();
+        let new = OriginRef::Url(url.clone());
         for origin in site.rule.iter_mut().flat_map(|rule| &mut rule.origin) {
             if replaced.contains(origin) {
                 origin.clone_from(&new);

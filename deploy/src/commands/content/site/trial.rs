@@ -5,24 +5,26 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
-use serde_json::json;
-use tokio::time::{Instant, sleep};
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
 use meridian_console::traffic::{Unreachable, compute_share};
-use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::site::SiteTryArgs;
 use crate::client::error::ClientError;
+use crate::commands::measure::traffic::edges::{
+    Edge, describe_error, find_edges, run_calls, warn_of_edges,
+};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+use crate::commands::node::run::Signals;
+use crate::commands::start::purge::random_key;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice};
-use crate::commands::start::purge::random_key;
-use crate::commands::node::run::Signals;
 use crate::table::Table;
-use crate::commands::measure::traffic::edges::{Edge, describe_error, find_edges, run_calls, warn_of_edges};
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -80,8 +82,11 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
     }
     let edges = find_edges(&args.single, &args.target).await?;
     let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
-    let request =
-        TrialRequest { id: random_key(), site: without_defaults(&site), seconds: duration.as_secs() };
+    let request = TrialRequest {
+        id: random_key(),
+        site: without_defaults(&site),
+        seconds: duration.as_secs(),
+    };
     let mut trial = Trial::start(edges, args.name.as_str(), &request).await?;
     print_notice(&format!(
         "trying {} on live traffic at {} for {}; Ctrl-C ends it early",
@@ -102,14 +107,20 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
 
 impl Trial {
     /// Skips edges that are down or too old, but fails if an edge rejects the request.
-    async fn start(edges: Vec<Edge>, site: &str, request: &TrialRequest) -> Result<Self, CommandError> {
+    async fn start(
+        edges: Vec<Edge>,
+        site: &str,
+        request: &TrialRequest,
+    ) -> Result<Self, CommandError> {
         let path = format!("/v1/trials/{site}");
         let calls = edges.into_iter().map(|edge| {
-            let (path, request) = (path.clone(), json!(request));
+            let path = path.clone();
+            let request = json!(request);
             async move { (edge.api.put(&path, &request).await, edge) }
         });
         let responses = run_calls(calls).await;
-        let mut trial = Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
+        let mut trial =
+            Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
         let mut is_rejected = false;
         for (response, edge) in responses {
             match response {
@@ -145,7 +156,8 @@ impl Trial {
 
     async fn poll(&mut self) {
         let calls = self.trials.iter().map(|trial| {
-            let (client, path) = (trial.edge.api.clone(), self.path.clone());
+            let client = trial.edge.api.clone();
+            let path = self.path.clone();
             async move { client.get(&path).await }
         });
         let responses = run_calls(calls).await;
@@ -159,7 +171,8 @@ impl Trial {
         self.poll().await;
         let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
         let calls = ours.iter().map(|trial| {
-            let (client, path) = (trial.edge.api.clone(), self.path.clone());
+            let client = trial.edge.api.clone();
+            let path = self.path.clone();
             async move { client.delete(&path).await }
         });
         let responses = run_calls(calls).await;
@@ -169,7 +182,9 @@ impl Trial {
     }
 
     fn summarize(self, site: &str) -> TrialOutcome {
-        let (site, edges, unreachable) = (site.to_owned(), self.trials.len(), self.absent);
+        let site = site.to_owned();
+        let edges = self.trials.len();
+        let unreachable = self.absent;
         let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
         for EdgeTrial { edge, report, error } in self.trials {
             sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));

@@ -3,17 +3,19 @@
 use std::path::PathBuf;
 
 use http::Uri;
-use serde::Serialize;
 use meridian_console::outage::Edge;
 use meridian_console::traffic::Unreachable;
 use meridian_control_wire::outage::{REHEARSAL_PATH, Rehearsal, RehearsalRequest, STOP};
+use serde::Serialize;
 
 use crate::cli::OpenArgs;
 use crate::client::Client;
 use crate::cluster::Cluster;
+use crate::commands::measure::traffic::edges::{
+    describe_error, find_deployment, no_response_error,
+};
 use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::commands::measure::traffic::edges::{describe_error, find_deployment, no_response_error};
 use crate::url_input;
 
 /// A rehearsal with its addresses at the site.
@@ -42,7 +44,8 @@ pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links
     let invalid = |rule: &str| CommandError::Usage(format!("--outage {page:?}: {rule}"));
     let url = url_input::parse_url(page).map_err(CommandError::Usage)?;
     let deployment = find_deployment(&args.single, &args.target).await?;
-    let (cluster, dir) = deployment.target.and_then(|target| Some((target.cluster?, target.dir))).unzip();
+    let (cluster, dir) =
+        deployment.target.and_then(|target| Some((target.cluster?, target.dir))).unzip();
     let url = match (url.starts_with('/'), cluster) {
         (true, Some(cluster)) => find_site_address(cluster, args.https)? + &url,
         (true, None) => return Err(invalid("name the site's URL, such as https://shop.example/")),
@@ -52,9 +55,10 @@ pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links
         (false, _) => url,
     };
     let site = find_base(&url).ok_or_else(|| invalid("must be a path or an HTTP(S) URL"))?;
-    let rehearsal = request_mark(&deployment.edges, &RehearsalRequest { url, seconds: None }).await?;
-    let (url, stop_url) =
-        (format!("{site}{}", rehearsal.path), format!("{site}{REHEARSAL_PATH}{STOP}"));
+    let rehearsal =
+        request_mark(&deployment.edges, &RehearsalRequest { url, seconds: None }).await?;
+    let url = format!("{site}{}", rehearsal.path);
+    let stop_url = format!("{site}{REHEARSAL_PATH}{STOP}");
     Ok(Links { url, stop_url, rehearsal, dir })
 }
 

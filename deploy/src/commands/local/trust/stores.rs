@@ -101,7 +101,8 @@ impl SearchRoots {
         let others = others.into_iter().filter(|dir| dir.join(NSS_DB_FILE).exists());
         let chromium = [primary].into_iter().chain(others).filter(|_| !has_keychain);
         stores.extend(chromium.map(|path| database(path, "Chromium, Chrome")));
-        let profiles = FIREFOX_DIRS.iter().flat_map(|parent| list_profiles(&self.home.join(parent)));
+        let profiles =
+            FIREFOX_DIRS.iter().flat_map(|parent| list_profiles(&self.home.join(parent)));
         stores.extend(profiles.map(|dir| database(dir, "Firefox")));
         stores
     }
@@ -119,7 +120,11 @@ impl SearchRoots {
             let (program, arguments) = command.split_first()?;
             let update = self.find_program(program).filter(|_| dir.is_dir())?;
             let used_by = "curl, Python and most programs";
-            Some(TrustStore { dir, used_by, kind: StoreKind::System { extension, update, arguments } })
+            Some(TrustStore {
+                dir,
+                used_by,
+                kind: StoreKind::System { extension, update, arguments },
+            })
         })
     }
 
@@ -155,7 +160,8 @@ impl TrustStore {
             }
             StoreKind::Nss { certutil } => {
                 let name = ["-L", "-n", &authority.name].map(OsStr::new);
-                self.dir.join(NSS_DB_FILE).exists() && run_program(certutil, &self.certutil_args(&name)).is_ok()
+                self.dir.join(NSS_DB_FILE).exists()
+                    && run_program(certutil, &self.certutil_args(&name)).is_ok()
             }
         }
     }
@@ -195,9 +201,14 @@ impl TrustStore {
                 match change {
                     Change::Add => {
                         self.create_database(certutil)?;
-                        run_program(certutil, &self.certutil_args(&[a, n, name, t, trusted, i, file]))
+                        run_program(
+                            certutil,
+                            &self.certutil_args(&[a, n, name, t, trusted, i, file]),
+                        )
                     }
-                    Change::Remove => run_program(certutil, &self.certutil_args(&[OsStr::new("-D"), n, name])),
+                    Change::Remove => {
+                        run_program(certutil, &self.certutil_args(&[OsStr::new("-D"), n, name]))
+                    }
                 }
             }
         }
@@ -225,12 +236,17 @@ impl TrustStore {
     }
 
     /// The command with which root makes the change, if this account lacks the permission.
-    pub(super) fn root_command(&self, change: Change, authority: &LocalAuthority) -> Option<String> {
+    pub(super) fn root_command(
+        &self,
+        change: Change,
+        authority: &LocalAuthority,
+    ) -> Option<String> {
         if access(&self.dir, Access::WRITE_OK).is_ok() {
             return None;
         }
         let StoreKind::System { extension, update, arguments } = &self.kind else { return None };
-        let (file, entry) = (shell_quote(&authority.file), shell_quote(&self.entry_path(authority, extension)));
+        let file = shell_quote(&authority.file);
+        let entry = shell_quote(&self.entry_path(authority, extension));
         let first = match change {
             Change::Add => format!("sudo install -m 644 {file} {entry}"),
             Change::Remove => format!("sudo rm {entry}"),
@@ -287,7 +303,7 @@ mod tests {
     use std::fs;
     use std::path::{Path, PathBuf};
 
-    use super::{Change, KEYCHAIN, StoreKind, SearchRoots, TrustStore, shell_quote, run_program};
+    use super::{Change, KEYCHAIN, SearchRoots, StoreKind, TrustStore, run_program, shell_quote};
     use crate::local_authority::LocalAuthority;
 
     #[test]
@@ -337,7 +353,8 @@ mod tests {
             fs::write(file, mock).unwrap();
         }
         // Copied by another process: a file that this one has written may still be busy.
-        run_program(Path::new("install"), &[at("mock").into(), at("sbin/security").into()]).unwrap();
+        run_program(Path::new("install"), &[at("mock").into(), at("sbin/security").into()])
+            .unwrap();
         let stores = SearchRoots { root: at(""), home: at("") }.find_stores();
         let found = Vec::from_iter(stores.iter().map(|store| store.dir.clone()));
         assert_eq!(found, [KEYCHAIN, firefox].map(at));
@@ -380,8 +397,11 @@ mod tests {
         fs::write(&file, "").unwrap();
         let authority = LocalAuthority { name: "Meridian localhost 3f9a".to_owned(), file };
         let store = |update: &str| {
-            let kind =
-                StoreKind::System { extension: "crt", update: PathBuf::from(update), arguments: &[] };
+            let kind = StoreKind::System {
+                extension: "crt",
+                update: PathBuf::from(update),
+                arguments: &[],
+            };
             TrustStore { dir: dir.path().to_owned(), used_by: "", kind }
         };
         for (change, before) in [(Change::Add, false), (Change::Remove, true)] {

@@ -11,16 +11,16 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
-use tokio::task::JoinSet;
 use meridian_control_wire::edge_status::EdgeStatus;
-use meridian_control_wire::purge::{Delivery, PurgeSpec, PurgeReceipt, PurgeView};
+use meridian_control_wire::purge::{Delivery, PurgeReceipt, PurgeSpec, PurgeView};
 use meridian_control_wire::selector::Selector;
 use meridian_lab::cluster::PrivateCluster;
 use meridian_lab::workdir::Workdir;
 use meridian_links::change::{Action, LinkChange};
 use meridian_links::view::Links;
 use meridian_load::endpoint::Endpoint;
+use serde_json::{Map, Value, json};
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
@@ -204,7 +204,9 @@ impl DemoCluster {
         let client = |url: &str| connect(url, token.clone());
         let control = client(&first.url)?;
         Ok(Self {
-            control: others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?,
+            control: others
+                .iter()
+                .try_fold(control, |control, other| control.with_fallback(&other.url))?,
             origin: client(&origin_url)?,
             links_api: info.net.as_deref().map(client).transpose()?,
             edges: info.edges.iter().map(|edge| client(&edge.admin)).collect::<Result<_, _>>()?,

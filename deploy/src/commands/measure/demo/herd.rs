@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use serde_json::json;
 use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
+use serde_json::json;
 
 use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
 use crate::commands::measure::demo::load::Paths;
@@ -71,7 +71,8 @@ async fn send_burst(
     clients: usize,
 ) -> Result<Burst, CommandError> {
     let before = cluster.origin_requests().await?;
-    let results = run_burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
+    let results =
+        run_burst(&cluster.edge_endpoints()?, path, clients, Duration::ZERO, TIMEOUT).await?;
     // All clients may have been served stale before the revalidation reached the origin.
     wait_until(async || cluster.edge_stats().await.in_flight == 0).await;
     Ok(Burst { results, origin_requests: cluster.origin_requests().await? - before })

@@ -5,7 +5,7 @@
 
 use meridian_load::page::plot::{Colour, Curve, Plot, render_plots};
 use meridian_load::page::scale::{Scale, format_number};
-use meridian_load::page::{render_document, render_section, escape_html};
+use meridian_load::page::{escape_html, render_document, render_section};
 
 use crate::commands::measure::demo::edge_stats::BREAKER_STATES;
 use crate::commands::measure::demo::report::{Check, Report, Sample, Step, Verdict};

@@ -11,21 +11,21 @@ use std::thread;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use meridian_load::arrivals::{ArrivalOptions, run_burst, run_open_loop};
+use meridian_load::catalogue::list_origin;
+use meridian_load::client_stats::{ClientStats, SharedStats};
+use meridian_load::error::LoadError;
+use meridian_load::options::ListedObject;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use meridian_load::arrivals::{ArrivalOptions, run_open_loop, run_burst};
-use meridian_load::catalogue::list_origin;
-use meridian_load::error::LoadError;
-use meridian_load::options::ListedObject;
-use meridian_load::client_stats::{SharedStats, ClientStats};
 
 use crate::commands::measure::demo::cluster::DemoCluster;
 use crate::commands::measure::demo::edge_stats::EdgeStats;
 use crate::commands::measure::demo::report::{Report, Sample, milliseconds};
 use crate::commands::measure::demo::wait::{TIMEOUT, wait_until};
-use crate::error::CommandError;
 use crate::commands::node::run::runtime;
+use crate::error::CommandError;
 
 /// Larger files are not used: they would measure the machine.
 const MAX_FILE_SIZE: u64 = 64 << 10;
@@ -52,7 +52,8 @@ impl Paths {
     /// Builds the paths from the origin's files: unique queries turn a few files into many URLs.
     pub(crate) async fn discover(cluster: &DemoCluster) -> Result<Self, CommandError> {
         let listed = list_origin(&cluster.origin_admin()?).await?;
-        let is_small = |listed: &&ListedObject| listed.size.is_none_or(|size| size <= MAX_FILE_SIZE);
+        let is_small =
+            |listed: &&ListedObject| listed.size.is_none_or(|size| size <= MAX_FILE_SIZE);
         let files: Vec<_> = listed.iter().filter(is_small).map(|listed| &listed.path).collect();
         let missing = || CommandError::Failed("the origin lists no small file".to_owned());
         let unique = (*files.first().ok_or_else(missing)?).clone();
@@ -67,7 +68,8 @@ impl Paths {
     pub(crate) async fn warm(&self, cluster: &DemoCluster) -> Result<(), CommandError> {
         for edge in cluster.edge_endpoints()? {
             let results =
-                run_burst(&[edge], &self.cached, self.cached.len(), Duration::ZERO, TIMEOUT).await?;
+                run_burst(&[edge], &self.cached, self.cached.len(), Duration::ZERO, TIMEOUT)
+                    .await?;
             if results.iter().any(|result| result.status != Some(200)) {
                 let text = format!("a path was not cached before the demo: {results:?}");
                 return Err(CommandError::Failed(text));
@@ -107,8 +109,8 @@ impl Generator {
         let recorder = Arc::clone(recorder);
         let runtime = runtime(1)?;
         thread::spawn(move || {
-            let result =
-                runtime.block_on(abort.run_until_cancelled(run_open_loop(&arrivals, &recorder, &stop)));
+            let result = runtime
+                .block_on(abort.run_until_cancelled(run_open_loop(&arrivals, &recorder, &stop)));
             runtime.shutdown_timeout(Duration::ZERO);
             // The receiver is dropped only with the load.
             drop(result.map(|result| sender.send(result)));

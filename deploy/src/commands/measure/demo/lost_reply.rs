@@ -10,7 +10,9 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, random_key};
+use crate::commands::measure::demo::cluster::{
+    ClusterOptions, ClusterRef, DemoCluster, random_key,
+};
 use crate::commands::measure::demo::report::{Bound, Report};
 use crate::commands::measure::demo::wait::{TIMEOUT, connect};
 use crate::error::CommandError;
@@ -162,7 +164,9 @@ async fn order_with_retries(
         };
         match response {
             Ok(response) => return Ok((Some(response), retries)),
-            Err(error) if error.is_retryable() => sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await,
+            Err(error) if error.is_retryable() => {
+                sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await
+            }
             Err(error) => return Err(error),
         }
         retries += 1;

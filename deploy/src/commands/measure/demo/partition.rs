@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::commands::measure::demo::cluster::{ClusterOptions, DemoCluster};
-use crate::commands::measure::demo::replica::{Replica, Timed, connect_replicas, describe_result, purge_tag, read_register, retry_timed, retry_until_decided, write_register};
+use crate::commands::measure::demo::replica::{
+    Replica, Timed, connect_replicas, describe_result, purge_tag, read_register, retry_timed,
+    retry_until_decided, write_register,
+};
 use crate::commands::measure::demo::report::{Bound, Report, milliseconds};
 use crate::commands::measure::demo::wait::{repeat_until, retry};
 use crate::error::CommandError;

@@ -4,13 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::register::{Conflict, Conflicts, Register};
 use meridian_control_wire::selector::Selector;
+use serde_json::{Value, json};
 
 use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
-use crate::commands::measure::demo::replica::{KEY, Replica, Timed, connect_replicas, describe_result, expect_all, purge_body, purge_tag, read_register, register_path, retry_until_decided, timed};
+use crate::commands::measure::demo::replica::{
+    KEY, Replica, Timed, connect_replicas, describe_result, expect_all, purge_body, purge_tag,
+    read_register, register_path, retry_until_decided, timed,
+};
 use crate::commands::measure::demo::report::{Bound, Report, milliseconds};
 use crate::commands::measure::demo::wait::{TIMEOUT, repeat_until, retry, wait_until};
 use crate::error::CommandError;
@@ -146,12 +149,14 @@ async fn check_isolated_replicas(
             async || client.post_once::<PurgeReceipt>(&target, purge_body(&key).into(), &key).await;
         let is_applied = |receipt: &PurgeReceipt| receipt.edges.acked > 0;
         let purged = repeat_until(send, |purged| purged.as_ref().is_ok_and(is_applied)).await?;
-        let (_, consistency) = retry(async || client.get_at_level(&register_path(), "one").await).await?;
+        let (_, consistency) =
+            retry(async || client.get_at_level(&register_path(), "one").await).await?;
         let staleness = consistency.split("staleness=").nth(1).unwrap_or("not reported").to_owned();
-        let read =
-            retry_until_decided(async || timed(client.get_at_level(&register_path(), "quorum")).await)
-                .await
-                .result;
+        let read = retry_until_decided(async || {
+            timed(client.get_at_level(&register_path(), "quorum")).await
+        })
+        .await
+        .result;
         let quorum = purge_body(&format!("{key}-quorum"));
         let quorum_purge =
             describe_result(&client.post_at_level("/v1/purges", quorum.into(), "quorum").await);

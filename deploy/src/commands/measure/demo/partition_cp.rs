@@ -3,12 +3,17 @@
 
 use std::time::Instant;
 
-use serde_json::{Value, json};
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
 use meridian_control_wire::replica_status::ReplicaStatus;
+use serde_json::{Value, json};
 
-use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, random_key};
-use crate::commands::measure::demo::replica::{Replica, Timed, connect_replicas, describe_result, expect_all, purge_tag, read_register, retry_timed, retry_until_decided, timed, write_register};
+use crate::commands::measure::demo::cluster::{
+    ClusterOptions, ClusterRef, DemoCluster, random_key,
+};
+use crate::commands::measure::demo::replica::{
+    Replica, Timed, connect_replicas, describe_result, expect_all, purge_tag, read_register,
+    retry_timed, retry_until_decided, timed, write_register,
+};
 use crate::commands::measure::demo::report::{Report, milliseconds};
 use crate::error::CommandError;
 

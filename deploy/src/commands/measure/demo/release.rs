@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use meridian_origin_release::list_dependencies;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use meridian_origin_release::list_dependencies;
 
 use crate::client::Client;
 use crate::commands::measure::demo::clients::ClientPool;

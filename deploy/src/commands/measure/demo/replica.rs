@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-use meridian_control_wire::purge::{PurgeSpec, PurgeReceipt};
+use meridian_control_wire::purge::{PurgeReceipt, PurgeSpec};
 use meridian_control_wire::register::Register;
 use meridian_control_wire::selector::Selector;
+use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::client::error::ClientError;

@@ -4,11 +4,11 @@
 use std::time::Instant;
 
 use http::uri::PathAndQuery;
-use rustix::process::{Pid, Signal, kill_process};
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_load::client_stats::ClientStats;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::EdgeEntry;
 use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};

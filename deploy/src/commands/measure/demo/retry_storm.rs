@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::json;
 use meridian_config::edge::resilience::Retry;
 use meridian_lab::UNLIMITED_RETRIES;
+use serde_json::json;
 
 use crate::commands::measure::demo::cluster::{ClusterOptions, DemoCluster};
 use crate::commands::measure::demo::load::{Load, Paths, Phase};

@@ -10,8 +10,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use serde_json::json;
 use meridian_load::arrivals::{ClientResult, run_burst, unique_paths};
+use serde_json::json;
 
 use crate::commands::measure::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster};
 use crate::commands::measure::demo::edge_stats::EdgeStats;

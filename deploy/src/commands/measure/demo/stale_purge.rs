@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
-use tokio::task::JoinSet;
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::selector::Selector;
+use serde_json::json;
+use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::client::error::ClientError;

@@ -11,9 +11,9 @@ use meridian_load::options::ListedObject;
 use crate::cli::load::LoadRunArgs;
 use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::commands::content::seed::sitemap;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::commands::content::seed::sitemap;
 
 /// Where servers keep their sitemap: the convention, Yoast and Rank Math, WordPress.
 pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];

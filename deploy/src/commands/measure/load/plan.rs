@@ -10,7 +10,7 @@ use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_edge::{CachePrediction, SiteModel};
 use meridian_load::plan::caching::{Caching, SiteRules};
 use meridian_load::plan::results::{Plan, Unit};
-use meridian_load::plan::{MemorySize, MemoryList, Options, plan_capacity};
+use meridian_load::plan::{MemoryList, MemorySize, Options, plan_capacity};
 use meridian_load::policies::Policy;
 
 use crate::cli::load::LoadPlanArgs;

@@ -7,14 +7,14 @@
 
 use std::path::Path;
 
-use rustix::process::{Pid, Signal, kill_process};
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::platform;
 use meridian_links::selector::{Node, select_nodes};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::Cluster;
-use crate::error::CommandError;
 use crate::commands::local::stop::find_up;
+use crate::error::CommandError;
 
 /// The process of a node.
 struct Process {
@@ -54,8 +54,10 @@ pub(super) fn list_frozen(dir: &Path, cluster: &Cluster) -> Vec<NodeName> {
 
 fn list_processes(dir: &Path, cluster: &Cluster) -> Vec<Process> {
     let Some(up) = find_up(dir) else { return Vec::new() };
-    let origins = cluster.origins.iter().map(|entry| ("origin", &entry.name, &entry.region, entry.pid));
-    let controls = cluster.controls.iter().map(|entry| ("control", &entry.name, &entry.region, entry.pid));
+    let origins =
+        cluster.origins.iter().map(|entry| ("origin", &entry.name, &entry.region, entry.pid));
+    let controls =
+        cluster.controls.iter().map(|entry| ("control", &entry.name, &entry.region, entry.pid));
     let edges = cluster.edges.iter().map(|entry| ("edge", &entry.name, &entry.region, entry.pid));
     let processes = origins.chain(controls).chain(edges).filter_map(|(role, name, region, pid)| {
         let pid = Pid::from_raw(pid?.try_into().ok()?)?;

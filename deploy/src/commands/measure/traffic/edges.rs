@@ -1,19 +1,19 @@
 //! Queries the admin listeners of all edges concurrently.
 
-use tokio::task::JoinSet;
 use meridian_config::shared::Scope;
 use meridian_console::outage;
 use meridian_console::traffic::{Report, Unreachable, merge};
 use meridian_control_wire::traffic::EdgeTraffic;
+use tokio::task::JoinSet;
 
 use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
+use crate::commands::measure::traffic::text::escape_text;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
-use crate::commands::measure::traffic::text::escape_text;
 
 /// An edge, with a client that may operate it.
 pub(crate) type Edge = outage::Edge<Client>;
@@ -47,7 +47,8 @@ pub(crate) async fn find_deployment(
         };
         return Ok(Deployment { edges: vec![Edge { name, region, api }], target: None });
     }
-    let (target, mut edges) = (Target::find(args)?, Vec::new());
+    let target = Target::find(args)?;
+    let mut edges = Vec::new();
     for edge in target.edges_in(None).await? {
         let api = Client::for_edge(&edge.admin, target.edge_token())?;
         edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
@@ -68,7 +69,9 @@ pub(crate) async fn run_calls<T: Send + 'static>(
 /// The message for a failed call. A 404 that is not about a site means an unknown route.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
-        ClientError::Rejected { detail, .. } if error.is_not_found() && !detail.contains("site") => {
+        ClientError::Rejected { detail, .. }
+            if error.is_not_found() && !detail.contains("site") =>
+        {
             format!("{}; the edge may be too old for this command", error_chain(error))
         }
         _ => error_chain(error),

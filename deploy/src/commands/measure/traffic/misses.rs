@@ -8,12 +8,12 @@ use meridian_config::units::SiteName;
 use meridian_console::traffic::{CauseRow, Report, compute_share};
 
 use crate::cli::traffic::TrafficSource;
+use crate::commands::measure::traffic::edges::{fetch_report, find_edges, warn_of_edges};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
 use crate::table::Table;
-use crate::commands::measure::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 
 /// Further rows without advice are summed up in the text.
 const MAX_ROWS: usize = 15;
@@ -59,7 +59,8 @@ fn format_report(report: &Report) -> String {
 }
 
 fn format_causes(report: &Report) -> Table {
-    let mut table = Table::default().num_col("share").num_col("requests").text_col("cause").text_col("");
+    let mut table =
+        Table::default().num_col("share").num_col("requests").text_col("cause").text_col("");
     let mut add_row = |requests: u64, cause: &str, summary: &str, hint: Option<&str>| {
         let share = format_percent(compute_share(requests, report.requests));
         table.add_row([share, requests.to_string(), cause.to_owned(), escape_text(summary)]);

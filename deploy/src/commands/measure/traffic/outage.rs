@@ -18,13 +18,15 @@ use meridian_control_wire::traffic::EdgeTraffic;
 use crate::cli::outage::OutageArgs;
 use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::Client;
+use crate::commands::measure::traffic::edges::{
+    describe_error, find_deployment, no_response_error, warn_of_edges,
+};
+use crate::commands::measure::traffic::outage::text::{format_report, format_share};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice};
-use crate::commands::node::run::runtime;
-use crate::commands::measure::traffic::edges::{describe_error, find_deployment, no_response_error, warn_of_edges};
-use crate::commands::measure::traffic::outage::text::{format_report, format_share};
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 
 /// Parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;

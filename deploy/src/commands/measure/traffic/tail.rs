@@ -3,20 +3,22 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use serde::Serialize;
-use serde_json::json;
-use tokio::time::sleep;
 use meridian_config::timestamp;
 use meridian_console::traffic::Unreachable;
 use meridian_control_wire::traffic::{Cause, TailLine, TailPage};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::sleep;
 
 use crate::cli::traffic::TailArgs;
 use crate::client::encode_query;
+use crate::commands::measure::traffic::edges::{
+    Edge, describe_error, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges,
+};
+use crate::commands::measure::traffic::text::{escape_json, escape_text};
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_micros, format_size};
 use crate::output::{print_notice, write_text};
-use crate::commands::measure::traffic::edges::{Edge, describe_error, fetch_report, find_edges, no_response_error, run_calls, warn_of_edges};
-use crate::commands::measure::traffic::text::{escape_json, escape_text};
 
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -104,7 +106,8 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
         let client = source.edge.api.clone().with_timeout(POLL_TIMEOUT);
         async move { client.get::<TailPage>(path.trim_end_matches('?')).await }
     });
-    let (pages, mut poll) = (run_calls(calls).await, PollResult::default());
+    let pages = run_calls(calls).await;
+    let mut poll = PollResult::default();
     for (source, page) in sources.iter_mut().zip(pages) {
         let edge = &source.edge.name;
         let was_failing = std::mem::replace(&mut source.is_failing, page.is_err());

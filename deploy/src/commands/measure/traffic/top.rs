@@ -1,22 +1,24 @@
 //! `meridian traffic top`: one top list, summed over all edges.
 
-use serde_json::json;
 use meridian_config::units::SiteName;
 use meridian_control_wire::traffic::{TopList, TopRow};
+use serde_json::json;
 
 use crate::cli::traffic::TopArgs;
+use crate::commands::measure::traffic::edges::{fetch_report, find_edges, warn_of_edges};
+use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::error::CommandError;
 use crate::numbers::{format_micros, format_size};
 use crate::output::Format;
 use crate::table::Table;
-use crate::commands::measure::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 
 /// Edges send at least this many rows, because a row of the sum may rank lower at one of them.
 const MIN_ROWS_PER_EDGE: usize = 100;
 
 pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {
-    let (source, list, count) = (&args.source, TopList::from(args.by), args.rows.get().into());
+    let source = &args.source;
+    let list = TopList::from(args.by);
+    let count = args.rows.get().into();
     let edges = find_edges(&source.single, &source.target).await?;
     let site = source.site.as_ref().map(SiteName::as_str);
     let mut report = fetch_report(&edges, site, MIN_ROWS_PER_EDGE.max(count)).await?;

@@ -4,13 +4,13 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use tokio_util::sync::CancellationToken;
 use meridian_config::edge::{Edge, Site};
 use meridian_config::tls::CertificateSource;
 use meridian_config::violation::{KeyPath, Violation};
 use meridian_control::EdgeAcmeClient;
 use meridian_control_node::reload::Reloader;
 use meridian_edge_function::sys::{HAS_SANDBOX, NO_SANDBOX};
+use tokio_util::sync::CancellationToken;
 
 use crate::commands::node::run::joined::run_joined;
 
@@ -31,11 +31,10 @@ pub(crate) async fn run_edge(
     check_sandbox(&reloader.running()).map_err(|reason| EdgeError(reason.into()))?;
     let Edge { acme, identity, .. } = reloader.running();
     let acme_orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
-    let bound = meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
+    let bound =
+        meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
     let Some(acme_orders) = acme_orders else {
-        return run_joined(identity, bound.replicas(), bound.serve(stop))
-            .await
-            .map_err(wrap_error);
+        return run_joined(identity, bound.replicas(), bound.serve(stop)).await.map_err(wrap_error);
     };
     let acme_task = acme_orders.start(bound.as_single_edge(), stop.clone());
     let acme_task = async {

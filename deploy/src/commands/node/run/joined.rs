@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request};
-use serde::de::DeserializeOwned;
-use tokio::sync::watch;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use meridian_config::control::Front;
 use meridian_config::identity::Identity;
 use meridian_config::units::{Address, NodeName};
 use meridian_control::joins::directory::{NodeDirectory, write_text};
-use meridian_control_node::error::NodeError;
 use meridian_control_client::client::request::BuilderExt;
-use meridian_control_client::client::{ApiClient, Connection, ClusterCa};
+use meridian_control_client::client::{ApiClient, ClusterCa, Connection};
+use meridian_control_node::error::NodeError;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::join::{RenewalResponse, Replicas};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 /// Well below the time after which a new replica votes on the health of edges.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,7 +122,8 @@ impl Follower {
             return Ok(());
         }
         let body = serde_json::to_vec(&self.directory.read_credentials()?)?;
-        let RenewalResponse { certificate } = self.call(Method::POST, "/v1/renewals", body.into()).await?;
+        let RenewalResponse { certificate } =
+            self.call(Method::POST, "/v1/renewals", body.into()).await?;
         let file = self.directory.certificate();
         Ok(sys::blocking(move || write_text(&file, &certificate)).await??)
     }

@@ -31,7 +31,9 @@ pub(crate) fn load_config<C: Role + Clone + Send + 'static>(
 }
 
 /// The fingerprint of the configuration file that was just loaded. Blocks.
-pub(super) fn fingerprint_blocking<C: Role + Clone + Send + 'static>(reloader: &Reloader<C>) -> Option<Fingerprint> {
+pub(super) fn fingerprint_blocking<C: Role + Clone + Send + 'static>(
+    reloader: &Reloader<C>,
+) -> Option<Fingerprint> {
     reloader.take_fingerprint(None)
 }
 

@@ -167,7 +167,11 @@ impl Upgrader {
     /// the handover had already begun.
     async fn upgrade(&self, by: &str, stop: &CancellationToken) -> Result<Successor, Problem> {
         if let Some(reason) = self.unsupported {
-            tracing::warn!(by, why = reason, "upgrade refused: this node cannot be replaced while it runs");
+            tracing::warn!(
+                by,
+                why = reason,
+                "upgrade refused: this node cannot be replaced while it runs"
+            );
             let detail = format!("this node cannot be replaced while it runs; {reason}");
             return Err(Problem::new(Code::NotOffered, detail));
         }
@@ -292,7 +296,7 @@ mod tests {
 
     use rustix::io::{FdFlags, fcntl_getfd};
 
-    use super::{MAX_PASSED, send_listeners, receive_listeners};
+    use super::{MAX_PASSED, receive_listeners, send_listeners};
 
     #[test]
     fn sockets_pass_on_in_their_order() {

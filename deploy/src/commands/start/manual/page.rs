@@ -38,7 +38,9 @@ impl Manual {
     pub(super) fn find_page(self, name: &str) -> Option<&'static Page> {
         let name = name.strip_suffix(".md").unwrap_or(name);
         let is_named = |page: &&Page| {
-            [page.path, page.topic(), page.stem()].iter().any(|alias| alias.eq_ignore_ascii_case(name))
+            [page.path, page.topic(), page.stem()]
+                .iter()
+                .any(|alias| alias.eq_ignore_ascii_case(name))
         };
         self.pages.iter().find(is_named)
     }

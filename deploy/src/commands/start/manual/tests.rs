@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 
 use crate::cli::groups::GROUPS;
-use crate::error::CommandError;
 use crate::commands::start::manual::page::{MANUAL, Manual, Page};
 use crate::commands::start::manual::terminal::Terminal;
 use crate::commands::start::manual::{Help, list_commands, look_up, render_help};
+use crate::error::CommandError;
 
 const CACHING: &str = "\
 # Caching

@@ -1,20 +1,20 @@
 //! `meridian purge` for an edge without a control plane, which applies the purge before it
 //! responds.
 
-use serde::Serialize;
-use serde_json::Value;
 use meridian_config::shared::Scope;
 use meridian_control_wire::edge_admin::{EdgePurgeResult, SweepReceipt};
 use meridian_control_wire::purge::{Delivery, PurgeSpec};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::PurgeWait;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::cli::purge::PurgeRequestArgs;
 use crate::client::error::ClientError;
-use crate::error::CommandError;
-use crate::output::{Format, write_result};
 use crate::commands::start::purge::count::SWEEP_TIMEOUT;
 use crate::commands::start::purge::format::format_selectors;
+use crate::error::CommandError;
+use crate::output::{Format, write_result};
 use crate::target::single_edge::SingleEdge;
 
 /// The result, with the fields of a cluster's result that apply.
@@ -55,7 +55,9 @@ pub(super) async fn purge_at_edge(
     let edges = Delivery { total: 1, acked: 1, ..Delivery::default() };
     let outcome = EdgeOutcome { result, edges, wait: args.wait.to_string(), missing: [], removed };
     if outcome.result.unmatched.len() < request.selectors.len() {
-        write_result(&outcome, Format::from_flag(args.target.json), |shown| format_text(&request, shown))?;
+        write_result(&outcome, Format::from_flag(args.target.json), |shown| {
+            format_text(&request, shown)
+        })?;
     }
     let is_unmatched = |selector: &Selector| outcome.result.unmatched.contains(selector);
     let failed = arguments.iter().filter(|alternatives| alternatives.iter().all(is_unmatched));
@@ -95,5 +97,10 @@ fn format_text(request: &PurgeSpec, outcome: &EdgeOutcome) -> String {
     let removed = outcome.removed.map(|count| {
         format!("\nremoved {count} cached {}", if count == 1 { "response" } else { "responses" })
     });
-    format!("{verb} {}, at {}{}", format_selectors(&purged), receipt.edge, removed.unwrap_or_default())
+    format!(
+        "{verb} {}, at {}{}",
+        format_selectors(&purged),
+        receipt.edge,
+        removed.unwrap_or_default()
+    )
 }

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use meridian_control_wire::purge::{Delivery, PurgeEntry, PurgeHistory, PurgeView};
 use serde::Serialize;
 use tokio::task::JoinSet;
-use meridian_control_wire::purge::{Delivery, PurgeEntry, PurgeHistory, PurgeView};
 
 use crate::cli::purge::HistoryArgs;
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
+use crate::commands::node::run::runtime;
+use crate::commands::start::purge::format::format_scoped;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::start::purge::format::format_scoped;
-use crate::commands::node::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
@@ -38,7 +38,8 @@ pub(crate) fn print_history(args: &HistoryArgs) -> Result<(), CommandError> {
         return Err(edge.refuse("`purge history`"));
     }
     let target = Target::find(&args.target)?;
-    let past = runtime.block_on(fetch_history(&target.control, args.after.as_deref(), args.last))?;
+    let past =
+        runtime.block_on(fetch_history(&target.control, args.after.as_deref(), args.last))?;
     write_result(&past, Format::from_flag(args.target.json), |past| format_history(past))
 }
 
@@ -92,11 +93,16 @@ async fn fetch_progress(
     }
     let mut past = BTreeMap::new();
     while let Some(joined) = tasks.join_next().await {
-        let (index, purge, view) = joined.map_err(|error| CommandError::Failed(error.to_string()))?;
+        let (index, purge, view) =
+            joined.map_err(|error| CommandError::Failed(error.to_string()))?;
         let edges = match view {
             Ok(view) => Some(view.edges),
             Err(error) => {
-                print_notice(&format!("the progress of {} is unknown: {}", purge.id, error_chain(&error)));
+                print_notice(&format!(
+                    "the progress of {} is unknown: {}",
+                    purge.id,
+                    error_chain(&error)
+                ));
                 None
             }
         };

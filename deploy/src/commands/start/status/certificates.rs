@@ -32,14 +32,16 @@ pub(crate) fn format_acme(certificates: &[CertificateStatus], all: bool) -> Stri
         let time = |time: Option<Timestamp>, default: &str| {
             time.map_or_else(|| default.to_owned(), |time| time.to_string())
         };
-        let (expires, next) = (time(cert.expires, "there is none"), time(cert.next, "now"));
+        let expires = time(cert.expires, "there is none");
+        let next = time(cert.next, "now");
         table.add_row([cert.site.clone(), format_names(&cert.names), expires, next]);
     }
     let failures = shown.iter().filter_map(|cert| {
         Some(format!("\n{}: no new certificate: {}", cert.site, cert.failure.as_ref()?))
     });
     let left_out = shown.iter().filter(|cert| !cert.left_out.is_empty()).map(|cert| {
-        let reason = cert.rejection.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason =
+            cert.rejection.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         format!(
             "\n{}: the CA cannot validate {}, which has no certificate{reason}",
             cert.site,
@@ -86,7 +88,7 @@ mod tests {
     use meridian_control_wire::replica_status::CertificateStatus;
     use meridian_control_wire::seed::Timestamp;
 
-    use super::{DAY, format_node_expiry, format_acme};
+    use super::{DAY, format_acme, format_node_expiry};
 
     #[test]
     fn shows_which_nodes_need_a_new_certificate() {

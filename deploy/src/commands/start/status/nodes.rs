@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Serialize;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
+use serde::Serialize;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
-use crate::error::error_chain;
 use crate::commands::start::status::origins::{OriginView, list_origins};
+use crate::error::error_chain;
 
 /// A node that does not respond within this timeout is unhealthy.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -89,7 +89,12 @@ pub(super) struct Traffic {
 }
 
 /// A node before its status is known.
-pub(super) fn new_status(name: &str, role: &'static str, region: Option<&str>, url: &str) -> NodeStatus {
+pub(super) fn new_status(
+    name: &str,
+    role: &'static str,
+    region: Option<&str>,
+    url: &str,
+) -> NodeStatus {
     NodeStatus {
         name: name.to_owned(),
         role,
@@ -129,7 +134,9 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
     };
     let client = match client {
         Ok(client) => client.with_timeout(NODE_TIMEOUT),
-        Err(error) => return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node },
+        Err(error) => {
+            return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node };
+        }
     };
     // The front door of a local CDN is ready only if it redirects a request for a page.
     let pages = Client::new(&node.url, None).ok();

@@ -26,7 +26,8 @@ pub(crate) struct OriginView {
 
 impl OriginView {
     fn from_status(origin: &OriginStatus) -> Self {
-        let (asked, repeated) = (origin.requests, origin.retries + origin.replays);
+        let asked = origin.requests;
+        let repeated = origin.retries + origin.replays;
         Self {
             origin: origin.name.clone(),
             breaker: origin.breaker.state.clone(),

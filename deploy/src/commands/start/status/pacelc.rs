@@ -20,14 +20,19 @@ pub(crate) struct PacelcReport {
 }
 
 /// Queries every replica of `target`, with the timeout `timeout` for each.
-pub(crate) async fn fetch_report(target: &Target, timeout: Duration) -> Result<PacelcReport, CommandError> {
+pub(crate) async fn fetch_report(
+    target: &Target,
+    timeout: Duration,
+) -> Result<PacelcReport, CommandError> {
     let urls = match &target.cluster {
         Some(cluster) => cluster.controls.iter().map(|control| control.url.clone()).collect(),
         None => vec![target.control_url.clone()],
     };
-    let (mut replicas, mut notes) = (Vec::new(), Vec::new());
+    let mut replicas = Vec::new();
+    let mut notes = Vec::new();
     for url in urls {
-        match Client::new(&url, target.token.clone())?.with_timeout(timeout).get("/v1/pacelc").await {
+        match Client::new(&url, target.token.clone())?.with_timeout(timeout).get("/v1/pacelc").await
+        {
             Ok(costs) => replicas.push(costs),
             Err(error) => notes.push(error_chain(&error)),
         }
@@ -117,7 +122,8 @@ mod tests {
             costs("control-1", &first.join(",")),
             costs("control-2", &row("committed", "healthy", 0.125, "0.0")),
         ];
-        let shown = format_report(&PacelcReport { replicas, notes: vec!["control-3 is away".to_owned()] });
+        let shown =
+            format_report(&PacelcReport { replicas, notes: vec!["control-3 is away".to_owned()] });
         let lines: Vec<Vec<&str>> =
             shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][3..8], ["healthy", "control-1", "10", "0.0", "%"]);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use meridian_control_wire::EdgeView;
 use meridian_control_wire::node_problem::{NodeProblem, STATUS_UNKNOWN};
 use meridian_control_wire::replica_status::ReplicaStatus;
+use serde::Serialize;
 
 use crate::commands::start::status::nodes::{NodeStatus, Probe};
 
@@ -60,7 +60,8 @@ pub(super) fn collect_problems(
         } else if let Some(error) = node.status_error.as_ref().filter(|_| !is_relayed) {
             all.push(Problem::detected(name, STATUS_UNKNOWN, error));
         }
-        let is_registered = |edges: &[EdgeView]| edges.iter().any(|edge| edge.name.as_str() == name);
+        let is_registered =
+            |edges: &[EdgeView]| edges.iter().any(|edge| edge.name.as_str() == name);
         if node.role == "edge" && registered.is_some_and(|edges| !is_registered(edges)) {
             let message = "the control plane does not know it, so it gets no clients or purges";
             all.push(Problem::detected(name, "edge_not_registered", message));

@@ -4,19 +4,19 @@
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
 
-use serde::Serialize;
 use meridian_config::timestamp;
 use meridian_console::request_rates::RequestCounts;
-use meridian_console::view::{NodeState, ClusterView};
+use meridian_console::view::{ClusterView, NodeState};
 use meridian_console::watch::{ClusterTick, ClusterWatcher};
 use meridian_control_node::sys;
+use serde::Serialize;
 
 use crate::cli::target::TargetArgs;
 use crate::client::load_cluster_ca;
 use crate::commands::node::console::running_source;
+use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::write_text;
-use crate::commands::node::run::runtime;
 use crate::table::Table;
 
 /// Max edges in the table. If there are more, unhealthy ones come first, then the busiest.
@@ -65,8 +65,10 @@ pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
 /// Formats one second's snapshot as text.
 fn format_screen(time: &str, snapshot: &ClusterTick, changes: &VecDeque<String>) -> String {
     let total = snapshot.edges.values().copied();
-    let total = total.reduce(|total, edge| total.zip_with(edge, u64::saturating_add)).unwrap_or_default();
-    let (requests, hits) = (total.requests, format_hit_ratio(&total));
+    let total =
+        total.reduce(|total, edge| total.zip_with(edge, u64::saturating_add)).unwrap_or_default();
+    let requests = total.requests;
+    let hits = format_hit_ratio(&total);
     let mut text = format!("{time}  {requests} requests/s  hit ratio {hits}\n\n");
     let (edges, hidden) = edge_table(snapshot);
     let view = &snapshot.view;
@@ -149,7 +151,7 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
     use meridian_console::request_rates::RequestCounts;
-    use meridian_console::view::{ActiveFault, NodeState, NodeView, ReplicaView, ClusterView};
+    use meridian_console::view::{ActiveFault, ClusterView, NodeState, NodeView, ReplicaView};
     use meridian_console::watch::ClusterTick;
 
     use super::{MAX_EDGES, format_screen};
@@ -172,9 +174,18 @@ mod tests {
         };
         let cut = ActiveFault { what: "cut", text: "nrt is cut off from the others".to_owned() };
         let nodes = vec![edge("fra-1", NodeState::Healthy), edge("fra-2", NodeState::Unreachable)];
-        let view = ClusterView { nodes, replicas: vec![replica], broken: vec![cut], ..ClusterView::default() };
-        let counts =
-            RequestCounts { requests: 80, hits: Some(76), attempts: Some(4), ..RequestCounts::default() };
+        let view = ClusterView {
+            nodes,
+            replicas: vec![replica],
+            broken: vec![cut],
+            ..ClusterView::default()
+        };
+        let counts = RequestCounts {
+            requests: 80,
+            hits: Some(76),
+            attempts: Some(4),
+            ..RequestCounts::default()
+        };
         let edges = BTreeMap::from([("fra-1".to_owned(), counts)]);
         let moment = ClusterTick { view, edges, changes: Vec::new() };
         let changes = VecDeque::from(["12:00:00Z  node fra-2 unreachable".to_owned()]);

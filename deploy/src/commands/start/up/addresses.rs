@@ -72,12 +72,24 @@ impl Addresses {
         let places = options.regions.iter().copied().cycle();
         for (number, place) in (1..=options.replicas).zip(places) {
             let name = node_name(&format!("control-{number}"));
-            controls.push(ControlAddress { name, place, listen: ports.reserve_next()?, raft: None });
+            controls.push(ControlAddress {
+                name,
+                place,
+                listen: ports.reserve_next()?,
+                raft: None,
+            });
         }
-        let mut listeners = || Ok::<_, UpError>(Listeners { listen: ports.reserve_next()?, admin: ports.reserve_next()? });
+        let mut listeners = || {
+            Ok::<_, UpError>(Listeners {
+                listen: ports.reserve_next()?,
+                admin: ports.reserve_next()?,
+            })
+        };
         let origin = match &options.site {
             SiteSource::Server(server) => OriginAddress::External(server.clone()),
-            SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => OriginAddress::Managed(listeners()?),
+            SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => {
+                OriginAddress::Managed(listeners()?)
+            }
         };
         let mut edges = Vec::new();
         for place in &options.regions {

@@ -12,13 +12,13 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use meridian_config::units::Region;
 use serde::{Deserialize, Serialize};
 use tempfile::{Builder, TempDir};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader as AsyncBufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use meridian_config::units::Region;
 
 use crate::commands::start::up::error::UpError;
 
@@ -105,7 +105,10 @@ impl Drop for AdminSocket {
     }
 }
 
-async fn serve_connection(stream: UnixStream, requests: &mpsc::Sender<ChangeRequest>) -> io::Result<()> {
+async fn serve_connection(
+    stream: UnixStream,
+    requests: &mpsc::Sender<ChangeRequest>,
+) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut read = AsyncBufReader::new(read.take(MAX_LINE_LEN));

@@ -9,10 +9,10 @@ use http::{HeaderMap, HeaderValue, Method, Uri};
 use meridian_config::preset::Preset;
 
 use crate::client::Client;
-use crate::reachable::reachable_addr;
 use crate::commands::start::up::options::Options;
 use crate::commands::start::up::report;
 use crate::commands::start::up::web_server::WebServer;
+use crate::reachable::reachable_addr;
 
 /// Lowercase patterns to find in the headers or the body. The first preset with a match is
 /// suggested.
@@ -91,7 +91,9 @@ impl Advisor {
             .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\n"]);
         let text = String::from_utf8_lossy(&lines.chain([body]).collect::<Vec<_>>().concat())
             .to_lowercase();
-        let found = SIGNATURES.iter().find(|(_, _, patterns)| patterns.iter().any(|pattern| text.contains(pattern)));
+        let found = SIGNATURES
+            .iter()
+            .find(|(_, _, patterns)| patterns.iter().any(|pattern| text.contains(pattern)));
         let preset = found.filter(|_| self.suggests_preset).map(|(preset, name, _)| {
             format!("this looks like {name}: --preset {} caches its public pages, and keeps personal ones private", preset.name())
         });

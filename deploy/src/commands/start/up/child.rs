@@ -12,17 +12,17 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_control_node::sys::platform;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use meridian_control_node::sys::platform;
 
 use crate::client::Client;
-use crate::telemetry::{FUNCTION_TARGET, LogLine};
-use crate::commands::start::up::log::{LineLimiter, LogFile, terminal_message, read_lines};
+use crate::commands::start::up::log::{LineLimiter, LogFile, read_lines, terminal_message};
 use crate::commands::start::up::plan::NodeKind;
+use crate::telemetry::{FUNCTION_TARGET, LogLine};
 
 /// Min interval between readiness checks of a starting node.
 const MIN_READY_POLL: Duration = Duration::from_millis(10);
@@ -111,7 +111,11 @@ pub(crate) struct StopTokens {
 }
 
 /// Runs a node until it has stopped on request.
-pub(crate) async fn supervise(spec: Arc<ChildSpec>, events: mpsc::Sender<Event>, tokens: StopTokens) {
+pub(crate) async fn supervise(
+    spec: Arc<ChildSpec>,
+    events: mpsc::Sender<Event>,
+    tokens: StopTokens,
+) {
     keep_running(&spec, &events, &tokens).await;
     send_event(&spec, &events, EventKind::Stopped).await;
 }
@@ -175,14 +179,16 @@ impl ChildProcess {
         let no_pipe = || io::Error::other("the child has no pipe");
         let stdin = child.stdin.take().ok_or_else(no_pipe)?;
         let stderr = child.stderr.take().ok_or_else(no_pipe)?;
-        let (index, events) = (spec.index, events.clone());
+        let index = spec.index;
+        let events = events.clone();
         let mut log_reader = JoinSet::new();
         log_reader.spawn(async move {
             let mut limiter = LineLimiter::new(Instant::now());
             let mut function_limiter = LineLimiter::for_functions(Instant::now());
             read_lines(stderr, |line| {
                 let written = log.write(line);
-                let write_error = written.err().map(|error| format!("cannot write its log: {error}"));
+                let write_error =
+                    written.err().map(|error| format!("cannot write its log: {error}"));
                 let is_progress = LogLine::parse(line).is_some_and(|line| line.is_progress());
                 let kind = if is_progress { EventKind::Progress } else { EventKind::Log };
                 let is_function_log =
@@ -284,7 +290,7 @@ pub(super) async fn wait_ready(health: &str, target: &str) {
 mod tests {
     use std::time::Duration;
 
-    use super::{STABLE_UPTIME, MAX_BACKOFF, next_backoff};
+    use super::{MAX_BACKOFF, STABLE_UPTIME, next_backoff};
 
     #[test]
     fn restarts_at_once_unless_it_keeps_failing() {

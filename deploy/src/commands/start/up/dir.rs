@@ -37,12 +37,12 @@ use meridian_config::units::NodeName;
 use meridian_control_tls::node_role::NodeRole;
 
 use crate::cluster;
-use crate::commands::node::console;
 use crate::commands::cluster::identity::node_certificates::{CertDir, IssueError};
-use crate::discovery::LOCK_FILE;
+use crate::commands::node::console;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::StartMode;
 use crate::commands::start::up::saved_options::SavedOptions;
+use crate::discovery::LOCK_FILE;
 
 const OPTIONS: &str = "options.json";
 const SCRAPE_TARGETS: &str = "prometheus.json";
@@ -79,7 +79,11 @@ pub(crate) struct ClusterDir {
 impl ClusterDir {
     /// Creates and locks the directory `dir`. Fails if its data is incompatible with the options
     /// `requested`.
-    pub(crate) fn open(dir: &Path, start: StartMode, requested: &SavedOptions) -> Result<Self, UpError> {
+    pub(crate) fn open(
+        dir: &Path,
+        start: StartMode,
+        requested: &SavedOptions,
+    ) -> Result<Self, UpError> {
         fs::create_dir_all(dir)
             .map_err(|source| UpError::CreateDir { dir: dir.to_owned(), source })?;
         let path = dir.canonicalize().map_err(UpError::file("open", dir))?;
@@ -91,7 +95,9 @@ impl ClusterDir {
             dir.last_options = dir.load_options()?;
         }
         match dir.last_options.as_ref().and_then(|saved| saved.required_flags(requested)) {
-            Some(required) => Err(UpError::ReplicaMismatch { data: dir.describe_data(), dir: dir.path, required }),
+            Some(required) => {
+                Err(UpError::ReplicaMismatch { data: dir.describe_data(), dir: dir.path, required })
+            }
             None => Ok(dir),
         }
     }
@@ -185,7 +191,8 @@ impl ClusterDir {
         cache_id: Option<&str>,
         edges: &[&NodeName],
     ) -> Result<(), UpError> {
-        let (data, file) = (self.path.join(DATA), self.path.join(DATA).join(CACHE_ID_FILE));
+        let data = self.path.join(DATA);
+        let file = self.path.join(DATA).join(CACHE_ID_FILE);
         let saved_id = fs::read_to_string(&file).ok();
         let is_same = cache_id.is_some() && saved_id.as_deref() == cache_id;
         for node in fs::read_dir(&data).map_err(UpError::file("list", &data))? {
@@ -433,7 +440,8 @@ mod tests {
     fn names_the_option_for_another_folder() {
         let temp = tempfile::NamedTempFile::new().unwrap();
         let below_a_file = temp.path().join(".meridian");
-        let error = ClusterDir::open(&below_a_file, StartMode::Continue, &remembered(&[])).unwrap_err();
+        let error =
+            ClusterDir::open(&below_a_file, StartMode::Continue, &remembered(&[])).unwrap_err();
         assert!(error.to_string().contains("--dir"), "{error}");
     }
 

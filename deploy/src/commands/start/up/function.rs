@@ -4,9 +4,9 @@ use std::path::Path;
 
 use crate::cluster::Cluster;
 use crate::commands::content::config::fetch_value;
-use crate::target::Target;
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::report;
+use crate::target::Target;
 
 /// The control plane's key for the site of `up`.
 const SITE_KEY: &str = "site/default";

@@ -10,9 +10,9 @@ use std::time::Duration;
 use meridian_config::places::{Place, round_trip};
 use meridian_config::shared::{Peers, Token};
 use meridian_config::units::{Address, NodeName};
-use meridian_links::selector::Node;
 use meridian_links::net::{LinkSpec, NetSpec};
-use meridian_links::shape::{Shape, PerDirection};
+use meridian_links::selector::Node;
+use meridian_links::shape::{PerDirection, Shape};
 
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::LinkMode;
@@ -47,7 +47,13 @@ impl LinkPlan {
     /// Creates a plan for `ends` that has no links yet.
     pub(crate) fn new(mode: LinkMode, ends: impl IntoIterator<Item = LinkEnd>) -> Self {
         let ends = ends.into_iter().map(|end| (end.name.clone(), end)).collect();
-        Self { ends, routes: BTreeMap::new(), raft_routes: BTreeMap::new(), new_links: Vec::new(), mode }
+        Self {
+            ends,
+            routes: BTreeMap::new(),
+            raft_routes: BTreeMap::new(),
+            new_links: Vec::new(),
+            mode,
+        }
     }
 
     /// Adds a link from `from` to `to`, unless links are direct.
@@ -137,7 +143,8 @@ impl LinkPlan {
     /// The longest round trip between any two of these nodes.
     pub(crate) fn max_rtt(&self, names: &[NodeName]) -> Duration {
         let between = |from: &NodeName, to: &NodeName| {
-            let (from, to) = (self.ends.get(from)?.place, self.ends.get(to)?.place);
+            let from = self.ends.get(from)?.place;
+            let to = self.ends.get(to)?.place;
             Some(half_round_trip(from, to).delay * 2)
         };
         let real = names.iter().filter(|_| self.mode == LinkMode::RealRtt);
@@ -171,7 +178,13 @@ impl LinkPlan {
             return Ok(None);
         }
         let nodes = self.ends.values().map(LinkEnd::to_node).collect();
-        Ok(Some(NetSpec { nodes, links: self.take_new_links(), api: ports.listen_next()?, tokens, seed: SEED }))
+        Ok(Some(NetSpec {
+            nodes,
+            links: self.take_new_links(),
+            api: ports.listen_next()?,
+            tokens,
+            seed: SEED,
+        }))
     }
 }
 

@@ -100,7 +100,8 @@ async fn read_chunk<R: AsyncBufRead + Unpin>(
     if buffered.is_empty() {
         return Ok(ReadState::End);
     }
-    let to_end = buffered.iter().position(|byte| *byte == b'\n').map_or(buffered.len(), |at| at + 1);
+    let to_end =
+        buffered.iter().position(|byte| *byte == b'\n').map_or(buffered.len(), |at| at + 1);
     let take = to_end.min(MAX_LINE_LEN.saturating_sub(line.len()).max(1));
     line.extend(buffered.iter().take(take));
     reader.consume(take);
@@ -116,7 +117,9 @@ pub(crate) fn terminal_message(line: &str) -> Option<String> {
         Some(parsed) if parsed.target == FUNCTION_TARGET => Some(parsed.text.to_owned()),
         Some(parsed) if !parsed.is_important() => None,
         Some(parsed) if parsed.level == "INFO" => Some(truncate_line(parsed.text)),
-        Some(parsed) => Some(truncate_line(&format!("{}: {}", parsed.level.to_lowercase(), parsed.text))),
+        Some(parsed) => {
+            Some(truncate_line(&format!("{}: {}", parsed.level.to_lowercase(), parsed.text)))
+        }
         None if line.is_empty() => None,
         None => Some(truncate_line(line)), // output from before the log started, such as a failed start
     }
@@ -171,7 +174,9 @@ mod tests {
     use std::fs;
     use std::time::{Duration, Instant};
 
-    use super::{LineLimiter, BURST, MAX_LINE_LEN, LogFile, terminal_message, read_lines, read_tail};
+    use super::{
+        BURST, LineLimiter, LogFile, MAX_LINE_LEN, read_lines, read_tail, terminal_message,
+    };
 
     #[test]
     fn bounds_the_log_and_keeps_the_newest_lines() {
@@ -208,7 +213,9 @@ mod tests {
     #[test]
     fn shows_warnings_events_and_unparsed_lines() {
         let line = |level: &str, target: &str| {
-            terminal_message(&format!("2026-01-31T12:00:00.000000Z {level:<5} {target}: it happened"))
+            terminal_message(&format!(
+                "2026-01-31T12:00:00.000000Z {level:<5} {target}: it happened"
+            ))
         };
         assert_eq!(line("INFO", "meridian_edge::fetch"), None);
         assert_eq!(line("DEBUG", "meridian_edge::fetch"), None);

@@ -7,7 +7,6 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use toml::Table;
 use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::Profile;
 use meridian_config::edge::origin_networks::OriginNetwork;
@@ -18,18 +17,19 @@ use meridian_config::places::{Place, parse_place, places};
 use meridian_config::preset::Preset;
 use meridian_config::shared::Level;
 use meridian_config::units::{ByteSize, HumanDuration};
+use toml::Table;
 
 use crate::cli::console::ConsoleListen;
 use crate::cli::{DiskArg, ProfileArg, RttArg, UpArgs, YesNo};
-use crate::error::CommandError;
 use crate::commands::content::function::module::check_module_file;
-use crate::output::Format;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::bucket::read_bucket;
 use crate::commands::start::up::options::settings::{ControlSettings, read_origin_settings};
 use crate::commands::start::up::saved_options::SavedOptions;
 use crate::commands::start::up::watched_site::WatchedSite;
 use crate::commands::start::up::web_server::WebServer;
+use crate::error::CommandError;
+use crate::output::Format;
 
 /// More control replicas would only make commits slower.
 const MAX_REPLICAS: u16 = 7;
@@ -257,7 +257,11 @@ fn find_first_origin(file: &WatchedSite) -> SiteSource {
 }
 
 /// Moves the TLS settings from `settings` and `--origin-ca` to the site's HTTPS server.
-fn apply_tls_options(site: &mut SiteSource, settings: &mut Table, ca: Option<&Path>) -> Result<(), UpError> {
+fn apply_tls_options(
+    site: &mut SiteSource,
+    settings: &mut Table,
+    ca: Option<&Path>,
+) -> Result<(), UpError> {
     if matches!(site, SiteSource::Server(server) if server.h2c) {
         settings.insert("h2c".to_owned(), true.into());
     }
@@ -271,7 +275,8 @@ fn apply_tls_options(site: &mut SiteSource, settings: &mut Table, ca: Option<&Pa
         }
     };
     if let Some(tls) = tls {
-        server.enable_tls(tls.try_into().map_err(|error| UpError::Option(format!("tls: {error}")))?);
+        server
+            .enable_tls(tls.try_into().map_err(|error| UpError::Option(format!("tls: {error}")))?);
     }
     ca.map_or(Ok(()), |file| server.set_ca_file(file)).map_err(UpError::Option)
 }
@@ -294,9 +299,9 @@ fn check_outside_site(dir: &Path, site: &SiteSource) -> Result<(), UpError> {
     let SiteSource::Dir(root) = site else { return Ok(()) };
     // The directory may not exist yet, so use its nearest existing parent.
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let real = dir
-        .ancestors()
-        .find_map(|ancestor| Some(ancestor.canonicalize().ok()?.join(dir.strip_prefix(ancestor).ok()?)));
+    let real = dir.ancestors().find_map(|ancestor| {
+        Some(ancestor.canonicalize().ok()?.join(dir.strip_prefix(ancestor).ok()?))
+    });
     let real = real.unwrap_or(dir);
     let Ok(inside) = real.strip_prefix(root.canonicalize().as_ref().unwrap_or(root)) else {
         return Ok(());
@@ -315,8 +320,10 @@ fn parse_regions(codes: &[String]) -> Result<Vec<&'static Place>, UpError> {
     let mut found: Vec<&'static Place> = Vec::new();
     for code in codes {
         let Some(place) = parse_place(code) else {
-            let text =
-                format!("--regions: {code:?} is not a known region; similar: {}", suggest_places(code));
+            let text = format!(
+                "--regions: {code:?} is not a known region; similar: {}",
+                suggest_places(code)
+            );
             return Err(UpError::Option(text));
         };
         if found.contains(&place) {
@@ -365,7 +372,9 @@ fn parse_site_arg(text: &str) -> Result<SiteSource, CommandError> {
     }
     let invalid = |rule: String| UpError::Site { site: text.to_owned(), rule };
     let path = fs::canonicalize(text).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => invalid(format!("the folder does not exist{}", url_hint(text))),
+        std::io::ErrorKind::NotFound => {
+            invalid(format!("the folder does not exist{}", url_hint(text)))
+        }
         _ => invalid(format!("cannot open it: {error}")),
     })?;
     if !path.is_dir() {

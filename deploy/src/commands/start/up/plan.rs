@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use meridian_config::control::ap::Ap;
 use meridian_config::control::etcd::{Cp, Etcd};
 use meridian_config::control::raft::Raft;
@@ -33,16 +32,20 @@ use meridian_config::tls::Tls;
 use meridian_config::units::{HumanDuration, NodeName};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_links::net::NetSpec;
+use serde::de::DeserializeOwned;
 
 use crate::cli::console::ConsoleListen;
 use crate::cluster::{Cluster, ConsoleEntry, ControlEntry, OriginEntry, VERSION};
-use crate::reachable::reachable_addr;
-use crate::commands::start::up::addresses::{Addresses, ControlAddress, EdgeAddresses, OriginAddress, Listeners, node_name, region_label, http_url};
+use crate::commands::start::up::addresses::{
+    Addresses, ControlAddress, EdgeAddresses, Listeners, OriginAddress, http_url, node_name,
+    region_label,
+};
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::links::LinkPlan;
 use crate::commands::start::up::options::{Options, SiteSource};
 use crate::commands::start::up::ports::Ports;
+use crate::reachable::reachable_addr;
 
 /// Drain timeout of an edge: enough for a page, not for a long download.
 const EDGE_DRAIN: HumanDuration = HumanDuration::secs(5);
@@ -155,8 +158,8 @@ impl Plan {
         let mut addresses = Addresses::allocate(options, ports, front)?;
         let mut link_plan = addresses.build_links(options)?;
         let links = link_plan.build_spec(ports, node_tokens(dir))?;
-        let site =
-            ports.reserve_next_at(options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into()), "--listen")?;
+        let site = ports
+            .reserve_next_at(options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into()), "--listen")?;
         let console = match options.console {
             ConsoleListen::Off => None,
             ConsoleListen::Ip(ip) => Some(ports.reserve_next_at(ip, "--console")?),
@@ -184,8 +187,8 @@ impl Plan {
         }
         let mut cluster = planner.describe_cluster();
         cluster.net = links.as_ref().and_then(|links| links.api.local_addr().ok()).map(http_url);
-        cluster.console =
-            console.map(|console| ConsoleEntry { url: http_url(reachable_addr(console)), pid: None });
+        cluster.console = console
+            .map(|console| ConsoleEntry { url: http_url(reachable_addr(console)), pid: None });
         Ok(Self { nodes, console: console.map(plan_console), cluster, links, layout })
     }
 }
@@ -272,7 +275,9 @@ impl Planner<'_> {
 
     fn plan_control(&self, control: &ControlAddress) -> Result<Node, UpError> {
         let ControlAddress { name, place, listen, raft } = control;
-        let (name, home, listen) = (name.clone(), *place, *listen);
+        let name = name.clone();
+        let home = *place;
+        let listen = *listen;
         let replicas = self.replicas();
         let edges = self.layout.addresses.edges.iter().map(|edge| &edge.name);
         let dialled = edges.chain(replicas.iter().filter(|other| **other != name));
@@ -320,8 +325,11 @@ impl Planner<'_> {
     }
 
     fn plan_origin(&self) -> Result<Option<Node>, UpError> {
-        let OriginAddress::Managed(listeners) = &self.layout.addresses.origin else { return Ok(None) };
-        let (listen, admin) = (listeners.listen, listeners.admin);
+        let OriginAddress::Managed(listeners) = &self.layout.addresses.origin else {
+            return Ok(None);
+        };
+        let listen = listeners.listen;
+        let admin = listeners.admin;
         let name = node_name("origin-1");
         let home = self.home_region();
         let mut content = Content::default();
@@ -351,7 +359,8 @@ impl Planner<'_> {
             log: self.log(),
             telemetry: Traces::default(),
         };
-        let node = build_node(NodeKind::Origin, name, Some(home), listen, admin, OTHER_DRAIN, &config)?;
+        let node =
+            build_node(NodeKind::Origin, name, Some(home), listen, admin, OTHER_DRAIN, &config)?;
         Ok(Some(node))
     }
 
@@ -365,9 +374,8 @@ impl Planner<'_> {
             cache_control: Some(cache_control),
             surrogate_key: None,
         };
-        let fresh = |ttl: HumanDuration| {
-            rule("*", format!("public, max-age={}", ttl.get().as_secs()))
-        };
+        let fresh =
+            |ttl: HumanDuration| rule("*", format!("public, max-age={}", ttl.get().as_secs()));
         let private = rule("/private/*", "private, no-store".to_owned());
         [private].into_iter().chain(self.options.ttl.map(fresh)).collect()
     }
@@ -410,7 +418,8 @@ impl Planner<'_> {
 
     /// The `[peers]` table for the nodes that this node connects to.
     fn peers<'n>(&self, node: &NodeName, dialled: impl IntoIterator<Item = &'n NodeName>) -> Peers {
-        let entry = |name: &NodeName| Some((name.clone(), self.layout.link_plan.address(node, name)?));
+        let entry =
+            |name: &NodeName| Some((name.clone(), self.layout.link_plan.address(node, name)?));
         dialled.into_iter().filter_map(entry).collect()
     }
 
@@ -484,8 +493,8 @@ fn build_node<R: Role>(
     Ok(Node { name, kind, place, listen, health, config, drain_timeout: drain.get() })
 }
 
-mod edge;
 pub(crate) mod added_edges;
+mod edge;
 mod site;
 #[cfg(test)]
 mod tests;

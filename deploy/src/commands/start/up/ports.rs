@@ -12,8 +12,8 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
-use socket2::{Domain, Protocol, Socket, Type};
 use meridian_control_node::sys::platform;
+use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::commands::start::up::error::UpError;
 
@@ -43,10 +43,11 @@ pub(crate) struct Ports {
 impl Ports {
     /// Ports from `first` on; 0: only free ports. Fails if the first one is in use.
     pub(crate) fn starting_at(first: u16) -> Result<(Self, SocketAddr), UpError> {
-        let (address, socket) = reserve_port(LOOPBACK, first).map_err(|source| match source.kind() {
-            ErrorKind::AddrInUse if first > 0 => UpError::PortTaken { port: first },
-            _ => UpError::Port { port: first, source },
-        })?;
+        let (address, socket) =
+            reserve_port(LOOPBACK, first).map_err(|source| match source.kind() {
+                ErrorKind::AddrInUse if first > 0 => UpError::PortTaken { port: first },
+                _ => UpError::Port { port: first, source },
+            })?;
         let next = if first == 0 { None } else { first.checked_add(1) };
         let next_https = (first > 0).then_some(FIRST_HTTPS_PORT);
         let reserved = Vec::from_iter(socket);
@@ -64,7 +65,11 @@ impl Ports {
     }
 
     /// Like [`Self::reserve_next`], on `ip`. `option` is the flag to name in errors.
-    pub(crate) fn reserve_next_at(&mut self, ip: IpAddr, option: &str) -> Result<SocketAddr, UpError> {
+    pub(crate) fn reserve_next_at(
+        &mut self,
+        ip: IpAddr,
+        option: &str,
+    ) -> Result<SocketAddr, UpError> {
         let wanted = self.advance();
         self.reserve_or_any(ip, wanted, option)
     }
@@ -246,7 +251,8 @@ mod tests {
 
     #[test]
     fn leaves_a_port_to_a_server_that_starts_later() {
-        let (mut ports, front) = (20_000..32_000).find_map(|port| Ports::starting_at(port).ok()).unwrap();
+        let (mut ports, front) =
+            (20_000..32_000).find_map(|port| Ports::starting_at(port).ok()).unwrap();
         ports.exclude(Some(front.port() + 1));
         assert_ne!(ports.reserve_next().unwrap().port(), front.port() + 1);
         ports.exclude(Some(FIRST_HTTPS_PORT));

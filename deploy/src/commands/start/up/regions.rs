@@ -8,14 +8,14 @@ use meridian_config::places::find_place;
 use meridian_config::units::{NodeName, Region};
 use meridian_links::net::Net;
 
-use super::{Supervisor, NodeState};
-use crate::error::error_chain;
+use super::{NodeState, Supervisor};
+use crate::commands::start::up::admin_socket::{ChangeRequest, RegionChange};
 use crate::commands::start::up::error::UpError;
-use crate::commands::start::up::admin_socket::{RegionChange, ChangeRequest};
 use crate::commands::start::up::plan::added_edges::AddedEdges;
-use crate::commands::start::up::plan::{NodeKind, Node};
+use crate::commands::start::up::plan::{Node, NodeKind};
 use crate::commands::start::up::report;
 use crate::commands::start::up::topology::{PendingChange, Topology};
+use crate::error::error_chain;
 
 impl Supervisor {
     /// Starts applying a region change.
@@ -44,7 +44,13 @@ impl Supervisor {
         let place =
             find_place(region.as_str()).ok_or_else(|| format!("{region} is not a known region"))?;
         let to_message = |error: UpError| error_chain(&error);
-        let added = topology.layout.add_edges(topology.options, topology.dir, topology.ports, place, edges.max(1));
+        let added = topology.layout.add_edges(
+            topology.options,
+            topology.dir,
+            topology.ports,
+            place,
+            edges.max(1),
+        );
         let added = added.map_err(to_message)?;
         let AddedEdges { nodes, entries, ends, links } = added;
         if let Some(net) = topology.net {
@@ -63,12 +69,15 @@ impl Supervisor {
         Ok((first..self.nodes.len()).collect())
     }
 
-    fn remove_region(&mut self, topology: &mut Topology<'_>, region: &Region) -> Result<BTreeSet<usize>, String> {
+    fn remove_region(
+        &mut self,
+        topology: &mut Topology<'_>,
+        region: &Region,
+    ) -> Result<BTreeSet<usize>, String> {
         let is_active =
             |state: &&NodeState| state.node.kind == NodeKind::Edge && !state.stop.is_cancelled();
-        let is_in_region = |state: &NodeState| {
-            state.node.place.is_some_and(|place| place.code == region.as_str())
-        };
+        let is_in_region =
+            |state: &NodeState| state.node.place.is_some_and(|place| place.code == region.as_str());
         let leaving: Vec<&NodeState> =
             self.nodes.iter().filter(is_active).filter(|state| is_in_region(state)).collect();
         if leaving.is_empty() {

@@ -16,7 +16,10 @@ use crate::target::Target;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes edges that are not in `cluster`, and returns the regions that are drained.
-pub(super) async fn remove_stale_edges(cluster: &Cluster, dir: &Path) -> Result<BTreeSet<String>, CommandError> {
+pub(super) async fn remove_stale_edges(
+    cluster: &Cluster,
+    dir: &Path,
+) -> Result<BTreeSet<String>, CommandError> {
     let target = Target::from_cluster(cluster.clone(), dir.to_owned())?;
     let control = target.control.with_timeout(REQUEST_TIMEOUT);
     let registered: Edges = control.get_edge_state("/v1/edges").await?;

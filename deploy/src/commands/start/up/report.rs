@@ -5,11 +5,11 @@ use std::process::ExitStatus;
 use std::time::{Duration, SystemTime};
 
 use crate::cluster::Cluster;
+use crate::commands::start::up::child::ExitCause;
+use crate::commands::start::up::plan::{Node, NodeKind};
 use crate::numbers::format_count;
 use crate::output::print_notice;
 use crate::table::Table;
-use crate::commands::start::up::child::ExitCause;
-use crate::commands::start::up::plan::{NodeKind, Node};
 
 /// The addresses of all nodes, and the next steps.
 pub(crate) fn format_addresses(

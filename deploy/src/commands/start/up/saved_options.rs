@@ -51,7 +51,8 @@ impl SavedOptions {
     /// The flags that the data of the control replicas requires, if `requested` is incompatible
     /// with it.
     pub(crate) fn required_flags(&self, requested: &Self) -> Option<String> {
-        let is_same = self.replicas == requested.replicas && self.consistency == requested.consistency;
+        let is_same =
+            self.replicas == requested.replicas && self.consistency == requested.consistency;
         let Self { replicas, consistency, .. } = self;
         (!is_same).then(|| format!("--replicas {replicas} --consistency {consistency}"))
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::commands::start::up::plan::{NodeKind, Node};
+use crate::commands::start::up::plan::{Node, NodeKind};
 
 /// The content of the file.
 pub(crate) fn format_targets<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {
@@ -17,7 +17,8 @@ pub(crate) fn format_targets<'n>(nodes: impl Iterator<Item = &'n Node>) -> Strin
 }
 
 fn scrape_target(node: &Node) -> Value {
-    let mut labels = BTreeMap::from([("instance", node.name.as_str()), ("role", node.kind.subcommand())]);
+    let mut labels =
+        BTreeMap::from([("instance", node.name.as_str()), ("role", node.kind.subcommand())]);
     labels.extend(node.place.map(|place| ("region", place.code)));
     json!({ "targets": [node.health.to_string()], "labels": labels })
 }
@@ -27,11 +28,11 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use serde_json::{Value, json};
     use meridian_config::places::find_place;
+    use serde_json::{Value, json};
 
     use super::format_targets;
-    use crate::commands::start::up::plan::{NodeKind, Node};
+    use crate::commands::start::up::plan::{Node, NodeKind};
 
     #[test]
     fn names_admin_listeners() {

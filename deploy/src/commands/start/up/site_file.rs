@@ -7,22 +7,22 @@
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use meridian_config::atomic_file::{DEFAULT_MODE, write_atomically};
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::violation::KeyPath;
+use serde_json::{Value, json};
 
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::commands::content::config::fetch_value;
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::site::purge_site;
-use crate::target::Target;
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::report;
-use crate::commands::start::up::watched_site::{WatchedSite, load_absolute};
 use crate::commands::start::up::topology::Topology;
+use crate::commands::start::up::watched_site::{WatchedSite, load_absolute};
+use crate::error::{CommandError, error_chain};
+use crate::target::Target;
 
 /// Long enough for a large site on a busy machine.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,14 +41,18 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
     let Some(file) = &topology.layout.site_file else { return };
     // Cached responses have the headers and TTLs of the earlier rules.
     let purged = async {
-        purge_site(&Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?.control, &file.site)
-            .await
+        purge_site(
+            &Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?.control,
+            &file.site,
+        )
+        .await
     };
     match purged.await {
         Ok(()) => report::print_event("up", &format!("{name} is applied, and its cache purged")),
-        Err(error) => {
-            report::print_event("up", &format!("{name} is applied, but not purged: {}", error_chain(&error)))
-        }
+        Err(error) => report::print_event(
+            "up",
+            &format!("{name} is applied, but not purged: {}", error_chain(&error)),
+        ),
     }
     print_warnings(path, file, cluster, topology.dir).await;
 }
@@ -78,9 +82,10 @@ async fn reload_edges(cluster: &Cluster, topology: &Topology<'_>) -> Result<(), 
         let client = Client::new(&edge.admin, token.clone())?.with_timeout(RELOAD_TIMEOUT);
         match client.post::<Value>("/v1/reload", &json!({})).await {
             // An edge that is restarting reads its file at startup.
-            Err(error) if error.is_retryable() => {
-                report::print_event(edge.name.as_str(), &format!("not reloaded: {}", error_chain(&error)))
-            }
+            Err(error) if error.is_retryable() => report::print_event(
+                edge.name.as_str(),
+                &format!("not reloaded: {}", error_chain(&error)),
+            ),
             outcome => drop(outcome?),
         }
     }

@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::child::{ExitCause, Event, ChildSpec, EventKind};
+use super::child::{ChildSpec, Event, EventKind, ExitCause};
 use super::error::UpError;
 use super::function::LogDedup;
 use super::options::Options;
-use super::plan::{NodeKind, Node};
-use super::{Supervisor, NodeState, disk_cache_id};
+use super::plan::{Node, NodeKind};
+use super::{NodeState, Supervisor, disk_cache_id};
 use crate::cli::{Cli, Command};
 use crate::cluster::{Cluster, ConsoleEntry};
 

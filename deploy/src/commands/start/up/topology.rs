@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use tokio::sync::oneshot;
 use meridian_links::net::Net;
+use tokio::sync::oneshot;
 
+use crate::commands::start::up::admin_socket::ChangeOutcome;
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::options::Options;
-use crate::commands::start::up::admin_socket::ChangeOutcome;
 use crate::commands::start::up::plan::Layout;
 use crate::commands::start::up::ports::Ports;
 

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::time::sleep;
 use meridian_config::edge::site_file::SiteFile;
 use meridian_config::include::Fingerprint;
 use meridian_config::load::load_site;
 use meridian_control_node::sys;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
 
-use crate::error::CommandError;
 use crate::commands::node::run::reload::Debouncer;
+use crate::error::CommandError;
 
 /// A save is applied after two consecutive polls see the same content.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,8 +38,10 @@ impl WatchedSite {
         let mut debouncer = Debouncer::new(self.fingerprint);
         loop {
             sleep(POLL_INTERVAL).await;
-            let (path, last) = (self.path.clone(), debouncer.last.clone());
-            let Ok(Ok(current)) = sys::blocking(move || Fingerprint::from_file(&path, last)).await else {
+            let path = self.path.clone();
+            let last = debouncer.last.clone();
+            let Ok(Ok(current)) = sys::blocking(move || Fingerprint::from_file(&path, last)).await
+            else {
                 continue;
             };
             if debouncer.observe(current) && saved.send(()).await.is_err() {

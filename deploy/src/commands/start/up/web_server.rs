@@ -69,8 +69,11 @@ impl WebServer {
     /// # Errors
     /// If the file has none.
     pub(crate) fn set_ca_file(&mut self, file: &Path) -> Result<(), String> {
-        let invalid = |reason: &dyn fmt::Display| format!("--origin-ca {}: {reason}", file.display());
-        let Some(tls) = &mut self.tls else { return Err(invalid(&"needs an https:// URL as SITE")) };
+        let invalid =
+            |reason: &dyn fmt::Display| format!("--origin-ca {}: {reason}", file.display());
+        let Some(tls) = &mut self.tls else {
+            return Err(invalid(&"needs an https:// URL as SITE"));
+        };
         roots::from_file(file).map_err(|error| invalid(&error))?;
         tls.roots = absolute(file).map_err(|error| invalid(&error))?; // nodes run in other directories
         Ok(())
@@ -87,7 +90,8 @@ impl WebServer {
             let stream = TcpStream::connect(address).await;
             let stream = stream.map_err(|error| no_response(error.to_string()))?;
             let Some(tls) = &self.tls else { return Ok(()) };
-            let unusable = |reason: &dyn fmt::Display| format!("{self} cannot be used yet: {reason}");
+            let unusable =
+                |reason: &dyn fmt::Display| format!("{self} cannot be used yet: {reason}");
             let connector = build_connector(tls, address).map_err(|error| unusable(&error))?;
             match connector.connect(stream).await {
                 Ok(_stream) => Ok(()),

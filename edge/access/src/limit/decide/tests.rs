@@ -115,9 +115,12 @@ fn a_refused_request_counts_nowhere() {
     let names: Vec<&str> = both.iter().map(|limit| &*limit.name).collect();
     assert_eq!(names, ["r-1", "r-2"]);
     let first = both.iter().next().unwrap();
-    let counted =
-        first.state().counters.find(CounterKey::Address(first.subnet("192.0.2.1".parse().unwrap())));
-    let left = counted.unwrap().counter.remaining(first.quota().unwrap(), Duration::from_secs(1_000));
+    let counted = first
+        .state()
+        .counters
+        .find(CounterKey::Address(first.subnet("192.0.2.1".parse().unwrap())));
+    let left =
+        counted.unwrap().counter.remaining(first.quota().unwrap(), Duration::from_secs(1_000));
     assert_eq!(left.requests, 97);
     let second = both.iter().nth(1).unwrap();
     assert_eq!(second.state().over_rate.load(Ordering::Relaxed), 47);

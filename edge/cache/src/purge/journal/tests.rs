@@ -20,7 +20,7 @@ use tokio::runtime::Runtime;
 use super::*;
 use crate::purge::disk_validity::DiskUsability;
 use crate::purge::epochs::{PurgeMark, PurgeState, Tags};
-use crate::purge::selector::{Resource, Selector, PurgeStrength};
+use crate::purge::selector::{PurgeStrength, Resource, Selector};
 
 const LIMITS: EpochLimits = EpochLimits { selectors: 1_000, shards: 2 };
 const SITE: &str = "shop";
@@ -371,10 +371,14 @@ fn the_next_process_knows_what_the_control_plane_has_told() {
         assert_eq!((at, registers.len(), &registers["site/a"]), (&cursor(7), 3, &site));
         let age = now.now.mono - synced_at.unwrap();
         assert_eq!(age.as_millis() / 10, u128::from(seconds) * 100, "{age:?}");
-        assert!(journal.has_history() && matches!(journal.validity.usability(now.now.mono), DiskUsability::WaitUntil(_)));
+        assert!(
+            journal.has_history()
+                && matches!(journal.validity.usability(now.now.mono), DiskUsability::WaitUntil(_))
+        );
     }
     // The clock was set back while the system was off.
-    let journal = start(&folder, 2, &Timestamp { now: Now { wall: UNIX_EPOCH, ..zero.now }, ..zero });
+    let journal =
+        start(&folder, 2, &Timestamp { now: Now { wall: UNIX_EPOCH, ..zero.now }, ..zero });
     assert_eq!(journal.resume_state().unwrap().synced_at, None);
 }
 
@@ -461,9 +465,14 @@ fn a_disk_is_handed_over_with_the_purges_of_both_processes() {
 
         let before = wait_for(&folder, "e");
         let new = PurgeJournal::for_handover(before.as_ref(), LIMITS, Some(Duration::ZERO), &zero);
-        assert_eq!(new.resume_state().unwrap().cursor, cursor(1), "it hears what is purged from now on");
-        let purge =
-            |by: &PurgeJournal, url| by.epochs.apply([Selector::Url(target(url))], PurgeStrength::Hard);
+        assert_eq!(
+            new.resume_state().unwrap().cursor,
+            cursor(1),
+            "it hears what is purged from now on"
+        );
+        let purge = |by: &PurgeJournal, url| {
+            by.epochs.apply([Selector::Url(target(url))], PurgeStrength::Hard)
+        };
         purge(&old, 0);
         purge(&new, 1);
         let later = old.epochs.stamp().epoch();

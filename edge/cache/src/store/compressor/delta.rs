@@ -4,15 +4,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use sha2::{Digest, Sha256};
 use meridian_edge_semantics::coding::Coding;
 use meridian_edge_semantics::dictionary::DCZ;
+use sha2::{Digest, Sha256};
 
 use crate::store::Store;
 use crate::store::body::StoredBody;
 use crate::store::compressor::{Compressor, DeltaJob, ENCODER_MEMORY, Job, build_encoded_body};
 use crate::store::deltas::BodyHash;
-use crate::store::encoder::{EncodeError, CompressionSettings, encode, encode_delta};
+use crate::store::encoder::{CompressionSettings, EncodeError, encode, encode_delta};
 use crate::store::encodings::EncodedBodies;
 
 /// Max size of a stored delta, in percent of the smallest other encoding.
@@ -28,8 +28,14 @@ impl Compressor {
         settings: &CompressionSettings,
     ) {
         if bodies.deltas().claim(&hash, settings.max_deltas) {
-            let (bodies, dictionary) = (Arc::downgrade(bodies), Arc::downgrade(dictionary));
-            self.enqueue(Job::Delta(DeltaJob { bodies, dictionary, hash, levels: settings.levels }));
+            let bodies = Arc::downgrade(bodies);
+            let dictionary = Arc::downgrade(dictionary);
+            self.enqueue(Job::Delta(DeltaJob {
+                bodies,
+                dictionary,
+                hash,
+                levels: settings.levels,
+            }));
         }
     }
 
@@ -51,7 +57,9 @@ impl Compressor {
             let work = || self.compress_delta(job, &bodies, &old);
             match catch_unwind(AssertUnwindSafe(work)) {
                 Ok(Ok(bytes)) => {
-                    bodies.deltas().insert(job.hash, Some(build_encoded_body(&bytes, &self.tracker)));
+                    bodies
+                        .deltas()
+                        .insert(job.hash, Some(build_encoded_body(&bytes, &self.tracker)));
                     store.update_weight(&bodies);
                     self.counters.deltas.fetch_add(1, Ordering::Relaxed);
                 }

@@ -47,7 +47,11 @@ pub struct MemoryBudget {
 
 impl MemoryBudget {
     /// Call it about ten times a second.
-    pub fn compute_limits(&mut self, configured: ConfiguredLimits, usage: MemoryUsage) -> EffectiveLimits {
+    pub fn compute_limits(
+        &mut self,
+        configured: ConfiguredLimits,
+        usage: MemoryUsage,
+    ) -> EffectiveLimits {
         let ConfiguredLimits { limit, capacity, in_flight } = configured;
         let bodies = usage.cache + usage.arriving + usage.evicted;
         let freed = self.recent_bodies.saturating_sub(bodies);
@@ -67,7 +71,8 @@ impl MemoryBudget {
         } else {
             MemoryPressure::Normal
         };
-        let (share, compression) = (in_flight.min(limit / 8) / 8, (available / 4).max(limit / 32));
+        let share = in_flight.min(limit / 8) / 8;
+        let compression = (available / 4).max(limit / 32);
         EffectiveLimits { capacity: cache, in_flight: arriving, share, compression, pressure }
     }
 }

@@ -6,7 +6,7 @@ use std::task::Poll;
 use bytes::{Bytes, BytesMut};
 
 use crate::stream::BodyStream;
-use crate::wire::{Blob, OpOutput, MAX_CHUNK};
+use crate::wire::{Blob, MAX_CHUNK, OpOutput};
 
 pub(super) struct BodyReader {
     body: BodyStream,

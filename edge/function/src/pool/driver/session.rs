@@ -12,14 +12,16 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::call::{
-    CacheAction, CacheCall, FunctionRequest, FunctionBody, CallCost, FunctionError, Host, HostFuture, LogLevel, CallOutcome, FunctionResponse,
+    CacheAction, CacheCall, CallCost, CallOutcome, FunctionBody, FunctionError, FunctionRequest,
+    FunctionResponse, Host, HostFuture, LogLevel,
 };
 use crate::limits::Limits;
-use crate::pool::driver::reader::BodyReader;
 use crate::pool::command::{CallResult, Job};
+use crate::pool::driver::reader::BodyReader;
 use crate::stream::BodyStream;
 use crate::wire::{
-    WireResponse, OpId, WireRequest, Blob, WireCacheCall, OpOutput, MAX_CHUNK, Payload, Operation, parse_headers,
+    Blob, MAX_CHUNK, OpId, OpOutput, Operation, Payload, WireCacheCall, WireRequest, WireResponse,
+    parse_headers,
 };
 
 /// Max pending operations of one request.
@@ -149,7 +151,10 @@ impl Session {
         Some(self.waits.swap_remove(index).1)
     }
 
-    pub(super) fn parse_reply(&mut self, response: WireResponse) -> Result<FunctionResponse, String> {
+    pub(super) fn parse_reply(
+        &mut self,
+        response: WireResponse,
+    ) -> Result<FunctionResponse, String> {
         let body = self.take_body(response.body)?;
         let status = StatusCode::from_u16(response.status).ok();
         let status = status.filter(|status| !status.is_informational()).ok_or("invalid status")?;
@@ -160,7 +165,15 @@ impl Session {
         let WireRequest { method, url, headers, body, cf, options } = request;
         let body = self.take_body(body)?;
         let method = Method::from_bytes(method.as_bytes()).map_err(|error| error.to_string())?;
-        Ok(FunctionRequest { method, url, headers: parse_headers(headers)?, body, client: None, cf, options })
+        Ok(FunctionRequest {
+            method,
+            url,
+            headers: parse_headers(headers)?,
+            body,
+            client: None,
+            cf,
+            options,
+        })
     }
 
     fn take_body(&mut self, body: Payload) -> Result<FunctionBody, String> {
@@ -188,16 +201,22 @@ impl Session {
         match want {
             Operation::Sleep { time, is_weak } => Ok(Work::Timer { delay: time, is_weak }),
             Operation::Fetch { request, is_response } => {
-                let (host, call) = (Arc::clone(&self.host), self.parse_call(*request));
+                let host = Arc::clone(&self.host);
+                let call = self.parse_call(*request);
                 self.fetches += 1;
                 if self.fetches > limits.max_fetches {
-                    return Err(format!("a request may fetch at most {} times", limits.max_fetches));
+                    return Err(format!(
+                        "a request may fetch at most {} times",
+                        limits.max_fetches
+                    ));
                 }
                 Ok(box_work(async move {
                     let result = async { host.fetch(call?).await }.await;
                     match is_response {
                         true => Ok(WorkResult::Forwarded(result)),
-                        false => Ok(WorkResult::Value(OpOutput::Reply(WireResponse::from_response(&result?)))),
+                        false => Ok(WorkResult::Value(OpOutput::Reply(
+                            WireResponse::from_response(&result?),
+                        ))),
                     }
                 }))
             }
@@ -220,7 +239,9 @@ impl Session {
                     }
                     None => return Err(format!("a request may read {MAX_READERS} bodies at once")),
                 };
-                Ok(box_work(async move { Ok(WorkResult::Read(reader.read_chunk().await?, id, reader)) }))
+                Ok(box_work(
+                    async move { Ok(WorkResult::Read(reader.read_chunk().await?, id, reader)) },
+                ))
             }
             Operation::Stream => Ok(self.open_output(op_id)),
             Operation::Write { stream, data: Blob(data), is_last } => {
@@ -238,7 +259,8 @@ impl Session {
 
     fn prepare_cache_call(&mut self, want: WireCacheCall, max: usize) -> Result<Work, String> {
         let WireCacheCall { name, url, headers, response, is_delete } = want;
-        let (host, headers) = (Arc::clone(&self.host), parse_headers(headers)?);
+        let host = Arc::clone(&self.host);
+        let headers = parse_headers(headers)?;
         let action = match response.map(|wire| self.parse_reply(wire)).transpose()? {
             None if is_delete => CacheAction::Delete,
             None => CacheAction::Match,
@@ -250,7 +272,12 @@ impl Session {
         };
         Ok(box_work(async move {
             let found = host.use_cache(CacheCall { name, url, headers, action }).await?;
-            Ok(WorkResult::Value(found.as_ref().map(WireResponse::from_response).map_or(OpOutput::Nothing, OpOutput::Reply)))
+            Ok(WorkResult::Value(
+                found
+                    .as_ref()
+                    .map(WireResponse::from_response)
+                    .map_or(OpOutput::Nothing, OpOutput::Reply),
+            ))
         }))
     }
 

@@ -17,10 +17,12 @@ use tokio::time::Instant;
 
 use crate::call::{FunctionError, LogLevel};
 use crate::limits::Limits;
-use crate::pool::driver::session::{WorkResult, Session, Wait, Work};
 use crate::pool::command::Job;
+use crate::pool::driver::session::{Session, Wait, Work, WorkResult};
 use crate::pool::process::WorkerError;
-use crate::wire::{WireResponse, OpId, Event, Fault, OpOutput, Payload, Task, Ticket, Turn, Operation};
+use crate::wire::{
+    Event, Fault, OpId, OpOutput, Operation, Payload, Task, Ticket, Turn, WireResponse,
+};
 
 pub(super) const CPU_EXCEEDED: FunctionError =
     FunctionError::TimedOut("it exceeded the CPU time limit (functions.cpu)");
@@ -155,7 +157,8 @@ impl Sessions {
         while let Some(finished) = self.futures.try_join_next() {
             finished.into_iter().for_each(|finished| self.finish_work(finished));
         }
-        while let Some(&(_, op_id, ticket)) = self.timers.first().filter(|(time, ..)| *time <= now) {
+        while let Some(&(_, op_id, ticket)) = self.timers.first().filter(|(time, ..)| *time <= now)
+        {
             self.timers.pop_first();
             self.results.push_back(Task::Settle { ticket, op_id, result: Ok(OpOutput::Nothing) });
         }
@@ -167,7 +170,8 @@ impl Sessions {
     pub(super) fn apply_turn(&mut self, turn: Turn) -> Result<(), WorkerError> {
         // Tasks are timed by the wall clock, which needs no system call, and share the turn's CPU time accordingly.
         let elapsed: f64 = turn.list_task_times().map(|time| time.as_secs_f64()).sum();
-        let (now, mut touched) = (Instant::now(), Vec::with_capacity(turn.events.len()));
+        let now = Instant::now();
+        let mut touched = Vec::with_capacity(turn.events.len());
         for event in turn.events {
             if let Event::Task { ticket, elapsed: task_time } = event {
                 if std::mem::replace(&mut self.current, ticket) != ticket {
@@ -177,7 +181,9 @@ impl Sessions {
             }
             touched.push(self.apply_event(event, now));
             if self.results.len() > MAX_RESULTS {
-                return Err(WorkerError::Disconnected(io::Error::other("it has too many pending operations")));
+                return Err(WorkerError::Disconnected(io::Error::other(
+                    "it has too many pending operations",
+                )));
             }
         }
         if !turn.is_paused {
@@ -205,7 +211,11 @@ impl Sessions {
             let timers = self.by_ticket.remove(&ticket).map(|session| session.waits);
             for (op_id, timer) in timers.unwrap_or_default() {
                 self.cancel_wait(ticket, op_id, &timer);
-                self.results.push_back(Task::Settle { ticket, op_id, result: Err(ENDED.to_owned()) });
+                self.results.push_back(Task::Settle {
+                    ticket,
+                    op_id,
+                    result: Err(ENDED.to_owned()),
+                });
             }
         } else if session.cpu > self.limits.cpu {
             self.abandon(ticket, CPU_EXCEEDED);
@@ -218,7 +228,9 @@ impl Sessions {
         match event {
             Event::Loaded(_) | Event::Task { .. } => {}
             Event::Log { level, text } => self.log(level, text),
-            Event::StartOp { op_id, operation, .. } => self.start_work(ticket, op_id, operation, now),
+            Event::StartOp { op_id, operation, .. } => {
+                self.start_work(ticket, op_id, operation, now)
+            }
             Event::CancelOp { op_id, .. } => self.end_wait(ticket, op_id),
             Event::Respond { response, .. } => self.respond(ticket, response),
             Event::Fail { fault: Fault::Memory, .. } => {
@@ -226,7 +238,9 @@ impl Sessions {
                 self.abandon(ticket, FunctionError::OutOfMemory(why));
             }
             Event::Fail { fault: Fault::Threw(why), .. } => {
-                self.with_session(ticket, |session| session.respond(Err(FunctionError::Threw(why))));
+                self.with_session(ticket, |session| {
+                    session.respond(Err(FunctionError::Threw(why)))
+                });
             }
             Event::ShareBody { number, .. } => {
                 self.with_session(ticket, |session| session.host.share_body(number));
@@ -258,7 +272,9 @@ impl Sessions {
         let mut result = session.parse_reply(response).map_err(FunctionError::Threw);
         match stream.filter(|_| result.is_ok() && !session.has_responded()) {
             Some(_) if is_full => {
-                result = Err(FunctionError::Shed("it has too many open streams (functions.max_streams)"));
+                result = Err(FunctionError::Shed(
+                    "it has too many open streams (functions.max_streams)",
+                ));
             }
             Some((op_id, deadline)) => {
                 session.stream = Some((op_id, Arc::clone(&self.streams)));
@@ -325,7 +341,8 @@ impl Sessions {
                 Ok(OpOutput::Nothing)
             }
             Ok(WorkResult::Forwarded(result)) => {
-                let result = result.map_err(|why| FunctionError::Threw(format!("TypeError: {why}")));
+                let result =
+                    result.map_err(|why| FunctionError::Threw(format!("TypeError: {why}")));
                 self.with_session(ticket, |session| session.respond(result));
                 self.end_wait(ticket, op_id);
                 return self.remove_if_finished(ticket);
@@ -337,7 +354,9 @@ impl Sessions {
     /// Removes an operation whose result the script has received or no longer wants.
     pub(super) fn end_wait(&mut self, ticket: Ticket, op_id: OpId) {
         let session = self.by_ticket.get_mut(&ticket);
-        if let Some(wait) = session.and_then(|session| session.remove_wait(op_id, self.limits.timeout)) {
+        if let Some(wait) =
+            session.and_then(|session| session.remove_wait(op_id, self.limits.timeout))
+        {
             self.cancel_wait(ticket, op_id, &wait);
         }
     }
@@ -382,7 +401,11 @@ impl Sessions {
         });
         for (ticket, why) in timed_out.collect::<Vec<_>>() {
             for (op_id, _) in self.remove_failed(ticket, FunctionError::TimedOut(why)) {
-                self.results.push_back(Task::Settle { ticket, op_id, result: Err(ENDED.to_owned()) });
+                self.results.push_back(Task::Settle {
+                    ticket,
+                    op_id,
+                    result: Err(ENDED.to_owned()),
+                });
             }
         }
         let earliest_new = now + self.limits.timeout.min(self.limits.stream_idle);

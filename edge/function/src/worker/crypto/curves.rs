@@ -57,7 +57,8 @@ impl Ecdsa {
     /// The library ties each curve to one hash. ECDSA reads the leftmost bits of a digest as a number, so cutting
     /// another digest to that size, or padding it on the left, gives the same signature (FIPS 186-5, 6.4.1).
     fn fit_digest(&self, hash: Hash, data: &[u8]) -> Option<Digest> {
-        let (digest, length) = (hash.digest(data), self.digest.output_len());
+        let digest = hash.digest(data);
+        let length = self.digest.output_len();
         let mut fitted = vec![0; length.saturating_sub(digest.as_ref().len())];
         fitted.extend(digest.as_ref().iter().take(length));
         Digest::import_less_safe(&fitted, self.digest).ok()

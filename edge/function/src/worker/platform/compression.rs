@@ -45,7 +45,8 @@ impl Codec {
     /// `None` is the end of the input.
     fn convert<'js>(&mut self, ctx: Ctx<'js>, input: Option<&[u8]>) -> Result<Object<'js>> {
         let flush = if input.is_some() { FlushCompress::None } else { FlushCompress::Finish };
-        let (input, before) = (input.unwrap_or_default(), self.total_in());
+        let input = input.unwrap_or_default();
+        let before = self.total_in();
         let mut output = Vec::with_capacity(MAX_OUTPUT);
         let fail = |why: String| Exception::throw_type(&ctx, &why);
         let status = match self {

@@ -13,10 +13,10 @@ use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
-use parking_lot::Mutex;
-use meridian_edge_http::client_body::{ClientBody, ClientGone};
 use meridian_edge_function::call::FunctionBody;
 use meridian_edge_function::stream::BodyStream;
+use meridian_edge_http::client_body::{ClientBody, ClientGone};
+use parking_lot::Mutex;
 
 use crate::access_rules::function::decode::decode_stream;
 use crate::access_rules::function::tee::Tee;

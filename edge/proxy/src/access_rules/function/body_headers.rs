@@ -49,7 +49,11 @@ mod tests {
     #[test]
     fn another_body_loses_copied_validators_alone() {
         let mut originals = BodyHeaders::default();
-        originals.record(&fields(&[("etag", "\"a\""), ("repr-digest", "x"), ("last-modified", "y")]));
+        originals.record(&fields(&[
+            ("etag", "\"a\""),
+            ("repr-digest", "x"),
+            ("last-modified", "y"),
+        ]));
         let mut copied =
             fields(&[("etag", "\"a\""), ("repr-digest", "x"), ("content-type", "a/b")]);
         originals.remove_from(&mut copied);

@@ -10,21 +10,21 @@ use bytes::Bytes;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
 use http::{Method, Response, Uri};
 use meridian_config::control_loss::ControlLoss;
-use meridian_edge_function::call::{FunctionBody, FunctionResponse};
-use meridian_edge_semantics::cache_status::CacheStatus;
-use meridian_edge_semantics::decide::Lookup;
-use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
-use meridian_edge_semantics::verdict::Source;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_function::call::{FunctionBody, FunctionResponse};
+use meridian_edge_semantics::cache_status::CacheStatus;
+use meridian_edge_semantics::decide::Lookup;
+use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
+use meridian_edge_semantics::verdict::Source;
 
 use crate::access_rules::function::decode::decode_bytes;
 use crate::access_rules::function::headers::hash_parts;
 use crate::downstream::body::Body;
-use crate::fetch::storing::{prepare_head, build_entry};
+use crate::fetch::storing::{build_entry, prepare_head};
 use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
 use crate::respond;
@@ -65,7 +65,8 @@ impl CacheSlot<'_> {
     /// The key for `client`, and the rules that match.
     fn build_key(&self, client: &CacheClient<'_>) -> (CacheKey, RuleSet) {
         let Self { site, url, .. } = *self;
-        let (destination, scheme) = (Destination::resolve(url), url.scheme_str().unwrap_or("http"));
+        let destination = Destination::resolve(url);
+        let scheme = url.scheme_str().unwrap_or("http");
         let matched =
             evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
         // The whole URL, as the site may leave the host or parameters out of its keys.
@@ -84,9 +85,11 @@ impl CacheSlot<'_> {
     /// `cache.match()`. An entry cannot be revalidated, so only a fresh one is used.
     pub(super) fn find(&self, request: HeaderMap) -> Option<Response<Body>> {
         let Self { core, site, .. } = *self;
-        let ((key, matched), now) = (self.build_key(&self.client), core.now());
-        let may_miss_purges =
-            site.control_loss(matched, now.mono).is_some_and(|loss| loss != ControlLoss::ServeStale);
+        let (key, matched) = self.build_key(&self.client);
+        let now = core.now();
+        let may_miss_purges = site
+            .control_loss(matched, now.mono)
+            .is_some_and(|loss| loss != ControlLoss::ServeStale);
         let mut request = remove_encodings(request);
         let Lookup::Found(stored) = core.edge.store.lookup(key.as_str(), &request, now) else {
             return None;
@@ -123,13 +126,16 @@ impl CacheSlot<'_> {
         mut reply: FunctionResponse,
     ) -> Result<(), &'static str> {
         let Self { core, site, .. } = *self;
-        let (edge, now, request) = (&core.edge, core.now(), remove_encodings(request));
+        let edge = &core.edge;
+        let now = core.now();
+        let request = remove_encodings(request);
         let (key, matched) = self.build_key(&self.client);
         if core.is_rehearsal() {
             return Err("the request is an outage rehearsal");
         }
         let ticket = core.issue_ticket(&key);
-        let bytes = if let FunctionBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
+        let bytes =
+            if let FunctionBody::Bytes(bytes) = &reply.body { bytes } else { &Bytes::new() };
         // The next client may not accept the encoding that the function chose.
         let bytes = decode_bytes(bytes, &reply.headers, edge.functions.max_body)
             .map_err(|_why| "its body cannot be decoded within functions.body")?;
@@ -140,17 +146,25 @@ impl CacheSlot<'_> {
         let times = ExchangeTimes { sent: now, received: now, is_age_reliable: false };
         // `Vary` compares the headers of the key, but the body was made for the client.
         let identity = &identify(site, matched, self.client.headers, &[]);
-        let site_request = SiteRequest { site, matched, headers: &request, identity, options: None };
+        let site_request =
+            SiteRequest { site, matched, headers: &request, identity, options: None };
         let verdict = site_request.judge(Source::CacheApi, &response, &times);
-        let mut head =
-            verdict.new.map_err(|reason| explain_rejection(reason, &site.policy))?.finish(|| headers);
+        let mut head = verdict
+            .new
+            .map_err(|reason| explain_rejection(reason, &site.policy))?
+            .finish(|| headers);
         if bytes.len() as u64 > edge.settings().cache.max_body.get() {
             return Err("its body exceeds cache.max_body");
         }
         let surrogate = prepare_head(site, &mut head, &times);
         let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
-        let mark =
-            self.sources.build_mark(&edge.epochs, &edge.store, &key, &own_tags, self.client.headers)?;
+        let mark = self.sources.build_mark(
+            &edge.epochs,
+            &edge.store,
+            &key,
+            &own_tags,
+            self.client.headers,
+        )?;
         let body = StoredBody::from_chunks(&[bytes], &edge.memory_files, &edge.memory).await;
         edge.store.commit(&ticket, build_entry(site, &key, head, &surrogate, body, mark), &request);
         Ok(())
@@ -158,7 +172,8 @@ impl CacheSlot<'_> {
 
     /// `cache.delete()`: removes the client's entry and the public one, which a protected page may have changed.
     pub(super) fn delete(&self) -> bool {
-        let (store, now) = (&self.core.edge.store, self.core.now());
+        let store = &self.core.edge.store;
+        let now = self.core.now();
         let public = CacheClient {
             headers: &HeaderMap::new(),
             visitor: &Visitor::UNKNOWN,
@@ -169,8 +184,10 @@ impl CacheSlot<'_> {
         let mut existed = false;
         for (key, _) in [&self.client, &public].map(|client| self.build_key(client)) {
             let key = key.as_str();
-            existed |=
-                store.variants(key).iter().any(|stored| store.usable_view(key, stored, now).is_some());
+            existed |= store
+                .variants(key)
+                .iter()
+                .any(|stored| store.usable_view(key, stored, now).is_some());
             if !self.core.is_rehearsal() {
                 store.invalidate(key);
             }

@@ -7,9 +7,9 @@ use std::task::{Poll, ready};
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use http::header::{CONTENT_ENCODING, HeaderMap, HeaderValue};
-use parking_lot::Mutex;
 use meridian_edge_function::stream::BodyStream;
 use meridian_edge_semantics::coding::Coding;
+use parking_lot::Mutex;
 
 /// Buffer of brotli's reader.
 const BROTLI_BUFFER: usize = 4_096;

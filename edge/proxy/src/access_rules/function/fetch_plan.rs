@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use http::{Method, Uri};
-use url::Url;
-use meridian_edge_function::call::FunctionRequest;
-use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_base::message::host::{normalize_authority, without_port};
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_cache::store::key::REPLACES_QUERY;
+use meridian_edge_function::call::FunctionRequest;
+use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+use url::Url;
 
 use crate::access_rules::function::headers::{ClientHeaders, hash_parts};
 use crate::functions::cache_options::CacheOptions;
@@ -72,7 +72,11 @@ impl Caller<'_> {
 
     /// # Errors
     /// If the host is not allowed, or an option is invalid.
-    pub(super) fn plan_fetch(&self, call: &mut FunctionRequest, url: &Uri) -> Result<FetchPlan, String> {
+    pub(super) fn plan_fetch(
+        &self,
+        call: &mut FunctionRequest,
+        url: &Uri,
+    ) -> Result<FetchPlan, String> {
         let Self { headers: client_headers, warn, .. } = *self;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let (site, is_external) = match self.find_external(url)? {
@@ -104,7 +108,8 @@ impl Caller<'_> {
             }
         }
         if is_external || options.is_some() {
-            function_key = Some(format_key_part(url, function_key.as_deref(), options.as_ref(), is_external));
+            function_key =
+                Some(format_key_part(url, function_key.as_deref(), options.as_ref(), is_external));
         }
         Ok(FetchPlan {
             site,
@@ -123,7 +128,10 @@ fn list_own_credentials(sent: &HeaderMap, client_headers: &HeaderMap) -> Vec<Hea
         let values = sent.get(name).zip(client_headers.get(name));
         values.is_some_and(|(sent, received)| sent.as_bytes().starts_with(received.as_bytes()))
     };
-    sent.keys().filter(|name| is_credential_header(name) && !is_from_client(name)).cloned().collect()
+    sent.keys()
+        .filter(|name| is_credential_header(name) && !is_from_client(name))
+        .cloned()
+        .collect()
 }
 
 /// `headers` is the hash of those that the function has set.

@@ -12,12 +12,14 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Version};
-use sha2::{Digest, Sha256};
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
+use meridian_edge_base::message::unkeyed_input::{
+    is_forwarding_header, is_underscore_alias, overrides_url,
+};
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::cdn_loop::CDN_LOOP;
-use meridian_edge_base::message::unkeyed_input::{is_forwarding_header, is_underscore_alias, overrides_url};
 use meridian_edge_upstream::shield_protocol::is_internal;
+use sha2::{Digest, Sha256};
 
 use crate::downstream::client_request::is_range_or_condition;
 
@@ -82,7 +84,8 @@ impl ClientHeaders {
         client: IpAddr,
         sees_ranges: bool,
     ) -> Self {
-        let handles_ranges = !sees_ranges && matches!(*request.method(), Method::GET | Method::HEAD);
+        let handles_ranges =
+            !sees_ranges && matches!(*request.method(), Method::GET | Method::HEAD);
         let mut headers = Self {
             visible: HeaderMap::with_capacity(request.headers().len() + 2),
             fixed: HeaderMap::new(),
@@ -158,7 +161,12 @@ impl ClientHeaders {
     }
 
     /// Reports the headers that the function has set in `call`, and that [`Self::for_fetch`] drops.
-    pub(super) fn report_dropped(&self, call: &FunctionRequest, handles_ranges: bool, warn: &dyn Fn(&str)) {
+    pub(super) fn report_dropped(
+        &self,
+        call: &FunctionRequest,
+        handles_ranges: bool,
+        warn: &dyn Fn(&str),
+    ) {
         for name in
             call.options.assigned_headers.iter().filter_map(|name| name.parse::<HeaderName>().ok())
         {
@@ -224,8 +232,12 @@ pub(super) fn hash_parts(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> A
         hash.update(part.as_ref().len().to_le_bytes());
         hash.update(part);
     }
-    let digits =
-        hash.finalize().iter().take(KEY_HASH_LEN).map(|byte| format!("{byte:02x}")).collect::<String>();
+    let digits = hash
+        .finalize()
+        .iter()
+        .take(KEY_HASH_LEN)
+        .map(|byte| format!("{byte:02x}"))
+        .collect::<String>();
     digits.into()
 }
 
@@ -266,7 +278,10 @@ mod tests {
     #[test]
     fn a_function_sees_the_client_and_not_the_nodes() {
         let fields = fields(false);
-        assert_eq!(names(&fields.visible), ["accept", "cf-connecting-ip", "host", "x-forwarded-for"]);
+        assert_eq!(
+            names(&fields.visible),
+            ["accept", "cf-connecting-ip", "host", "x-forwarded-for"]
+        );
         assert_eq!(fields.visible["cf-connecting-ip"], "192.0.2.1");
         assert_eq!(names(&fields.conditions), ["if-none-match", "range"]);
         assert!(names(&self::fields(true).visible).contains(&"range"));

@@ -5,22 +5,25 @@ use std::sync::Arc;
 
 use http::header::{HOST, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
-use parking_lot::{Mutex, MutexGuard};
 use meridian_config::site_function::KeyUrl;
-use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_access::target::split_query;
-use meridian_edge_function::call::{CacheAction, CacheCall, FunctionRequest, FunctionBody, Host, HostFuture, LogLevel, FunctionResponse};
-use meridian_edge_function::stream::BodyStream;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
+use meridian_edge_function::call::{
+    CacheAction, CacheCall, FunctionBody, FunctionRequest, FunctionResponse, Host, HostFuture,
+    LogLevel,
+};
+use meridian_edge_function::stream::BodyStream;
+use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_upstream::shield_protocol::remove_internal;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::access_rules::function::bodies::{BodyTable, CLIENT_BODY_ID};
+use crate::access_rules::function::body_headers::BodyHeaders;
 use crate::access_rules::function::cache_api::{CacheClient, CacheSlot};
 use crate::access_rules::function::fetch_plan::{Caller, FetchPlan};
 use crate::access_rules::function::headers::ClientHeaders;
-use crate::access_rules::function::body_headers::BodyHeaders;
 use crate::access_rules::function::subrequest::SubrequestHandler;
 use crate::access_rules::progress::{AccessCheck, AccessContext};
 use crate::downstream::body::Body;
@@ -127,9 +130,12 @@ impl Invocation {
     pub(super) fn original_request(&self) -> Option<Request<ClientBody>> {
         let body = match self.has_body {
             false => ClientBody::None,
-            true => self.bodies.take(CLIENT_BODY_ID, &mut HeaderMap::new()).ok()?.into_request_body(),
+            true => {
+                self.bodies.take(CLIENT_BODY_ID, &mut HeaderMap::new()).ok()?.into_request_body()
+            }
         };
-        let mut request = self.build_request(self.method.clone(), &self.target, &self.authority, body)?;
+        let mut request =
+            self.build_request(self.method.clone(), &self.target, &self.authority, body)?;
         request.headers_mut().extend(self.headers.restore());
         Some(request)
     }
@@ -152,8 +158,8 @@ impl Invocation {
 
     /// The scheme and the parts of a URL that the function names.
     fn parse_url(&self, text: &str) -> Result<(&'static str, Uri), String> {
-        let (scheme, url) =
-            parse_http_url(text).ok_or_else(|| format!("{text:?} is not an absolute http or https URL"))?;
+        let (scheme, url) = parse_http_url(text)
+            .ok_or_else(|| format!("{text:?} is not an absolute http or https URL"))?;
         let max_len = self.core.edge.settings().accept.target_size.get();
         if url.path_and_query().is_some_and(|target| target.as_str().len() as u64 > max_len) {
             return Err(format!("the path and query have more than {max_len} bytes"));
@@ -163,7 +169,11 @@ impl Invocation {
 
     /// The client's URLs for a fetch of `target`, which purges have to match if it is another URL
     /// of the same site.
-    fn find_client_targets(&self, site: &Site, target: &Destination<'_>) -> Option<Arc<ClientTargets>> {
+    fn find_client_targets(
+        &self,
+        site: &Site,
+        target: &Destination<'_>,
+    ) -> Option<Arc<ClientTargets>> {
         if site.name != self.site.name {
             return None; // purges of this site do not apply to that one
         }
@@ -189,13 +199,15 @@ impl Invocation {
         authority: &str,
         skips_access_rules: bool,
     ) -> AccessContext {
-        let (mut access, target) = (self.access.clone(), Destination::resolve(request.uri()));
+        let mut access = self.access.clone();
+        let target = Destination::resolve(request.uri());
         if self.target.split('?').next() != Some(target.path()) {
             access.credentials.rewritten_from = None; // its signature is not for other paths
         }
         let is_same = *request.method() == self.method
             && target.format_target() == self.target
-            && (authority == self.authority || normalize_authority(authority) == normalize_authority(&self.authority));
+            && (authority == self.authority
+                || normalize_authority(authority) == normalize_authority(&self.authority));
         access.check = match (skips_access_rules, is_same) {
             (true, _) => AccessCheck::Skipped,
             (false, true) => AccessCheck::Passed,
@@ -225,10 +237,10 @@ impl Invocation {
         let request = self.build_request(call.method, target, authority, body);
         let mut request = request.ok_or("the request is malformed")?;
         request.headers_mut().extend(headers);
-        let (mut access, mut client_targets) = (
-            self.access_for_subrequest(&request, authority, call.options.skips_access_rules),
-            self.find_client_targets(&site, &Destination::resolve(request.uri())),
-        );
+        let mut access =
+            self.access_for_subrequest(&request, authority, call.options.skips_access_rules);
+        let mut client_targets =
+            self.find_client_targets(&site, &Destination::resolve(request.uri()));
         if is_external {
             access = AccessContext::default();
             client_targets.take_if(|_| !request.method().is_safe()); // a POST there does not change the client's page
@@ -240,9 +252,18 @@ impl Invocation {
                 client_targets: client_targets.clone(),
             });
         }
-        let subrequest = Arc::new(FunctionSubrequest { scheme, function_key, credentials, options, ..self.subrequest.clone() });
-        let mut state =
-            RequestState { inner: Some(Arc::clone(&subrequest)), seen_as: client_targets, ..self.state.clone() };
+        let subrequest = Arc::new(FunctionSubrequest {
+            scheme,
+            function_key,
+            credentials,
+            options,
+            ..self.subrequest.clone()
+        });
+        let mut state = RequestState {
+            inner: Some(Arc::clone(&subrequest)),
+            seen_as: client_targets,
+            ..self.state.clone()
+        };
         if is_external {
             state.peer.trusted = false;
             if let Some(client) = state.visitor.address {
@@ -292,7 +313,9 @@ impl Invocation {
         }
         let (_, url) = self.parse_url(&call.url)?;
         let url_host = url.authority().map(|authority| authority.as_str());
-        let host = url_host.filter(|url_host| core.edge.is_configured_host(site, url_host)).unwrap_or(&self.authority);
+        let host = url_host
+            .filter(|url_host| core.edge.is_configured_host(site, url_host))
+            .unwrap_or(&self.authority);
         let is_own_path = self.target.split('?').next() == Some(Destination::resolve(&url).path());
         let client = CacheClient {
             headers: &self.headers.visible,
@@ -326,7 +349,8 @@ impl Invocation {
         remove_internal(&mut headers);
         {
             let mut calls = self.calls();
-            calls.upstream = body.record.as_ref().map_or(calls.upstream, |record| record.upstream_summary());
+            calls.upstream =
+                body.record.as_ref().map_or(calls.upstream, |record| record.upstream_summary());
             calls.body_headers.record(&headers);
         }
         let body = self.bodies.add_response(body, &headers);
@@ -339,7 +363,10 @@ impl Host for Invocation {
         Box::pin(self.run_fetch(call))
     }
 
-    fn use_cache(&self, call: CacheCall) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
+    fn use_cache(
+        &self,
+        call: CacheCall,
+    ) -> HostFuture<'_, Result<Option<FunctionResponse>, String>> {
         Box::pin(self.run_cache_call(call))
     }
 

@@ -11,12 +11,15 @@ use std::time::Duration;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::Body as _;
-use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_function::call::{FunctionBody, FunctionError, FunctionResponse};
+use meridian_edge_http::http1::writer::set_content_length;
 use meridian_edge_semantics::derived::vary_by_coding;
 use meridian_edge_semantics::hop_by_hop::{is_hop_by_hop, remove_hop_by_hop};
 use meridian_edge_semantics::ranges::{RangeSelection, select_ranges, unsatisfied_range};
-use meridian_edge_semantics::validate::{Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers, precondition_at_cache};
+use meridian_edge_semantics::validate::{
+    Precondition, Validators, fails_range_condition, has_range_condition, not_modified_headers,
+    precondition_at_cache,
+};
 use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 
 use crate::access_rules::function::bodies::TakenBody;
@@ -57,7 +60,8 @@ pub(super) async fn build_response(
     if visit.method == Method::HEAD && !response.body().is_end_stream() {
         *response.body_mut() = Body::empty(); // over HTTP/2 it would be sent
     }
-    let cpu_time = format!("function;dur={}.{:03}", cpu_time.as_millis(), cpu_time.subsec_micros() % 1_000);
+    let cpu_time =
+        format!("function;dur={}.{:03}", cpu_time.as_millis(), cpu_time.subsec_micros() % 1_000);
     if let Ok(cpu_time) = HeaderValue::try_from(cpu_time) {
         response.headers_mut().append(SERVER_TIMING, cpu_time);
     }
@@ -101,7 +105,8 @@ async fn take_body(
 
 /// Whether a body that the function has created is compressed for clients that accept it.
 fn may_compress(visit: &Invocation, response: &Response<Body>) -> bool {
-    let (headers, length) = (response.headers(), response.body().size_hint().exact());
+    let headers = response.headers();
+    let length = response.body().size_hint().exact();
     let settings = visit.site.compression.as_ref();
     settings.is_some_and(|settings| settings.applies_to(response.status(), headers, length))
         && (visit.site.config.compression.uncacheable || !is_private(visit, headers))
@@ -137,7 +142,11 @@ fn set_length(method: &Method, response: &mut Response<Body>) {
 }
 
 /// Applies the client's conditions and range, as a cache does for a cached response.
-fn apply_conditions(method: &Method, conditions: &HeaderMap, response: Response<Body>) -> Response<Body> {
+fn apply_conditions(
+    method: &Method,
+    conditions: &HeaderMap,
+    response: Response<Body>,
+) -> Response<Body> {
     if conditions.is_empty() || !response.status().is_success() {
         return response;
     }
@@ -171,8 +180,8 @@ fn apply_conditions(method: &Method, conditions: &HeaderMap, response: Response<
             Response::from_parts(head, body.slice(range))
         }
         RangeSelection::Unsatisfiable => {
-            let (status, detail) =
-                (StatusCode::RANGE_NOT_SATISFIABLE, format!("the body has {length} bytes"));
+            let status = StatusCode::RANGE_NOT_SATISFIABLE;
+            let detail = format!("the body has {length} bytes");
             let mut response = respond::problem(method, status, "range_not_satisfiable", &detail);
             response.headers_mut().insert(header::CONTENT_RANGE, unsatisfied_range(length));
             response

@@ -17,5 +17,10 @@ pub(crate) type SubrequestFuture = Pin<Box<dyn Future<Output = Response<Body>> +
 
 /// Runs the request phases for a subrequest: access rules and cache on the function's own site, all
 /// phases on another site.
-pub(crate) type SubrequestHandler =
-    fn(&Arc<Core>, &Arc<Site>, Request<ClientBody>, RequestState<'static>, AccessContext) -> SubrequestFuture;
+pub(crate) type SubrequestHandler = fn(
+    &Arc<Core>,
+    &Arc<Site>,
+    Request<ClientBody>,
+    RequestState<'static>,
+    AccessContext,
+) -> SubrequestFuture;

@@ -38,7 +38,8 @@ impl Wake for Readers {
 
 impl Tee {
     pub(super) fn new(source: BodyStream, max_bytes: usize) -> Self {
-        let (length, source) = (source.remaining(), Ok(source));
+        let length = source.remaining();
+        let source = Ok(source);
         let (chunks, readers) = Default::default();
         let window = Window { source, chunks, dropped: 0, bytes: 0, max_bytes, readers };
         Self { window: Arc::new(Mutex::new(window)), length }
@@ -46,7 +47,8 @@ impl Tee {
 
     /// A reader from the start, unless that is no longer in memory.
     pub(super) fn open_reader(&self) -> Option<BodyStream> {
-        let (window, mut index) = (Arc::clone(&self.window), 0);
+        let window = Arc::clone(&self.window);
+        let mut index = 0;
         let read = move |context: &mut Context<'_>| window.lock().poll_chunk(&mut index, context);
         (self.window.lock().dropped == 0).then(|| BodyStream::new(self.length, read))
     }

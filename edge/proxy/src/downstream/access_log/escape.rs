@@ -33,8 +33,9 @@ const fn is_special(byte: u8, min_plain: u8) -> bool {
 /// Whether `bytes` needs no escaping. Nearly all values need none, so this is written for the
 /// compiler to vectorize.
 fn is_plain(bytes: &[u8], min_plain: u8) -> bool {
-    let has_none =
-        |chunk: &[u8]| !chunk.iter().fold(false, |found, byte| found | is_special(*byte, min_plain));
+    let has_none = |chunk: &[u8]| {
+        !chunk.iter().fold(false, |found, byte| found | is_special(*byte, min_plain))
+    };
     bytes.chunks(32).all(has_none)
 }
 
@@ -81,8 +82,7 @@ pub(super) fn write_json(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Quotes, control characters, and Unicode separators and bidirectional controls.
 fn needs_escape(ch: char) -> bool {
-    matches!(ch, '"' | '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-        || ch.is_control()
+    matches!(ch, '"' | '\\' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') || ch.is_control()
 }
 
 fn push_escaped(out: &mut Vec<u8>, ch: char) {

@@ -10,7 +10,7 @@ use http::Version;
 use meridian_config::edge::access_log::{Field, Layout, Part};
 use meridian_config::signed_path::strip_token_from_url;
 
-use crate::downstream::access_log::entry::{TextField, EntryView};
+use crate::downstream::access_log::entry::{EntryView, TextField};
 use crate::downstream::access_log::{escape, mask};
 
 const MONTHS: [&str; 12] =
@@ -44,7 +44,9 @@ impl TimestampCache {
             let part = |from: usize, to: usize| iso.get(from..to).unwrap_or_default();
             let month = part(5, 7).parse::<usize>().ok().and_then(|month| month.checked_sub(1));
             let month = month.and_then(|month| MONTHS.get(month)).copied().unwrap_or_default();
-            let (year, day, clock) = (part(0, 4), part(8, 10), part(11, 19));
+            let year = part(0, 4);
+            let day = part(8, 10);
+            let clock = part(11, 19);
             self.combined = format!("{day}/{month}/{year}:{clock} +0000");
             self.iso = part(0, 19).to_owned();
             self.unix_secs = unix_secs;
@@ -60,7 +62,8 @@ impl Formatter {
 
     /// Writes the line of `view`, including the newline.
     pub(super) fn write(&mut self, out: &mut Vec<u8>, view: &EntryView<'_>) {
-        let unix_time = view.entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let unix_time =
+            view.entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         self.time_cache.update(unix_time.as_secs());
         match &self.layout {
             Layout::Json => self.write_json_object(out, view, unix_time.subsec_micros()),
@@ -98,7 +101,8 @@ impl Formatter {
             Field::Tls => text(entry.tls.unwrap_or_default().as_bytes()),
             Field::Outcome => text(entry.outcome.as_bytes()),
             Field::Timestamp => {
-                let unix_time = entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+                let unix_time =
+                    entry.received_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
                 self.write_timestamp(out, unix_time.subsec_micros());
             }
             Field::Client => write_address(out, entry.client),
@@ -113,8 +117,12 @@ impl Formatter {
             Field::Status => write_number(out, entry.status.into()),
             Field::Bytes => write_number(out, entry.bytes_sent),
             Field::Duration => write_seconds(out, entry.duration),
-            Field::FirstByte => entry.first_byte.into_iter().for_each(|time| write_seconds(out, time)),
-            Field::Upstream => entry.upstream_time.into_iter().for_each(|time| write_seconds(out, time)),
+            Field::FirstByte => {
+                entry.first_byte.into_iter().for_each(|time| write_seconds(out, time))
+            }
+            Field::Upstream => {
+                entry.upstream_time.into_iter().for_each(|time| write_seconds(out, time))
+            }
             Field::TraceId => entry.trace.into_iter().for_each(|trace| write_display(out, trace)),
         }
     }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderName, Request, header};
-use tracing::info;
 use meridian_config::signed_path::strip_token;
 use meridian_control_node::trace_context::trace_id;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::message::host;
+use tracing::info;
 
-use crate::downstream::access_log::entry::{LogEntry, TextField, EntryView};
+use crate::downstream::access_log::entry::{EntryView, LogEntry, TextField};
 use crate::downstream::access_log::queue::CoreQueue;
 use crate::downstream::access_log::traffic_report::report_request;
 use crate::site::outcome::Outcome;
@@ -85,7 +85,8 @@ impl PendingLine {
         client: &ClientInfo,
         received_at: SystemTime,
     ) -> Box<Self> {
-        let (target, headers) = (request.uri(), request.headers());
+        let target = request.uri();
+        let headers = request.headers();
         let entry = LogEntry {
             received_at,
             client: client.client,

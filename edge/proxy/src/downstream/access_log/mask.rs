@@ -68,12 +68,16 @@ pub(super) fn mask_url<'u>(url: &'u [u8], signature_names: Option<&[String]>) ->
 
 fn is_secret(name: &[u8], signature_names: &[String]) -> bool {
     let name: Cow<'_, [u8]> = percent_decode(name).into();
-    if signature_names.binary_search_by(|signature_names| signature_names.as_bytes().cmp(&name)).is_ok() {
+    if signature_names
+        .binary_search_by(|signature_names| signature_names.as_bytes().cmp(&name))
+        .is_ok()
+    {
         return true;
     }
     let letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric());
     let plain: String = letters.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
-    SECRET_NAMES.contains(&plain.as_str()) || SECRET_SUBSTRINGS.iter().any(|part| plain.contains(part))
+    SECRET_NAMES.contains(&plain.as_str())
+        || SECRET_SUBSTRINGS.iter().any(|part| plain.contains(part))
 }
 
 fn is_signature(value: &[u8]) -> bool {
@@ -83,7 +87,7 @@ fn is_signature(value: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{write_masked_query, mask_url};
+    use super::{mask_url, write_masked_query};
 
     #[test]
     fn secrets_are_masked() {
@@ -129,7 +133,8 @@ mod tests {
             ("", "", ""),
         ];
         for (text, without, with) in rows {
-            let shown = |own| String::from_utf8(mask_url(text.as_bytes(), own).into_owned()).unwrap();
+            let shown =
+                |own| String::from_utf8(mask_url(text.as_bytes(), own).into_owned()).unwrap();
             assert_eq!(shown(None), without);
             assert_eq!(shown(Some(&["ticket".to_owned()])), with);
         }

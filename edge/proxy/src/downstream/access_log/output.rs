@@ -122,13 +122,16 @@ impl LogFile {
         rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
         let file = File::from(file);
         let metadata = file.metadata()?;
-        let (path, id) = (path.to_owned(), (metadata.dev(), metadata.ino()));
+        let path = path.to_owned();
+        let id = (metadata.dev(), metadata.ino());
         Ok(Self { path, stream: LineWriter { file, has_partial_line: false }, id })
     }
 
     /// Recreates the file if it was renamed or removed.
     fn reopen_if_rotated(&mut self) -> io::Result<()> {
-        if fs::metadata(&self.path).is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.id) {
+        if fs::metadata(&self.path)
+            .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.id)
+        {
             return Ok(());
         }
         match Self::open(&self.path) {
@@ -182,7 +185,7 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::net::UnixDatagram;
 
-    use super::{Output, LineWriter};
+    use super::{LineWriter, Output};
 
     #[test]
     fn files_are_made_anew_after_they_were_renamed_or_removed() {

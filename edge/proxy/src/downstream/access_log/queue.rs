@@ -89,7 +89,8 @@ impl CoreQueue {
             self.shared.count_dropped(1);
         }
         let is_asleep = self.shared.is_asleep.load(Ordering::Relaxed);
-        if is_asleep && self.shared.is_asleep.swap(false, Ordering::SeqCst) || filled > capacity / 2 {
+        if is_asleep && self.shared.is_asleep.swap(false, Ordering::SeqCst) || filled > capacity / 2
+        {
             self.shared.wake();
         }
     }

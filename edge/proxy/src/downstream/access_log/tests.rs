@@ -13,7 +13,7 @@ use meridian_config::units::{ByteSize, Ratio};
 use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
 
 use super::AccessLog;
-use super::line::{RequestSummary, PendingLine, ClientInfo};
+use super::line::{ClientInfo, PendingLine, RequestSummary};
 
 /// Longer than any machine takes.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -36,7 +36,15 @@ fn request(log: &AccessLog, number: usize, target: &str) -> bool {
     let sender = ClientInfo { peer: client, client, scheme: "http", tls: None };
     let line = PendingLine::begin(wanted, &request, &sender, SystemTime::UNIX_EPOCH);
     let (outcome, duration, upstream_time) = (None, Duration::ZERO, None);
-    line.finish(&RequestSummary { site: "s", outcome, cause: None, status: 200, bytes_sent: 1, duration, upstream_time });
+    line.finish(&RequestSummary {
+        site: "s",
+        outcome,
+        cause: None,
+        status: 200,
+        bytes_sent: 1,
+        duration,
+        upstream_time,
+    });
     true
 }
 

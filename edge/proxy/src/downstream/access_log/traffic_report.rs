@@ -2,7 +2,7 @@
 
 use meridian_control_wire::traffic::{OTHER_NAME, TailLine, TopList};
 
-use crate::downstream::access_log::entry::{TextField, EntryView};
+use crate::downstream::access_log::entry::{EntryView, TextField};
 use crate::site::traffic::TrafficSample;
 use crate::site::traffic::inputs::find_parameter_name;
 use crate::tls::unix_time;
@@ -23,7 +23,9 @@ pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>) {
 }
 
 fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
-    let (lists, weight, entry) = (&sample.traffic.top_lists, u64::from(sample.weight), view.entry);
+    let lists = &sample.traffic.top_lists;
+    let weight = u64::from(sample.weight);
+    let entry = view.entry;
     let site = str::from_utf8(view.text(TextField::Site)).unwrap_or_default();
     // The errors of misses are counted without sampling, together with their causes.
     let is_own_error = entry.status >= 500 && entry.cause.is_none();
@@ -39,15 +41,20 @@ fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
 }
 
 fn build_tail_line(view: &EntryView<'_>) -> TailLine {
-    let (entry, text) = (view.entry, |text| String::from_utf8_lossy(view.text(text)));
+    let entry = view.entry;
+    let text = |text| String::from_utf8_lossy(view.text(text));
     let mut url = format!("{}{}", text(TextField::Host), text(TextField::Path));
-    for (index, parameter) in text(TextField::Query).split('&').filter(|part| !part.is_empty()).enumerate() {
+    for (index, parameter) in
+        text(TextField::Query).split('&').filter(|part| !part.is_empty()).enumerate()
+    {
         url.push(if index == 0 { '?' } else { '&' });
         url.push_str(find_parameter_name(parameter).unwrap_or(OTHER_NAME));
     }
-    let truncate = |text: &str| text.get(..text.floor_char_boundary(MAX_URL_LEN)).map(str::to_owned);
+    let truncate =
+        |text: &str| text.get(..text.floor_char_boundary(MAX_URL_LEN)).map(str::to_owned);
     TailLine {
-        at_ms: u64::try_from(unix_time(entry.received_at + entry.duration).as_millis()).unwrap_or_default(),
+        at_ms: u64::try_from(unix_time(entry.received_at + entry.duration).as_millis())
+            .unwrap_or_default(),
         site: text(TextField::Site).into_owned(),
         client: entry.client.to_string(),
         method: truncate(&text(TextField::Method)).unwrap_or_default(),

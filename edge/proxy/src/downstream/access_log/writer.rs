@@ -8,14 +8,14 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
-use tracing::{info, warn};
 use meridian_config::edge::access_log::AccessLog as Config;
 use meridian_edge_base::sys::clock::SharedClock;
+use parking_lot::Mutex;
+use tracing::{info, warn};
 
 use crate::downstream::access_log::entry::EntryBatch;
 use crate::downstream::access_log::format::Formatter;
-use crate::downstream::access_log::output::{WriteError, Output};
+use crate::downstream::access_log::output::{Output, WriteError};
 use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
 
 /// How long it collects lines: each batch costs a few system calls.
@@ -70,7 +70,8 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(context: Arc<WriterContext>, sink: LogSink) -> Self {
-        let (batch, lines) = (EntryBatch::default(), Vec::new());
+        let batch = EntryBatch::default();
+        let lines = Vec::new();
         Self { context, sink, batch, lines, reported_drops: 0, last_drop: None }
     }
 
@@ -100,7 +101,8 @@ impl Writer {
     fn write_all(&mut self) -> bool {
         let context = Arc::clone(&self.context);
         self.sink.formatter.signatures = context.signatures.load_full();
-        let (mut has_any, mut error) = (false, None);
+        let mut has_any = false;
+        let mut error = None;
         for queue in &context.queues {
             queue.swap_batch(&mut self.batch);
             has_any |= !self.batch.is_empty();
@@ -132,7 +134,8 @@ impl Writer {
 
     /// Logs once when lines start being dropped, and once when that stops.
     fn report_drops(&mut self, error: Option<io::Error>) {
-        let (dropped, now) = (self.context.shared.dropped.load(Ordering::Relaxed), self.context.clock.millis());
+        let dropped = self.context.shared.dropped.load(Ordering::Relaxed);
+        let now = self.context.clock.millis();
         if dropped > self.reported_drops {
             if self.last_drop.is_none() {
                 let error = error.map_or_else(

@@ -1,8 +1,8 @@
 //! The time limits of a connection, on a clock that the tests set.
 
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::min_rate::UploadRate;
 use meridian_edge_base::sys::clock::Clock;
+use meridian_edge_semantics::time::Now;
 
 use super::*;
 

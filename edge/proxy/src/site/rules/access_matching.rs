@@ -12,7 +12,7 @@ use meridian_edge_access::interpretations::Interpretations;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
 use crate::site::rules::rule::CompiledRule;
-use crate::site::rules::{RuleSet, RuleInput, SiteRules};
+use crate::site::rules::{RuleInput, RuleSet, SiteRules};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AccessMatches {
@@ -42,13 +42,21 @@ impl SiteRules {
     }
 
     /// `matched` are the rules that match the literal request.
-    pub(crate) fn match_access_rules(&self, input: &RuleInput<'_>, matched: RuleSet, overridden: OverriddenParts) -> AccessMatches {
+    pub(crate) fn match_access_rules(
+        &self,
+        input: &RuleInput<'_>,
+        matched: RuleSet,
+        overridden: OverriddenParts,
+    ) -> AccessMatches {
         let interpretations = Interpretations::new(input.path);
         let is_exempt = |rule: &CompiledRule, decoded_path| {
-            rule.unless.as_ref().is_some_and(|unless| unless.must_match(input, overridden, decoded_path))
+            rule.unless
+                .as_ref()
+                .is_some_and(|unless| unless.must_match(input, overridden, decoded_path))
         };
-        let is_possible =
-            |(_, rule): &(usize, &CompiledRule)| rule.when.may_match_apart_from_path(input, overridden);
+        let is_possible = |(_, rule): &(usize, &CompiledRule)| {
+            rule.when.may_match_apart_from_path(input, overridden)
+        };
         if interpretations.is_too_long() || overridden.path {
             let all = self.enumerate(self.access_rules).filter(is_possible);
             let all = all.filter(|(_, rule)| !is_exempt(rule, None));
@@ -57,11 +65,12 @@ impl SiteRules {
         }
         let all = self.enumerate(self.find_access_candidates(&interpretations)).filter(is_possible);
         let may_be_exempt = |(_, rule): &(usize, &CompiledRule)| {
-            rule.unless
-                .as_ref()
-                .is_some_and(|unless| !unless.needs_response() && unless.may_match(input, overridden))
+            rule.unless.as_ref().is_some_and(|unless| {
+                !unless.needs_response() && unless.may_match(input, overridden)
+            })
         };
-        let uncertain: RuleSet = all.clone().filter(may_be_exempt).map(|(index, _)| index).collect();
+        let uncertain: RuleSet =
+            all.clone().filter(may_be_exempt).map(|(index, _)| index).collect();
         let mut per_path = interpretations.iter().map(|path| -> RuleSet {
             let matching = all.clone().filter(|(_, rule)| rule.when.matches_decoded(path));
             matching
@@ -71,17 +80,25 @@ impl SiteRules {
         });
         let first = per_path.next().unwrap_or_default();
         let others = per_path.filter(|other| *other != first).collect();
-        let cancelling =
-            if overridden == OverriddenParts::default() { matched.without(uncertain) } else { RuleSet::NONE };
+        let cancelling = if overridden == OverriddenParts::default() {
+            matched.without(uncertain)
+        } else {
+            RuleSet::NONE
+        };
         let mut result = AccessMatches { cancelling, first, others, ..AccessMatches::default() };
         if !uncertain.is_empty() {
             // Without such a rule, an earlier one is the last that applies.
-            let without =
-                result.interpretations().map(|set| set.without(uncertain)).filter(|set| *set != first);
+            let without = result
+                .interpretations()
+                .map(|set| set.without(uncertain))
+                .filter(|set| *set != first);
             result.others.extend(without.collect::<Vec<_>>());
         }
         // A regular expression may match an escape that no interpretation has.
-        if self.enumerate(matched).any(|(index, rule)| rule.is_access_rule && !first.contains(index)) {
+        if self
+            .enumerate(matched)
+            .any(|(index, rule)| rule.is_access_rule && !first.contains(index))
+        {
             result.others.push(matched);
         }
         for (index, rule) in all {
@@ -101,7 +118,8 @@ impl SiteRules {
         if !self.has_access_rules() {
             return false;
         }
-        let (interpretations, index) = (Interpretations::new(path), &self.access_index);
+        let interpretations = Interpretations::new(path);
+        let index = &self.access_index;
         if interpretations.is_too_long() || OverriddenParts::from_headers(headers).path {
             true
         } else if index.has_only_path_starts() {
@@ -120,6 +138,8 @@ impl SiteRules {
         let paths = interpretations.iter().flat_map(|path| {
             iter::once(path).chain(aliases::handler_paths(path).filter(move |alias| *alias != path))
         });
-        paths.fold(RuleSet::NONE, |all, path| all.union(self.access_index.find_candidates(path, b"")))
+        paths.fold(RuleSet::NONE, |all, path| {
+            all.union(self.access_index.find_candidates(path, b""))
+        })
     }
 }

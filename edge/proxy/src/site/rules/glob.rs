@@ -23,7 +23,10 @@ struct Rest {
 
 impl Glob {
     pub(super) fn new(pattern: &str, ignore_case: bool) -> Self {
-        Self::from_parts(pattern.split('*').map(|part| part.as_bytes().into()).collect(), ignore_case)
+        Self::from_parts(
+            pattern.split('*').map(|part| part.as_bytes().into()).collect(),
+            ignore_case,
+        )
     }
 
     /// Matches only `text`, even if that has a star.
@@ -33,7 +36,10 @@ impl Glob {
 
     /// A pattern for the decoded interpretations of a path.
     pub(super) fn decoded(pattern: &str) -> Self {
-        Self::from_parts(pattern.split('*').map(|part| decode_lowercase(part).into()).collect(), false)
+        Self::from_parts(
+            pattern.split('*').map(|part| decode_lowercase(part).into()).collect(),
+            false,
+        )
     }
 
     fn from_parts(mut parts: Vec<Box<[u8]>>, ignore_case: bool) -> Self {
@@ -63,18 +69,21 @@ impl Glob {
             if self.ignore_case { a.eq_ignore_ascii_case(b) } else { a == b }
         };
         let start = text.split_at_checked(self.first.len());
-        let Some((_, mut remaining)) = start.filter(|(start, _)| is_same(start, &self.first)) else {
+        let Some((_, mut remaining)) = start.filter(|(start, _)| is_same(start, &self.first))
+        else {
             return false;
         };
         let Some(Rest { middle, last }) = &self.rest else { return remaining.is_empty() };
         for part in middle.iter().filter(|part| !part.is_empty()) {
-            let Some(offset) = remaining.windows(part.len()).position(|window| is_same(window, part))
+            let Some(offset) =
+                remaining.windows(part.len()).position(|window| is_same(window, part))
             else {
                 return false;
             };
             remaining = remaining.get(offset + part.len()..).unwrap_or_default();
         }
-        let end = remaining.len().checked_sub(last.len()).and_then(|offset| remaining.get(offset..));
+        let end =
+            remaining.len().checked_sub(last.len()).and_then(|offset| remaining.get(offset..));
         end.is_some_and(|end| is_same(end, last))
     }
 }

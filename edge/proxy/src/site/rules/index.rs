@@ -29,7 +29,8 @@ impl RuleIndex {
     /// Takes the index and the anchors of each rule. A matching request contains one of a rule's
     /// anchors, if it has any.
     pub(super) fn new(rules: Vec<(usize, Vec<Anchor<'_>>)>) -> Self {
-        let (mut index, is_small) = (Self::default(), rules.len() <= FEW_RULES);
+        let mut index = Self::default();
+        let is_small = rules.len() <= FEW_RULES;
         for (rule, anchors) in rules {
             if is_small || anchors.is_empty() {
                 index.always.insert(rule);
@@ -90,7 +91,8 @@ impl Trie {
         for byte in text.map(u8::to_ascii_lowercase) {
             let new_index = self.0.len().max(1);
             let children = &mut self.node_mut(node_index).children;
-            let existing = children.iter().find(|(existing, _)| *existing == byte).map(|(_, child)| *child);
+            let existing =
+                children.iter().find(|(existing, _)| *existing == byte).map(|(_, child)| *child);
             children.extend(existing.is_none().then_some((byte, new_index)));
             node_index = existing.unwrap_or(new_index);
             self.node_mut(node_index);

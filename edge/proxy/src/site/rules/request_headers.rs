@@ -60,7 +60,12 @@ impl SiteRules {
     }
 
     /// A request that may be signed stays unchanged.
-    fn reduce_accept(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+    fn reduce_accept(
+        &self,
+        matched: RuleSet,
+        headers: &mut HeaderMap,
+        withheld: &mut WithheldHeaders,
+    ) {
         let types = self.request_rules(matched).rev().find_map(|rule| rule.image_types.as_ref());
         if let Some(value) = types.and_then(|types| types.reduce_accept(headers))
             && !is_signed(headers)
@@ -69,7 +74,12 @@ impl SiteRules {
         }
     }
 
-    fn filter_cookies(&self, matched: RuleSet, headers: &mut HeaderMap, withheld: &mut WithheldHeaders) {
+    fn filter_cookies(
+        &self,
+        matched: RuleSet,
+        headers: &mut HeaderMap,
+        withheld: &mut WithheldHeaders,
+    ) {
         let lists = || self.request_rules(matched).filter_map(|rule| rule.cookies.as_ref());
         let is_allowed = |name: &[u8]| {
             let name = String::from_utf8_lossy(name);
@@ -99,7 +109,10 @@ impl SiteRules {
         }
         for rule in self.request_rules(matched) {
             let fixed = rule.request.iter().map(|(name, value)| (name, value.clone()));
-            let filled = rule.request_templates.iter().map(|(name, template)| (name, template.render(values)));
+            let filled = rule
+                .request_templates
+                .iter()
+                .map(|(name, template)| (name, template.render(values)));
             for (name, value) in fixed.chain(filled) {
                 match value {
                     Some(value) => headers.set(name, &value),

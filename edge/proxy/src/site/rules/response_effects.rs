@@ -20,7 +20,8 @@ pub(crate) struct ResponseEffects {
 impl ResponseEffects {
     /// Without a matching rule.
     pub(crate) fn none(policy: &Policy) -> Self {
-        let (policy, edits) = (policy.clone(), RuleEdits::default());
+        let policy = policy.clone();
+        let edits = RuleEdits::default();
         Self { policy, edits, strips_cookie: false }
     }
 

@@ -14,12 +14,12 @@ use meridian_config::site_rule::header_template::Variable;
 use meridian_config::site_rule::image_types::MAX_IMAGE_TYPES;
 use meridian_config::site_rule::{SetCookie, SiteRule, split_header};
 use meridian_edge_access::target::Template as PathTemplate;
+use meridian_edge_cache::purge::control_lag::LagLimit;
 use meridian_edge_semantics::accept::ImageTypes;
 use meridian_edge_semantics::policy::RuleOverrides;
-use meridian_edge_cache::purge::control_lag::LagLimit;
 
 use crate::site::rules::response_effects::ResponseEffects;
-use crate::site::rules::variables::{KEYED_VALUES, HeaderTemplate};
+use crate::site::rules::variables::{HeaderTemplate, KEYED_VALUES};
 use crate::site::rules::when::{RuleInput, When};
 
 #[derive(Debug)]
@@ -119,8 +119,9 @@ impl CompiledRule {
         let (request_set, request_templates) = split_lines(&config.request_set, config);
         let (response_set, response_templates) = split_lines(&config.response_set, config);
         let variables = request_templates.iter().flat_map(|(_, template)| template.variables());
-        let keyed_variables: Box<[_]> =
-            variables.filter(|variable| matches!(variable, Variable::Host | Variable::Country)).collect();
+        let keyed_variables: Box<[_]> = variables
+            .filter(|variable| matches!(variable, Variable::Host | Variable::Country))
+            .collect();
         let keyed = (!keyed_variables.is_empty()).then_some(KEYED_VALUES);
         let origin = config.origin.as_ref();
         let mut rule = Self {

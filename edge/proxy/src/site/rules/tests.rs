@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use http::Method;
-use proptest::prelude::*;
-use meridian_edge_semantics::policy::Policy;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use meridian_edge_semantics::policy::Policy;
+use proptest::prelude::*;
 
 use super::*;
 use crate::site::visitor::Visitor;
@@ -98,8 +98,9 @@ fn rules_on_responses_do_not_bypass_the_store() {
     let none = HeaderMap::new();
     let matched = matched(&rules, "/", &none);
     assert!(!rules.bypasses(matched));
-    let bypass =
-        |status| rules.response_effects(matched, &Policy::cdn(), status, &none).policy.overrides.bypass;
+    let bypass = |status| {
+        rules.response_effects(matched, &Policy::cdn(), status, &none).policy.overrides.bypass
+    };
     assert!(bypass(StatusCode::OK) && !bypass(StatusCode::NOT_FOUND));
 }
 
@@ -192,10 +193,21 @@ fn guards(method: &Method, path: &str, headers: &HeaderMap) -> (Vec<Vec<usize>>,
          [[rule]]\nname = 'host'\nwhen = { host = ['a'] }"
             .replace("[[rule]]", "[[rule]]\nnetworks = {}"),
     );
-    let seen =
-        RuleInput { method, host: Some("h"), path, query: None, headers, visitor: &Visitor::UNKNOWN };
-    let guards = rules.match_access_rules(&seen, rules.match_request(&seen), OverriddenParts::from_headers(headers));
-    let places = |matched: RuleSet| (0..5).filter(|place| matched.contains(*place)).collect::<Vec<_>>();
+    let seen = RuleInput {
+        method,
+        host: Some("h"),
+        path,
+        query: None,
+        headers,
+        visitor: &Visitor::UNKNOWN,
+    };
+    let guards = rules.match_access_rules(
+        &seen,
+        rules.match_request(&seen),
+        OverriddenParts::from_headers(headers),
+    );
+    let places =
+        |matched: RuleSet| (0..5).filter(|place| matched.contains(*place)).collect::<Vec<_>>();
     let mut readings: Vec<_> = guards.interpretations().map(places).collect();
     readings.dedup();
     (readings, places(guards.cancelling))

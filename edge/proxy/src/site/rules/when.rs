@@ -5,8 +5,6 @@ use std::borrow::Cow;
 
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
-use regex::bytes::Regex;
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::network_set::NetworkSet;
 use meridian_config::pattern::PathPattern;
@@ -18,6 +16,8 @@ use meridian_edge_access::countries::Country;
 use meridian_edge_access::interpretations::Interpretations;
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
+use regex::bytes::Regex;
 
 use crate::site::rules::glob::Glob;
 use crate::site::rules::index::Anchor;
@@ -99,7 +99,8 @@ impl When {
             };
             tests.iter().filter_map(compile).collect()
         };
-        let (mut when, ignore_case) = (Self::default(), config.ignore_case);
+        let mut when = Self::default();
+        let ignore_case = config.ignore_case;
         for condition in config.conditions() {
             match condition {
                 Condition::Path(patterns) => {
@@ -132,7 +133,8 @@ impl When {
                     when.request.push(RequestMatcher::Header(headers(tests)))
                 }
                 Condition::Query(tests) => {
-                    let tests = tests.iter().map(|test| (Box::from(&*test.name), ValueTest::new(test)));
+                    let tests =
+                        tests.iter().map(|test| (Box::from(&*test.name), ValueTest::new(test)));
                     when.request.push(RequestMatcher::Query(tests.collect()));
                 }
                 Condition::Status(statuses) => {
@@ -163,7 +165,11 @@ impl When {
 
     /// Whether an origin may treat the request as one that matches, whatever its path. Override headers may replace
     /// method and host, and a HEAD reveals the response to a GET.
-    pub(crate) fn may_match_apart_from_path(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
+    pub(crate) fn may_match_apart_from_path(
+        &self,
+        input: &RuleInput<'_>,
+        overridden: OverriddenParts,
+    ) -> bool {
         self.request.iter().all(|matcher| {
             let is_possible = match matcher {
                 RequestMatcher::Host(_) => overridden.host,
@@ -205,7 +211,8 @@ impl When {
         let is_certain = |matcher: &RequestMatcher| match matcher {
             RequestMatcher::Host(_) => !overridden.host,
             RequestMatcher::Method(methods) => {
-                !overridden.method && (*input.method != Method::HEAD || methods.contains(&Method::GET))
+                !overridden.method
+                    && (*input.method != Method::HEAD || methods.contains(&Method::GET))
             }
             RequestMatcher::Header(_)
             | RequestMatcher::Query(_)
@@ -243,9 +250,9 @@ impl When {
 
     /// Whether one of the [`Interpretations`] of a path matches.
     pub(crate) fn matches_decoded(&self, decoded_path: &[u8]) -> bool {
-        self.path
-            .as_ref()
-            .is_none_or(|path| any_matches(&path.decoded, decoded_path) || path.matches_regex(decoded_path))
+        self.path.as_ref().is_none_or(|path| {
+            any_matches(&path.decoded, decoded_path) || path.matches_regex(decoded_path)
+        })
     }
 
     /// Whether frameworks route this interpretation to the handler of a matching path: see
@@ -284,7 +291,11 @@ impl When {
 }
 
 impl PathMatcher {
-    fn new(patterns: &[PathPattern], ignore_case: bool, normalize: impl Fn(&str) -> String) -> Self {
+    fn new(
+        patterns: &[PathPattern],
+        ignore_case: bool,
+        normalize: impl Fn(&str) -> String,
+    ) -> Self {
         let lower: Vec<String> =
             patterns.iter().map(|path| path.as_str().to_ascii_lowercase()).collect();
         let lower = || lower.iter().map(String::as_str);

@@ -10,12 +10,12 @@ use std::time::SystemTime;
 use arc_swap::ArcSwap;
 use http::HeaderMap;
 use http::header::HeaderName;
-use parking_lot::Mutex;
-use tracing::{info, warn};
 use meridian_config::edge::geoip::GeoIp as Config;
 use meridian_config::text::read_text_file;
-use meridian_edge_access::countries::{GeoIpTable, Country};
+use meridian_edge_access::countries::{Country, GeoIpTable};
 use meridian_edge_base::error::RunError;
+use parking_lot::Mutex;
+use tracing::{info, warn};
 
 /// Ten times the size of the largest public table.
 const MAX_FILE_SIZE: u64 = 256 << 20;
@@ -104,7 +104,8 @@ impl GeoIpResolver {
         is_trusted: bool,
         address: IpAddr,
     ) -> Option<Country> {
-        let reported = self.header.as_ref().filter(|_| is_trusted).and_then(|name| headers.get(name));
+        let reported =
+            self.header.as_ref().filter(|_| is_trusted).and_then(|name| headers.get(name));
         let reported = reported.and_then(|code| Country::from_code(code.to_str().ok()?.trim()));
         reported.or_else(|| self.table.load().lookup(address))
     }

@@ -47,7 +47,8 @@ impl Findings {
             let victim = rows.min_by_key(|(_, row)| (!is_evictable(row.cause), row.requests));
             self.details.swap_remove(victim.map_or(0, |(index, _)| index));
         }
-        let (detail, prefix) = (miss.detail.to_string(), start_prefix(path));
+        let detail = miss.detail.to_string();
+        let prefix = start_prefix(path);
         self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
     }
 
@@ -77,14 +78,18 @@ impl Findings {
             let victim = self.evidence.iter().enumerate().min_by_key(|(_, row)| row.equal);
             self.evidence.swap_remove(victim.map_or(0, |(index, _)| index));
         }
-        let (input, prefix) = (input.to_owned(), start_prefix(path));
+        let input = input.to_owned();
+        let prefix = start_prefix(path);
         self.evidence.push(Evidence { input, equal: 1, prefix });
     }
 
     /// Adds the details to those of other sites.
     pub fn add_details_to(&self, all: &mut Vec<Detail>) {
         for row in &self.details {
-            match all.iter().position(|existing| existing.cause == row.cause && existing.detail == row.detail) {
+            match all
+                .iter()
+                .position(|existing| existing.cause == row.cause && existing.detail == row.detail)
+            {
                 Some(index) => all.iter_mut().skip(index).take(1).for_each(|sum| {
                     sum.requests += row.requests;
                     shorten_prefix(&mut sum.prefix, &row.prefix);

@@ -20,8 +20,8 @@ impl TrafficCounts {
     pub fn read(cores: &[Arc<SiteCounters>]) -> Self {
         let mut sum = Self::default();
         for core in cores {
-            let [errors, micros] =
-                [&core.server_errors, &core.miss_micros].map(|counter| counter.load(Ordering::Relaxed));
+            let [errors, micros] = [&core.server_errors, &core.miss_micros]
+                .map(|counter| counter.load(Ordering::Relaxed));
             let causes = Cause::ALL.map(|cause| core.read_cause(cause));
             let hits = core.hits();
             // Read last, so that it includes all of the others while requests are being counted.
@@ -36,7 +36,10 @@ impl TrafficCounts {
     }
 
     fn subtract(mut self, earlier: &Self) -> Self {
-        self.0.iter_mut().zip(earlier.0).for_each(|(count, value)| *count = count.saturating_sub(value));
+        self.0
+            .iter_mut()
+            .zip(earlier.0)
+            .for_each(|(count, value)| *count = count.saturating_sub(value));
         self
     }
 
@@ -66,7 +69,11 @@ pub struct TrafficHistory {
 
 impl TrafficHistory {
     pub(crate) fn new(now: u64) -> Self {
-        Self { since: now, open: (now - now % 60, TrafficCounts::default()), closed: VecDeque::new() }
+        Self {
+            since: now,
+            open: (now - now % 60, TrafficCounts::default()),
+            closed: VecDeque::new(),
+        }
     }
 
     /// Closes the current minute if it is over, and keeps at most `max` minutes.
@@ -89,7 +96,10 @@ impl TrafficHistory {
     }
 
     /// All minutes with requests, given the current counts.
-    pub fn list_minutes(&self, counts: TrafficCounts) -> impl Iterator<Item = (u64, TrafficCounts)> {
+    pub fn list_minutes(
+        &self,
+        counts: TrafficCounts,
+    ) -> impl Iterator<Item = (u64, TrafficCounts)> {
         self.closed.iter().copied().chain(self.read_open(counts))
     }
 }

@@ -129,7 +129,8 @@ impl RequestInputs {
     }
 
     fn append(&mut self, kind: Kind, name: &str, value: u32) -> Option<()> {
-        let (start, [a, b, c, d]) = (usize::from(self.length), value.to_le_bytes());
+        let start = usize::from(self.length);
+        let [a, b, c, d] = value.to_le_bytes();
         let end = start + ENTRY_HEAD + name.len();
         let (head, text) = self.entries.get_mut(start..end)?.split_at_mut(ENTRY_HEAD);
         head.copy_from_slice(&[kind as u8, u8::try_from(name.len()).ok()?, a, b, c, d]);

@@ -1,7 +1,7 @@
 //! The last fetch of each path, in fixed memory, to compare the next one with.
 
-use parking_lot::Mutex;
 use meridian_edge_base::message::digest::Digest;
+use parking_lot::Mutex;
 
 use crate::site::traffic::inputs::RequestInputs;
 

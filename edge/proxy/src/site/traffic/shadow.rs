@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, Method, StatusCode, Uri};
-use parking_lot::Mutex;
-use meridian_edge_semantics::decide::{Decision, Forward};
-use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_semantics::decide::{Decision, Forward};
+use meridian_edge_semantics::stored::StoredHead;
+use meridian_edge_semantics::time::Now;
 use meridian_edge_upstream::body::UpstreamBody;
+use parking_lot::Mutex;
 
 use crate::site::visitor::Visitor;
 
@@ -51,7 +51,8 @@ impl ResponseSource {
         match self {
             Self::Origin(response) => response,
             Self::Cache(stored) => {
-                let (head, body) = (unpack_head(stored.head()), stored.body());
+                let head = unpack_head(stored.head());
+                let body = stored.body();
                 let mut response = restore_response(&head, stored.surrogate());
                 let head = HeadDigest::new(response.status, &response.headers);
                 response.digest = head.add_body(body.chunks(), body.len());
@@ -86,7 +87,8 @@ pub(crate) struct Shadow {
 
 impl Shadow {
     pub(crate) fn new(request: ShadowRequest, queue: Arc<Mutex<ShadowQueue>>) -> Arc<Self> {
-        let (source, digest) = (Mutex::default(), OnceLock::new());
+        let source = Mutex::default();
+        let digest = OnceLock::new();
         Arc::new(Self { request: Some(request), source, digest, queue })
     }
 
@@ -115,8 +117,10 @@ impl Shadow {
             return; // not a complete response
         }
         let headers = response.headers().clone();
-        let (head, shadow) = (HeadDigest::new(status, &headers), Arc::clone(self));
-        *self.source.lock() = Some(ResponseSource::Origin(ShadowResponse { status, headers, digest: None }));
+        let head = HeadDigest::new(status, &headers);
+        let shadow = Arc::clone(self);
+        *self.source.lock() =
+            Some(ResponseSource::Origin(ShadowResponse { status, headers, digest: None }));
         // A transient failure does not represent the content of the URL.
         let is_failure = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         if is_failure || self.request.as_ref().is_none_or(|request| request.method != Method::GET) {

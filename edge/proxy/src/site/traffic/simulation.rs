@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Method, Uri, header};
 use meridian_edge_access::layers::Layers;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::digest::Digest;
+use meridian_edge_base::message::host;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Decision, Lookup, decide};
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::reusable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::validate::Validators;
-use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::digest::Digest;
-use meridian_edge_base::message::host;
-use meridian_edge_cache::store::key::CacheKey;
 
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rewrite::rewrite_target;
@@ -123,10 +123,11 @@ impl Simulation {
         current_id: Option<u64>,
     ) -> CacheResult {
         let EffectiveRequest { key, headers, matched } = effective;
-        let (view, hash) =
-            (RequestView { method: &request.method, headers }, self.cache.hasher().hash_one(key));
+        let view = RequestView { method: &request.method, headers };
+        let hash = self.cache.hasher().hash_one(key);
         let variants = self.cache.get(&hash).map_or(&[][..], Vec::as_slice);
-        let found = reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
+        let found =
+            reusable::select_variant(variants, headers).and_then(|index| variants.get(index));
         let lookup = found.cloned().map_or(Lookup::UriMiss, Lookup::Found);
         let (hit, fetches) = match decide(&view, lookup, &self.site.policy, request.at) {
             Decision::Serve { stored, revalidate, .. } => (Some(stored.0), revalidate.is_some()),
@@ -141,7 +142,11 @@ impl Simulation {
         });
         let inputs = collect_inputs(request, response);
         if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
-            self.insert(hash, SimulatedEntry { head, digest: response.digest, inputs, current_id }, headers);
+            self.insert(
+                hash,
+                SimulatedEntry { head, digest: response.digest, inputs, current_id },
+                headers,
+            );
         }
         CacheResult { hit, id, inputs }
     }
@@ -204,8 +209,8 @@ fn apply_access_rules(
 ) -> Option<SimulatedOutcome> {
     let ShadowRequest { target, headers, scheme, visitor, .. } = request;
     let networks = find_layer(site, matched, |layers| &layers.networks).zip(visitor.address);
-    let is_denied =
-        networks.is_some_and(|(rule, address)| rule.find_denial(address, || visitor.country).is_some());
+    let is_denied = networks
+        .is_some_and(|(rule, address)| rule.find_denial(address, || visitor.country).is_some());
     let needs_more = current.is_some_and(|current| {
         let before =
             list_required_credentials(current, match_rules(current, request, target, headers));
@@ -239,13 +244,17 @@ fn make_effective(
         Some((target, _)) => (target, match_rules(site, request, target, &headers)),
         None => (target, matched),
     };
-    let values = VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
+    let values =
+        VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
     site.rules.withhold_headers(matched, &mut headers, Some(&values));
     let destination = Destination::resolve(target);
     let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
     let key = build_key(
         site,
-        &KeyInput { client_targets, ..KeyInput::new(site, scheme, &destination, &headers, matched) },
+        &KeyInput {
+            client_targets,
+            ..KeyInput::new(site, scheme, &destination, &headers, matched)
+        },
     );
     EffectiveRequest { key, headers, matched }
 }

@@ -61,7 +61,8 @@ impl Tails {
                 let idle = tails.iter().position(is_idle)?;
                 tails.swap_remove(idle);
             }
-            let (filter, next) = (filter.clone(), from.unwrap_or_default());
+            let filter = filter.clone();
+            let next = from.unwrap_or_default();
             tails.push(Tail { filter, polled_at: now, next, lines: VecDeque::new() });
             self.is_active.store(true, Ordering::Relaxed);
         }
@@ -83,7 +84,9 @@ impl Tails {
 
 fn matches_filter(filter: &TailFilter, line: &TailLine) -> bool {
     let TailFilter { from: _, site, outcome, cause, status, path, client } = filter;
-    let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|expected| expected == value);
+    let is = |wanted: &Option<String>, value: &str| {
+        wanted.as_ref().is_none_or(|expected| expected == value)
+    };
     let line_path = line.url.find('/').and_then(|index| line.url.get(index..)).unwrap_or_default();
     is(site, &line.site)
         && is(outcome, &line.outcome)

@@ -105,7 +105,8 @@ fn read_list(
     for bucket in buckets {
         for row in bucket.lock().iter().filter(|row| row.value > 0) {
             let mut parts = row.text.splitn(2, |byte| *byte == b' ');
-            let (row_site, name) = (parts.next(), parts.next().unwrap_or_default());
+            let row_site = parts.next();
+            let name = parts.next().unwrap_or_default();
             if site.is_none_or(|site| Some(site.as_bytes()) == row_site) {
                 let sum = sums.entry(format_name(list, name)).or_default();
                 *sum = (sum.0 + row.value, sum.1 + row.error);

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, RwLock};
-use meridian_control_wire::trial::{Conflict, TrialCounts, TrialRequest, TrialReport};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_edge_base::message::host;
+use parking_lot::{Mutex, RwLock};
 
 use crate::site::Site;
-use crate::site::traffic::shadow::{ShadowQueue, ShadowRequest, ShadowResponse, ResponseSource};
+use crate::site::traffic::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
 use crate::site::traffic::simulation::{CacheResult, SimulatedOutcome, Simulation};
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
@@ -86,7 +86,8 @@ impl Trials {
             None if trials.len() >= MAX_TRIALS => return Err(TrialError::TooMany),
             Some(_) | None => {}
         }
-        let (name, id) = (current.name.clone(), request.id.clone());
+        let name = current.name.clone();
+        let id = request.id.clone();
         let replay = Mutex::new(Replay {
             current: Simulation::new(current),
             proposed: Simulation::new(proposed),
@@ -140,14 +141,19 @@ impl Replay {
         let current = self.current.replay(request, response, None);
         let current_id = match &current {
             SimulatedOutcome::Cached(cached) => cached.id,
-            SimulatedOutcome::Rejected | SimulatedOutcome::Redirected | SimulatedOutcome::Uncached => None,
+            SimulatedOutcome::Rejected
+            | SimulatedOutcome::Redirected
+            | SimulatedOutcome::Uncached => None,
         };
         let proposed =
             self.proposed.replay(request, response, Some((&self.current.site, current_id)));
         self.report.requests += 1;
         count_outcome(&mut self.report.current, &current);
         count_outcome(&mut self.report.proposed, &proposed);
-        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), inputs, .. }) = &proposed else { return };
+        let SimulatedOutcome::Cached(CacheResult { hit: Some(entry), inputs, .. }) = &proposed
+        else {
+            return;
+        };
         let digests = entry.digest.zip(response.and_then(|response| response.digest));
         let differs = digests.is_some_and(|(cached, real)| cached.is_equal(real) == Some(false));
         // If the two requests share a response today, the content has only changed over time.

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::AtomicU64;
 
-use serde_json::Value;
-use meridian_edge_semantics::time::Now;
 use meridian_edge_base::sys::clock::Clock;
+use meridian_edge_semantics::time::Now;
+use serde_json::Value;
 
 use super::*;
 

@@ -9,12 +9,12 @@
 
 use std::sync::atomic::Ordering;
 
-use serde::Deserialize;
-use serde_json::Value;
 use meridian_config::edge::Site as SiteConfig;
 use meridian_control_tls::encrypted_sites::decrypt_secrets;
 use meridian_control_wire::rollout::{RolloutState, StoredRollout};
 use meridian_edge_proxy::site::stage::RolloutStage;
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::control_plane::site_updates::draft::Draft;
 use crate::control_plane::site_updates::{REJECTED, SiteUpdateError, report_rejection};
@@ -23,7 +23,8 @@ impl Draft<'_> {
     /// Applies the register with the rollout of the site `name`. Repeating it changes nothing.
     pub(super) fn add_rollout(&mut self, key: &str, name: &str, value: Option<&Value>) {
         let stored = value.and_then(|value| StoredRollout::deserialize(value).ok());
-        let reached = stored.as_ref().filter(|stored| stored.rollout.has_reached(&self.file.region));
+        let reached =
+            stored.as_ref().filter(|stored| stored.rollout.has_reached(&self.file.region));
         let staged = reached.and_then(|stored| Some((stored, stored.value.as_ref()?)));
         let staged_id = staged.map(|(stored, _)| stored.rollout.id);
         if let Some(stage) = self.stages.get(name).filter(|stage| Some(stage.id) != staged_id)
@@ -77,7 +78,9 @@ impl Draft<'_> {
         stored: &StoredRollout,
         value: &Value,
     ) -> Result<(), SiteUpdateError> {
-        let site = self.registry.parse_site(name, &*decrypt_secrets(self.edge.secrets.keyring(), name, value)?)?;
+        let site = self
+            .registry
+            .parse_site(name, &*decrypt_secrets(self.edge.secrets.keyring(), name, value)?)?;
         let base = self
             .stages
             .get(name)

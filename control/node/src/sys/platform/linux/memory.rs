@@ -80,7 +80,8 @@ impl HeapReader {
         let length = self.0.read_at(&mut text, 0).ok()?;
         let mut pages = str::from_utf8(text.get(..length)?).ok()?.split(' ').skip(1);
         let mut next = || pages.next()?.parse::<u64>().ok();
-        let (resident, shared) = (next()?, next()?);
+        let resident = next()?;
+        let shared = next()?;
         Some(resident.saturating_sub(shared) * rustix::param::page_size() as u64)
     }
 }

@@ -4,19 +4,19 @@ use std::io::ErrorKind;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use serde_json::json;
-use tokio::time::sleep;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys;
 use meridian_control_wire::join::{InviteRequest, InviteResponse, NodeView, Nodes};
 use meridian_control_wire::{Intent, IntentRequest};
+use serde_json::json;
+use tokio::time::sleep;
 
 use crate::cli::join::{InviteArgs, NodeCommand, NodeNameArgs, NodesArgs};
 use crate::cli::target::TargetArgs;
 use crate::client::error::ClientError;
+use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
-use crate::commands::node::run::runtime;
 use crate::table::Table;
 use crate::target::Target;
 
@@ -44,7 +44,10 @@ pub(super) async fn retry_call<T>(
             Err(error) if error.is_retryable() && sys::now() < deadline => {
                 let backoff = backoff.next_delay();
                 if backoff == MIN_BACKOFF {
-                    print_notice(&format!("retrying for {RETRY_TIMEOUT:?}: {}", error_chain(&error)));
+                    print_notice(&format!(
+                        "retrying for {RETRY_TIMEOUT:?}: {}",
+                        error_chain(&error)
+                    ));
                 }
                 sleep(sys::jittered(backoff)).await;
             }
@@ -59,22 +62,27 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
         NonZeroU32::new(args.expires.get().as_secs().try_into().unwrap_or(u32::MAX));
     let valid_seconds = valid_seconds
         .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
-    let (region, name) = (args.region.clone(), args.name.clone());
+    let region = args.region.clone();
+    let name = args.name.clone();
     let request = InviteRequest { role: args.role, region, name, uses: args.uses, valid_seconds };
     let control = Target::find(&args.target)?.control;
-    let invited: InviteResponse =
-        runtime(1)?.block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;
-    write_result(&invited, Format::from_flag(args.target.json), |InviteResponse { id, url, token, expires }| {
-        print_notice(&format!(
-            "{id} is valid until {expires} (uses: {}). Run this on the new host:",
-            args.uses
-        ));
-        format!(
-            "echo {} | meridian join {} --token-file - --run",
-            quote_word(token.expose()),
-            quote_word(url)
-        )
-    })
+    let invited: InviteResponse = runtime(1)?
+        .block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;
+    write_result(
+        &invited,
+        Format::from_flag(args.target.json),
+        |InviteResponse { id, url, token, expires }| {
+            print_notice(&format!(
+                "{id} is valid until {expires} (uses: {}). Run this on the new host:",
+                args.uses
+            ));
+            format!(
+                "echo {} | meridian join {} --token-file - --run",
+                quote_word(token.expose()),
+                quote_word(url)
+            )
+        },
+    )
 }
 
 fn quote_word(word: &str) -> String {
@@ -98,8 +106,11 @@ pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
 async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
     let nodes: Nodes = Target::find(target)?.control.get("/v1/nodes").await?;
     write_result(&nodes, Format::from_flag(target.json), |nodes| {
-        let mut table =
-            Table::default().text_col("name").text_col("role").text_col("state").text_col("expires");
+        let mut table = Table::default()
+            .text_col("name")
+            .text_col("role")
+            .text_col("state")
+            .text_col("expires");
         for NodeView { name, role, state, expires } in &nodes.nodes {
             table.add_row(
                 [name.as_str(), role.as_str(), state, expires.as_deref().unwrap_or("-")]
@@ -111,20 +122,26 @@ async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
 }
 
 async fn set_intent(args: &NodeNameArgs, state: Intent) -> Result<(), CommandError> {
-    let (control, name) = (Target::find(&args.target)?.control, &args.name);
-    let (path, request) = (format!("/v1/edges/{name}/intent"), json!(IntentRequest { state }));
+    let control = Target::find(&args.target)?.control;
+    let name = &args.name;
+    let path = format!("/v1/edges/{name}/intent");
+    let request = json!(IntentRequest { state });
     retry_call(async || control.put(&path, &request).await).await?;
-    write_result(&json!({"name": name, "intent": state}), Format::from_flag(args.target.json), |_| {
-        match state {
+    write_result(
+        &json!({"name": name, "intent": state}),
+        Format::from_flag(args.target.json),
+        |_| match state {
             Intent::Drained => format!("{name} is drained: front doors send it no new requests"),
             Intent::Active => format!("{name} is active, unless its region is drained"),
-        }
-    })
+        },
+    )
 }
 
 async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
-    let (control, name) = (Target::find(&args.target)?.control, &args.name);
-    let (path, mut may_be_removed) = (format!("/v1/nodes/{name}"), false);
+    let control = Target::find(&args.target)?.control;
+    let name = &args.name;
+    let path = format!("/v1/nodes/{name}");
+    let mut may_be_removed = false;
     let remove = async || match control.delete_if(&path, None).await {
         Err(error) if error.is_not_found() && may_be_removed => Ok(()),
         outcome => outcome.inspect_err(|error| may_be_removed |= error.may_have_applied()),

@@ -4,18 +4,18 @@ use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
 use meridian_config::control::{Control, Front};
 use meridian_config::edge::Edge;
 use meridian_config::edge::acme::LETS_ENCRYPT;
 use meridian_config::load::parse;
 use meridian_config::role::Role;
 use meridian_config::units::Address;
-use meridian_control_wire::join::{JoinRole, JoinResponse};
+use meridian_control_wire::join::{JoinResponse, JoinRole};
+use serde_json::{Map, Value, json};
 
 use crate::cli::join::{InitArgs, JoinArgs};
-use crate::error::CommandError;
 use crate::commands::node::edge_flags::read_listener;
+use crate::error::CommandError;
 
 pub(super) const FIRST_REPLICA: &str = "control-1";
 pub(super) const ACME_ROOTS: &str = "acme-roots.pem";
@@ -91,7 +91,10 @@ fn render<C: Role>(layers: &[Value]) -> Result<String, CommandError> {
     Ok(text)
 }
 
-pub(super) fn render_first_replica(args: &InitArgs, address: &Address) -> Result<String, CommandError> {
+pub(super) fn render_first_replica(
+    args: &InitArgs,
+    address: &Address,
+) -> Result<String, CommandError> {
     let specific = json!({
         "region": args.region,
         "listen": choose_listener(address),
@@ -179,8 +182,8 @@ pub(super) fn render_joined(
             render::<Front>(&[build_common(name.as_str()), serving, specific])
         }
         JoinRole::Control => {
-            let leader =
-                toml::from_str(joined.control_file.as_deref().unwrap_or_default()).map_err(to_failure)?;
+            let leader = toml::from_str(joined.control_file.as_deref().unwrap_or_default())
+                .map_err(to_failure)?;
             // Last, because the first replica of the list creates a cluster.
             let names: Vec<_> = names.into_iter().chain([name]).collect();
             let mut peers = replicas.clone();

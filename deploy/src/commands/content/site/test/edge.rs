@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
 use meridian_config::edge::{Edge, Site};
 use meridian_config::load::{check, parse_unchecked};
 use meridian_config::origin_url::Transport;
 use meridian_config::tls::{CertificateSource, ClearText};
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::explain::Explanation;
+use meridian_edge::{EdgeTotals, TestBench};
 use meridian_edge_base::error::RunError;
-use meridian_edge::{TestBench, EdgeTotals};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::client::{Client, encode_query};
-use crate::error::{CommandError, error_chain};
 use crate::commands::content::site::test::file::TestRequest;
+use crate::error::{CommandError, error_chain};
 
 /// The test client acts as a proxy, so that requests can be for HTTPS and from any address.
 const SETTINGS: &str = r#"
@@ -83,8 +83,9 @@ impl TestEdge {
         adjust(&mut config);
         check(&config, "the site under test")?;
         let bound = meridian_edge::bind(&config).map_err(|error| failed(&error))?;
-        let (bench, addresses, stop) =
-            (bound.open_test_bench(), bound.addresses(), CancellationToken::new());
+        let bench = bound.open_test_bench();
+        let addresses = bound.addresses();
+        let stop = CancellationToken::new();
         bench.set_origins_down(false);
         let mut running = JoinSet::new();
         running.spawn(bound.serve(stop.clone()));
@@ -135,19 +136,21 @@ impl TestEdge {
 
     /// Sends a request, and waits for the background work that it started.
     pub(super) async fn send(&self, request: &TestRequest) -> Result<TestResponse, String> {
-        let ([scheme, host, target], mut headers) =
-            (self.complete_url(&request.url), request.headers.clone());
+        let [scheme, host, target] = self.complete_url(&request.url);
+        let mut headers = request.headers.clone();
         let named = headers.remove("host");
         let host = named.as_ref().and_then(|host| host.to_str().ok()).unwrap_or(host);
         if scheme == "https" {
             headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         }
-        let (before, client) = (self.bench.read_totals(), self.listener.clone().with_host(host));
+        let before = self.bench.read_totals();
+        let client = self.listener.clone().with_host(host);
         let sent =
             client.exchange(request.method.clone(), target, &headers, request.body.clone().into());
         let (status, headers, body) = sent.await.map_err(|error| error_chain(&error))?;
         self.wait_idle().await?;
-        let EdgeTotals { mut outcomes, stale_for_errors, origin_requests } = self.bench.read_totals();
+        let EdgeTotals { mut outcomes, stale_for_errors, origin_requests } =
+            self.bench.read_totals();
         outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
         let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));
         if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {

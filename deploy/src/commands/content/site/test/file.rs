@@ -97,7 +97,10 @@ impl TryFrom<String> for Url {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        url_input::parse_url(&text)?.parse().map(Self).map_err(|error| format!("{text} is no URL: {error}"))
+        url_input::parse_url(&text)?
+            .parse()
+            .map(Self)
+            .map_err(|error| format!("{text} is no URL: {error}"))
     }
 }
 
@@ -165,7 +168,8 @@ impl TryFrom<RawStep> for Step {
                 );
             }
         };
-        let (expect, outcomes) = (expect.unwrap_or_default(), TestBench::list_outcomes());
+        let expect = expect.unwrap_or_default();
+        let outcomes = TestBench::list_outcomes();
         if expect.outcome.as_deref().is_some_and(|outcome| !outcomes.contains(&outcome)) {
             return Err(format!("outcome must be one of {}", outcomes.join(", ")));
         }
@@ -220,8 +224,9 @@ impl Test {
         let asserts = |step: &Spanned<Step>| matches!(step.get_ref(), Step::Request(pair) if pair.1 != Expect::default());
         match &self.private {
             Some(Private { urls, clients }) => {
-                let is_repeated =
-                    |client: &Headers| clients.iter().filter(|other| other.0 == client.0).count() > 1;
+                let is_repeated = |client: &Headers| {
+                    clients.iter().filter(|other| other.0 == client.0).count() > 1
+                };
                 let is_valid =
                     !urls.is_empty() && clients.len() > 1 && !clients.iter().any(is_repeated);
                 is_valid

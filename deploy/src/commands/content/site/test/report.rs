@@ -56,12 +56,15 @@ impl Report {
     }
 
     pub(super) fn format_junit(&self) -> String {
-        let (file, count, failed) = (escape(&self.file), self.tests.len(), self.failed);
+        let file = escape(&self.file);
+        let count = self.tests.len();
+        let failed = self.failed;
         let cases = self.tests.iter().map(|TestResult { name, seconds, failure }| {
             let failure = failure.as_ref().map(|failure| {
                 format!(r#"<failure message="{}">{}</failure>"#, escape(&failure.message), escape(self.describe(failure)))
             });
-            let (name, failure) = (escape(name), failure.unwrap_or_default());
+            let name = escape(name);
+            let failure = failure.unwrap_or_default();
             format!("<testcase classname=\"{file}\" name=\"{name}\" time=\"{seconds:.3}\">{failure}</testcase>\n")
         });
         sanitize(&format!(

@@ -7,10 +7,12 @@ use meridian_config::pattern::glob_match;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 
-use crate::commands::start::explain::format_explanation;
-use crate::commands::content::site::test::edge::{TestResponse, TestEdge};
-use crate::commands::content::site::test::file::{Expect, Headers, OriginState, Private, Step, Test, TestRequest, find_line};
+use crate::commands::content::site::test::edge::{TestEdge, TestResponse};
+use crate::commands::content::site::test::file::{
+    Expect, Headers, OriginState, Private, Step, Test, TestRequest, find_line,
+};
 use crate::commands::content::site::test::report::Failure;
+use crate::commands::start::explain::format_explanation;
 
 /// A failure whose line is not known yet.
 pub(super) struct StepFailure {
@@ -115,7 +117,8 @@ async fn check_request(
     );
     // Otherwise `stored = false` would pass while the application is not running.
     if expect.status.is_none() && status.is_server_error() {
-        mismatches.push(Some(format!("status is {status}; Proxy-Status: {:?}", read("proxy-status"))));
+        mismatches
+            .push(Some(format!("status is {status}; Proxy-Status: {:?}", read("proxy-status"))));
     }
     let mismatches: Vec<String> = mismatches.into_iter().flatten().collect();
     if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join("; ")) }

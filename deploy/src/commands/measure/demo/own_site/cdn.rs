@@ -5,19 +5,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, HeaderName, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use serde::de::DeserializeOwned;
 use meridian_config::edge::{Site, Upstream};
 use meridian_config::load::parse_unchecked;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
+use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::commands::content::site::test::edge::TestEdge;
 use crate::commands::measure::demo::own_site::link::Link;
 use crate::commands::measure::demo::own_site::target::Target;
 use crate::error::CommandError;
-use crate::commands::content::site::test::edge::TestEdge;
 
 /// Larger responses are skipped.
 pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);

@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use http::StatusCode;
-use tokio::time::{Instant, sleep, timeout_at};
 use meridian_config::text::read_all_text;
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_origin_release::references::{Syntax, list_references};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cli::demo::OwnSiteArgs;
 use crate::client::error::ClientError;
+use crate::commands::content::seed::sitemap;
 use crate::commands::measure::demo::own_site::cdn::{Cdn, MAX_BODY, Response};
 use crate::commands::measure::demo::own_site::robots::Robots;
 use crate::commands::measure::demo::own_site::target::{Target, extract_path};
-use crate::error::CommandError;
 use crate::commands::measure::load::paths::{SITEMAPS, parse_robots};
+use crate::error::CommandError;
 use crate::output::print_notice;
-use crate::commands::content::seed::sitemap;
 
 /// Half of the edge's cache, so that nothing is evicted.
 const MAX_BYTES: ByteSize = ByteSize::mib(128);
@@ -237,7 +237,8 @@ impl Crawler<'_> {
     /// Queues the pages of the `declared` sitemaps, or else of the first default one that exists.
 
     async fn read_sitemaps(&mut self, declared: Vec<String>) {
-        let mut guesses = if declared.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
+        let mut guesses =
+            if declared.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
         let mut maps = VecDeque::from(declared);
         let mut seen = BTreeSet::new();
         loop {
@@ -314,7 +315,8 @@ impl Crawler<'_> {
                     let resource = self.read_response(path, &response);
                     let redirects =
                         if response.status.is_redirection() { redirects + 1 } else { 0 };
-                    queue.extend(resource.dependencies.iter().map(|path| (path.clone(), redirects)));
+                    queue
+                        .extend(resource.dependencies.iter().map(|path| (path.clone(), redirects)));
                     self.resources.push(resource);
                 }
                 Err(cause) => self.skip_path(path, &cause),
@@ -326,7 +328,8 @@ impl Crawler<'_> {
     fn read_response(&mut self, path: String, response: &Response) -> Resource {
         let syntax = Syntax::from_content_type(&response.read_header("content-type"));
         let syntax = syntax.filter(|_| response.status.is_success());
-        let mut dependencies: BTreeSet<_> = self.resolve_redirect(&path, response).into_iter().collect();
+        let mut dependencies: BTreeSet<_> =
+            self.resolve_redirect(&path, response).into_iter().collect();
         let base = path.split('?').next().unwrap_or_default();
         let references = syntax
             .map(|syntax| list_references(syntax, base, &String::from_utf8_lossy(&response.body)));

@@ -9,7 +9,9 @@ use std::iter::once;
 
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
-use meridian_load::page::{render_document, render_paragraphs, render_section, render_table, escape_html};
+use meridian_load::page::{
+    escape_html, render_document, render_paragraphs, render_section, render_table,
+};
 
 use crate::commands::measure::demo::own_site::report::{Kind, Report, Row};
 use crate::table::Table;
@@ -69,7 +71,10 @@ pub(super) fn format_page(report: &Report) -> String {
          steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested.",
         report.after, report.last_resort
     );
-    body.push_str(&render_section("What was done", &(render_paragraphs(&[method]) + &render_paragraphs(&report.notes))));
+    body.push_str(&render_section(
+        "What was done",
+        &(render_paragraphs(&[method]) + &render_paragraphs(&report.notes)),
+    ));
     render_document(&format!("If {} goes down", report.site), &body)
 }
 
@@ -108,12 +113,7 @@ fn count_served(report: &Report) -> Cells {
         [(Kind::Page, "pages"), (Kind::Asset, "styles and scripts"), (Kind::Other, "other URLs")];
     let rows = kinds.into_iter().map(|(kind, name)| {
         let count = |is_served: fn(&Row) -> bool| {
-            report
-                .urls
-                .iter()
-                .filter(|row| row.kind == kind && is_served(row))
-                .count()
-                .to_string()
+            report.urls.iter().filter(|row| row.kind == kind && is_served(row)).count().to_string()
         };
         [
             name.to_owned(),

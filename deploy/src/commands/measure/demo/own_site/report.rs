@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
 use meridian_config::units::HumanDuration;
 use meridian_control_wire::outage::Fix;
 use meridian_origin_release::references::Syntax;
+use serde::Serialize;
 
 use crate::commands::measure::demo::own_site::cdn::Observation;
 use crate::commands::measure::demo::own_site::crawl::Resource;

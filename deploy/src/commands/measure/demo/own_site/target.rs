@@ -1,14 +1,14 @@
 //! The site of the demo: its server, its rules, and which URLs belong to it.
 
-use url::{Position, Url};
 use meridian_config::edge::Site;
 use meridian_config::origin_url::OriginUrl;
 use meridian_config::tls::ClearText;
+use url::{Position, Url};
 
 use crate::cli::demo::OwnSiteArgs;
-use crate::error::CommandError;
 use crate::commands::content::site::test::build_site;
 use crate::commands::start::up::web_server::WebServer;
+use crate::error::CommandError;
 
 pub(super) struct Target {
     pub(super) server: WebServer,

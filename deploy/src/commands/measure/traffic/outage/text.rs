@@ -4,9 +4,9 @@ use meridian_console::outage::{Failure, IncompletePage, Report};
 use meridian_control_wire::outage::Fix;
 
 use crate::cli::outage::OutageArgs;
+use crate::commands::measure::traffic::text::escape_text;
 use crate::numbers::{format_count, format_percent};
 use crate::table::Table;
-use crate::commands::measure::traffic::text::escape_text;
 
 /// Max failures, pages, and assets per page in the text output; `--json` has all.
 const MAX_ROWS: usize = 10;
@@ -70,7 +70,8 @@ fn format_regions(report: &Report, args: &OutageArgs) -> Table {
 
 fn format_failure(failure: &Failure) -> Vec<String> {
     let Failure { reason, summary, examples, url_count, .. } = failure;
-    let (share, urls) = (format_percent(failure.share), format_count(*url_count as u64, "URL"));
+    let share = format_percent(failure.share);
+    let urls = format_count(*url_count as u64, "URL");
     let mut lines = vec![
         String::new(),
         format!("{share}  {reason}: {urls} in {}", failure.regions.join(", ")),

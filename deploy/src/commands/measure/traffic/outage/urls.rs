@@ -9,10 +9,10 @@ use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::Reader;
 
 use crate::cli::outage::OutageArgs;
-use crate::error::{CommandError, error_chain};
-use crate::output::print_notice;
 use crate::commands::content::seed::sitemap;
 use crate::commands::measure::traffic::text::escape_text;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
 use crate::url_input;
 
 /// Max URLs in one report.
@@ -55,7 +55,8 @@ fn weigh_equally(mut urls: Vec<String>) -> UrlList {
 
 fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
     let mut reader = Reader::open(file)?;
-    let (mut counts, mut requests) = (BTreeMap::<String, u64>::new(), 0);
+    let mut counts = BTreeMap::<String, u64>::new();
+    let mut requests = 0;
     while let Some(row) = reader.next_row()? {
         requests += 1;
         if let Some(count) = counts.get_mut(row.path.as_str()) {

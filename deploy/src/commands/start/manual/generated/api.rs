@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::commands::start::manual::generated::markdown::{escape_text, format_names, format_sentence, format_table};
+use crate::commands::start::manual::generated::markdown::{
+    escape_text, format_names, format_sentence, format_table,
+};
 use crate::commands::start::manual::page::make_anchor;
 
 const INTRODUCTION: &str = "\

@@ -5,7 +5,9 @@ use clap::{Arg, Command};
 
 use crate::cli::groups::GROUPS;
 use crate::cli::help::build_command;
-use crate::commands::start::manual::generated::markdown::{escape_text, format_names, format_sentence, format_table};
+use crate::commands::start::manual::generated::markdown::{
+    escape_text, format_names, format_sentence, format_table,
+};
 use crate::commands::start::manual::page::make_anchor;
 
 const INTRODUCTION: &str = "\

@@ -13,7 +13,9 @@ use std::{env, fs};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::commands::start::manual::generated::markdown::{format_names, format_sentence, format_table};
+use crate::commands::start::manual::generated::markdown::{
+    format_names, format_sentence, format_table,
+};
 
 const INTRODUCTION: &str = "\
 # Metrics reference
@@ -145,8 +147,17 @@ fn parse_metrics(role: &str, text: &str, metrics: &mut Metrics) {
 /// Finds the metrics in the source files that have `metrics` in their path.
 fn scan_sources() -> Vec<Declaration> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut paths =
-        ["edge/src", "edge/base/src", "edge/front/src", "control/src", "control/node/src/metrics.rs", "control/replication/src", "origin/src"].map(PathBuf::from).to_vec();
+    let mut paths = [
+        "edge/src",
+        "edge/base/src",
+        "edge/front/src",
+        "control/src",
+        "control/node/src/metrics.rs",
+        "control/replication/src",
+        "origin/src",
+    ]
+    .map(PathBuf::from)
+    .to_vec();
     let mut declared = Vec::new();
     while let Some(path) = paths.pop() {
         if let Ok(entries) = fs::read_dir(root.join(&path)) {

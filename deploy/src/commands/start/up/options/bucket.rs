@@ -46,7 +46,8 @@ pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
         key: Some(format!("{id}\n{secret}\n{}", token.unwrap_or_default()).into()),
         ..defaults
     };
-    let (origin, mut violations) = (Upstream { s3: Some(s3), ..Upstream::from_url(url) }, Vec::new());
+    let origin = Upstream { s3: Some(s3), ..Upstream::from_url(url) };
+    let mut violations = Vec::new();
     origin.check_bucket(&KeyPath::root(site), &mut violations);
     if let Some(violation) = violations.first() {
         return Err(UpError::Option(violation.to_string()));

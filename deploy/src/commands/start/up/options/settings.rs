@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use toml::{Table, Value};
 use meridian_config::control::Control;
 use meridian_config::edge::Edge;
 use meridian_config::load::parse;
@@ -11,9 +10,10 @@ use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
 use meridian_config::text::read_text_file;
 use meridian_config::violation::{Violation, Violations};
+use toml::{Table, Value};
 
-use crate::error::CommandError;
 use crate::commands::start::up::error::UpError;
+use crate::error::CommandError;
 
 /// Size limit of a settings file.
 const MAX_SIZE: u64 = 1 << 20;
@@ -118,7 +118,8 @@ fn parse_merged<R: Role>(config: &Table, file: &Path) -> Result<R, Vec<Violation
         violation.line = None;
         violation
     };
-    parse(&config.to_string(), file).map_err(|violations| violations.into_iter().map(remove_line).collect())
+    parse(&config.to_string(), file)
+        .map_err(|violations| violations.into_iter().map(remove_line).collect())
 }
 
 fn reject_violations<E: From<UpError>>(
@@ -126,7 +127,8 @@ fn reject_violations<E: From<UpError>>(
     violations: Vec<Violation>,
     wrap: impl FnOnce(Violations) -> E,
 ) -> E {
-    Violations::check_empty(violations).map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
+    Violations::check_empty(violations)
+        .map_or_else(wrap, |()| reject_file(file, "cannot be read").into())
 }
 
 fn reject_file(file: &Path, rule: impl Display) -> UpError {

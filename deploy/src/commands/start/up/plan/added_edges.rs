@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use meridian_config::places::Place;
 use meridian_config::units::NodeName;
-use meridian_links::selector::Node as LinkNode;
 use meridian_links::net::LinkSpec;
+use meridian_links::selector::Node as LinkNode;
 
 use super::{Layout, Node, Planner};
 use crate::cluster::EdgeEntry;
@@ -42,14 +42,16 @@ impl Layout {
             return Err(UpError::Option(format!("region {} already has edges", place.code)));
         }
         if existing.len() + usize::from(count) > usize::from(options.max_edges) {
-            let (total, max) = (existing.len(), options.max_edges);
+            let total = existing.len();
+            let max = options.max_edges;
             let text = format!("there are {total} edges, and the cluster has --max-edges {max}");
             return Err(UpError::Option(text));
         }
         let mut new = Vec::new();
         for number in 1..=count {
             let name = node_name(&format!("{}-{number}", place.code));
-            let listeners = Listeners { listen: ports.reserve_next()?, admin: ports.reserve_next()? };
+            let listeners =
+                Listeners { listen: ports.reserve_next()?, admin: ports.reserve_next()? };
             let https = self.https.as_ref().map(|_| ports.reserve_https()).transpose()?;
             new.push(EdgeAddresses { name, place, listeners, https });
         }

@@ -10,17 +10,23 @@ use meridian_config::edge::password_checks::PasswordChecks;
 use meridian_config::edge::purge::Purge;
 use meridian_config::edge::seeding::Seeding;
 use meridian_config::edge::shield::Shield;
-use meridian_config::edge::{Accept, Cache, Edge, ControlPlane, Site as EdgeSite, Upstream, default_admin_connections};
+use meridian_config::edge::{
+    Accept, Cache, ControlPlane, Edge, Site as EdgeSite, Upstream, default_admin_connections,
+};
 use meridian_config::shared::traces::Traces;
 use meridian_config::units::{HumanDuration, NodeName, Ratio};
 use meridian_edge_function::sys::HAS_SANDBOX;
 
-use crate::reachable::reachable_addr;
-use crate::commands::start::up::addresses::{EdgeAddresses, Listeners, node_name, region_label, http_url};
+use crate::commands::start::up::addresses::{
+    EdgeAddresses, Listeners, http_url, node_name, region_label,
+};
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::{Options, SiteSource};
-use crate::commands::start::up::plan::{EDGE_DRAIN, Layout, NodeKind, Node, Planner, build_node, parse_table};
+use crate::commands::start::up::plan::{
+    EDGE_DRAIN, Layout, Node, NodeKind, Planner, build_node, parse_table,
+};
+use crate::reachable::reachable_addr;
 
 impl Layout {
     /// Plans the running edges again, for a changed site file.

@@ -10,11 +10,11 @@ use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
 
-use crate::reachable::reachable_addr;
-use crate::commands::start::up::addresses::{to_address, node_name};
+use crate::commands::start::up::addresses::{node_name, to_address};
 use crate::commands::start::up::options::SiteSource;
 use crate::commands::start::up::plan::{Planner, parse_table};
 use crate::commands::start::up::web_server::WebServer;
+use crate::reachable::reachable_addr;
 
 impl Planner<'_> {
     pub(super) fn plan_site(&self) -> EdgeSite {
@@ -24,7 +24,10 @@ impl Planner<'_> {
         EdgeSite {
             default: true,
             profile: self.options.profile,
-            default_host: self.options.preserve_host.then(|| to_address(reachable_addr(self.layout.site))),
+            default_host: self
+                .options
+                .preserve_host
+                .then(|| to_address(reachable_addr(self.layout.site))),
             preset: self.options.preset,
             purge_allow: self.purge_networks(),
             rule: self.site_rules(),
@@ -35,7 +38,8 @@ impl Planner<'_> {
 
     /// The site of a file, with what `up URL` would add to it.
     fn adapt_site(&self, file: &SiteFile) -> EdgeSite {
-        let (mut site, is_written) = (file.site.clone(), |key: &str| file.explicit_keys.contains(key));
+        let mut site = file.site.clone();
+        let is_written = |key: &str| file.explicit_keys.contains(key);
         site.default = true; // visitors use the local address
         if !is_written("profile") {
             site.profile = self.options.profile;

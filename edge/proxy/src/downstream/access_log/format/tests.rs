@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Formatter;
 use crate::downstream::access_log::entry::EntryBatch;
-use crate::downstream::access_log::line::{RequestSummary, PendingLine, ClientInfo, LogTargets};
+use crate::downstream::access_log::line::{ClientInfo, LogTargets, PendingLine, RequestSummary};
 use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
 use crate::site::outcome::Outcome;
 
