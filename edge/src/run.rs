@@ -78,7 +78,6 @@ use crate::upkeep::run_maintenance;
 use crate::upkeep::sweep::Sweeper;
 
 mod certificates;
-mod log_flush;
 pub(crate) mod preflight;
 mod public_addresses;
 mod registrar;
@@ -384,7 +383,7 @@ impl BoundEdge {
         }
         spawn_compressors(&edge, self.compressors, &stop, &mut tasks)?;
         spawn_disk_writer(&edge, &stop, &serving, &mut tasks)?;
-        tasks.spawn(log_flush::flush_access_log(Arc::clone(&edge), stop.clone(), serving.clone()));
+        tasks.spawn(flush_access_log(Arc::clone(&edge), stop.clone(), serving.clone()));
         let admin = Listener {
             settings: Arc::clone(&edge.settings),
             slots: ConnectionSlots::new(self.admin_connections, self.admin_connections, u64::MAX),
@@ -598,4 +597,19 @@ fn spawn_core(
         Ok(()) // the rest is background work that no client waits for
     };
     net::spawn_runtime(name.clone(), work).map_err(|source| RunError::Thread { name, source })
+}
+
+/// Timeout for a slow log reader: less than the time that the process has left after its drain.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Flushes the access log after the drain, so that it includes the last requests.
+async fn flush_access_log(
+    edge: Arc<Edge>,
+    stop: CancellationToken,
+    serving: TaskTracker,
+) -> Result<(), RunError> {
+    stop.cancelled().await;
+    serving.wait().await;
+    edge.access_log.flush(FLUSH_TIMEOUT).await;
+    Ok(())
 }

@@ -6,7 +6,6 @@ mod error_pages;
 pub(crate) mod memory;
 mod origin_checks;
 pub(crate) mod sweep;
-mod traffic;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use meridian_control_node::sys::{self};
 use meridian_control_node::tasks::Tasks;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::functions::file_watcher::watch_function_files;
+use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
 use tokio::time::sleep;
@@ -77,7 +77,7 @@ pub(crate) async fn run_maintenance(
         }
         health_checks.sync_with(&edge, &upstreams);
         problems::refresh(&edge);
-        traffic::maintain_traffic(&edge, &mut minute).await;
+        maintain_traffic(&edge, &mut minute).await;
         let functions = &edge.functions;
         if !is_watching && !functions.code_store.files().is_empty() {
             let watching = watch_function_files(
@@ -162,4 +162,36 @@ fn reload_changed_files(edge: &Edge) {
         edge.install_certificates();
     }
     edge.list_upstreams().iter().for_each(|upstream| upstream.reload_files(now));
+}
+
+/// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
+const MAX_ROWS: usize = 100 * MAX_MINUTES;
+
+/// Closes the minutes of the traffic history, ends idle tails, and replays trials. Call it once a
+/// second. `minute` is that of the last call.
+async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
+    let now = edge.clock.now();
+    let traffic = Arc::clone(&edge.traffic);
+    traffic.refill_samplers();
+    traffic.tails.expire(now.mono);
+    let seconds = unix_time(now.wall).as_secs();
+    if std::mem::replace(minute, seconds / 60) != seconds / 60 {
+        close_minute(edge, seconds);
+    }
+    if traffic.trials.is_active()
+        && let Err(error) = sys::blocking(move || traffic.trials.replay_queued(now.mono)).await
+    {
+        tracing::error!(%error, "cannot replay a trial");
+    }
+}
+
+fn close_minute(edge: &Edge, now: u64) {
+    let sites = edge.sites.load();
+    let counts: Vec<TrafficCounts> =
+        sites.all().iter().map(|site| TrafficCounts::read(&site.counters)).collect();
+    let active = counts.iter().filter(|counts| counts.requests() > 0).count();
+    let max = (MAX_ROWS / active.max(1)).clamp(1, MAX_MINUTES);
+    for (site, counts) in sites.all().iter().zip(counts) {
+        site.traffic.history.lock().advance(now, counts, max);
+    }
 }

@@ -1,6 +1,6 @@
 //! Simulates eviction policies of caches. The result depends only on the requests.
 //!
-//! Read in this order: [`build_cache`] the trait; [`queues`] and [`rank_heap`] data structures;
+//! Read in this order: [`cache`] the trait; [`queues`] and [`rank_heap`] data structures;
 //! [`lru`], [`sieve`], [`s3fifo`], [`tinylfu`], [`ranked`] (LFU and GDSF), [`meridian`] the
 //! policies; [`disk_log`] a disk tier; [`bound`] an upper bound for all policies;
 //! [`reuse_distance`] the entire LRU curve in one pass.

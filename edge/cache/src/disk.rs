@@ -1,6 +1,6 @@
 //! The disk cache, a persistent tier below the memory store.
 //!
-//! - [`place`] acquires its directory · [`missed`] keys invalidated before this process had it
+//! - [`dir_manager`] acquires its directory · [`missed_keys`] keys invalidated before that
 //! - [`record`] format of a URL on disk · [`admission`] which URLs are written · [`writes`],
 //!   [`write_queue`] the write path
 //! - [`pending_reads`] collapsed reads · [`recent_keys`] use counts · [`open_bodies`]

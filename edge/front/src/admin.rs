@@ -3,6 +3,7 @@
 //! `/readyz?edges=N` also requires that at least N edges are healthy.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
@@ -13,12 +14,12 @@ use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json, text, without_body};
 use meridian_control_node::{sys, upgrade};
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::node_problem::{FrontStatus, Problems};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::listener::api::ApiHandler;
 use meridian_edge_http::listener::connection::Connection;
 
-use crate::problems::build_status;
 use crate::proxy::Proxy;
 use crate::state::FrontState;
 
@@ -142,4 +143,34 @@ fn parse_min_edges(query: Option<&str>) -> Result<usize, ApiError> {
     value.parse().map_err(|error| {
         ApiError::new(ErrorCode::BadRequest, format!("edges = {value:?}: must be a count: {error}"))
     })
+}
+
+/// Time allowed for switching to another replica, in addition to the poll interval.
+const RECONNECT_TIME: Duration = Duration::from_secs(3);
+
+fn build_status(front: &FrontState, site: Option<&Proxy>) -> FrontStatus {
+    let mut problems = Problems::default();
+    let view = front.view.load();
+    let max_age = RECONNECT_TIME + front.config.poll.get() * 2;
+    if view.updated_at.is_none_or(|time| sys::now().saturating_duration_since(time) > max_age) {
+        let message = "no control replica answers: it uses the last known edges";
+        problems.add("control_unreachable", "", message);
+    }
+    if !view.map.is_usable() {
+        problems.add("no_edge", "", "it has no edge for clients");
+    }
+    for edge in &front.health.lock().refusing {
+        problems.add("edge_unreachable", edge.as_str(), "it refuses connections");
+    }
+    for edge in site.map(Proxy::list_hung_edges).unwrap_or_default() {
+        problems.add("edge_unreachable", edge.as_str(), "it does not answer probes");
+    }
+    for (code, message) in front.reloads.get().into_iter().flat_map(|reloads| reloads.problems()) {
+        problems.add(code, "", message);
+    }
+    let now = sys::wall();
+    problems.check_node_certificate(front.identity.expires_at(), now);
+    let certificates = front.tls.iter().flat_map(|(tls, _)| tls.certs.list_problems(now));
+    certificates.for_each(|(code, subject, message)| problems.add(code, &subject, message));
+    FrontStatus { name: front.config.name.to_string(), problems: problems.into_list() }
 }

@@ -7,12 +7,11 @@
 //!   this node can reach edges that the control plane reports as unhealthy
 //! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;
 //!   `dns_message.rs`: the wire format
-//! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics and health;
-//!   `problems.rs`: the status
+//! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics, health and status
 //! - `proxy.rs`: the proxy listener, which forwards requests to edges
 //! - `reload.rs`: applies a changed configuration
 //! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
-//!   challenges from the control plane; `renewal.rs` refreshes both
+//!   challenges from the control plane
 //! - `sockets.rs`: opens the sockets, or gets them from [`hold_sockets`], which keeps them open
 //!   while front doors restart: `socket_holder.rs`
 //! - `run.rs`: startup and shutdown
@@ -34,11 +33,9 @@ mod edge_monitor;
 mod edge_probes;
 mod metrics;
 mod poller;
-mod problems;
 mod proxy;
 mod redirect;
 pub mod reload;
-mod renewal;
 mod run;
 #[cfg(not(feature = "simulation"))]
 mod socket_holder;

@@ -29,6 +29,7 @@ use meridian_edge_http::loopback::Guarded;
 use meridian_edge_http::start::{join_tasks, listen, listener_limits, require_token_or_loopback};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::acme_certificates::AcmeCertificates;
@@ -40,7 +41,7 @@ use crate::redirect::{redirect, request_host};
 use crate::sockets::Sockets;
 use crate::state::{self, FrontState};
 use crate::tls::FrontTlsState;
-use crate::{edge_monitor, edge_probes, poller, renewal};
+use crate::{edge_monitor, edge_probes, poller};
 
 /// Runs a front door until `stop`, then drains running requests and cuts those left after
 /// `limits.drain_timeout`.
@@ -218,7 +219,7 @@ impl BoundFront {
         let ready_timeout = listeners.ready_timeout;
         let proxy = site.as_ref().map(|(_, site)| site.clone());
         listeners.serve_clients(listener, https, site, &stop, &mut tasks);
-        tasks.spawn(renewal::run_renewal(Arc::clone(&front), stop.clone()));
+        tasks.spawn(run_renewal(Arc::clone(&front), stop.clone()));
         let limits = listener_limits(&front.config.limits);
         let stopped = stop.clone();
         let limits = Limits { tls: front.identity.tls(), ..limits };
@@ -397,6 +398,36 @@ impl RedirectService {
                 self.0.metrics.count_request(outcome);
                 error.into_response()
             }
+        }
+    }
+}
+
+/// How often the files are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Refreshes certificates, session ticket keys and encryption keys until `stop`.
+async fn run_renewal(front: Arc<FrontState>, stop: CancellationToken) {
+    let forever = async {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let front = Arc::clone(&front);
+            if let Err(error) = sys::blocking(move || renew(&front)).await {
+                tracing::error!(%error, "cannot check the certificates for renewal");
+            }
+        }
+    };
+    stop.run_until_cancelled(forever).await;
+}
+
+/// Blocks on file I/O.
+fn renew(front: &FrontState) {
+    if let Some(acme) = &front.acme {
+        acme.reload_keys();
+    }
+    if let Some((tls, _)) = &front.tls {
+        tls.certs.renew(sys::wall());
+        if let Some(acme) = &front.acme {
+            acme.install(&tls.certs);
         }
     }
 }

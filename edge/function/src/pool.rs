@@ -124,7 +124,9 @@ impl FunctionPool {
                     Ok(CallResult::Done(outcome)) => return outcome,
                     Ok(CallResult::Retry(job)) => Job { call, host, .. } = *job,
                     Err(_gone) => {
-                        return failed_outcome(FunctionError::ProcessLost("its process was killed"));
+                        return failed_outcome(FunctionError::ProcessLost(
+                            "its process was killed",
+                        ));
                     }
                 },
                 Err(TrySendError::Closed(DriverCommand::Call(job))) => {

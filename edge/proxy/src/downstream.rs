@@ -10,8 +10,7 @@
 //!   [`login`] NTLM and Negotiate
 //! - [`body`] response bodies · [`disk_body`] bodies read from disk · [`gzip_stream`] streaming
 //!   compression
-//! - [`http1_response`] responses written without hyper · [`hyper_future`] the response future for
-//!   hyper · [`tunnel`] upgraded connections
+//! - [`http1_response`] responses written without hyper · [`tunnel`] upgraded connections
 //! - [`record`] per-request data for metrics and the [`access_log`] · [`counters`] edge-wide
 //!   counters
 //! - [`problem_tracker`], [`error_window`] the state behind the problems in the status
@@ -30,7 +29,6 @@ pub(crate) mod gzip_stream;
 pub(crate) mod http1_response;
 pub mod http1_socket;
 pub(crate) mod http2;
-mod hyper_future;
 mod idle;
 pub(crate) mod login;
 pub mod node_acceptor;

@@ -3,7 +3,7 @@
 //!
 //! Modules in reading order:
 //! - [`reader`] reads a file row by row; [`row`] one request; [`error`] why a file is unreadable
-//! - `detect` finds the format from the first lines; `lines` splits the file
+//! - `detect` finds the format from the first lines
 //! - `table`, `clf`, `w3c`, `json`, `edge_log`: one format each
 //! - `fields` the names of columns and keys, and their values; `log_entry` which log entries are
 //!   used
@@ -20,7 +20,6 @@ mod edge_log;
 pub mod error;
 mod fields;
 mod json;
-mod lines;
 mod log_entry;
 pub mod path;
 pub mod reader;

@@ -4,7 +4,6 @@
 //! without the control plane.
 
 mod certificates;
-pub(crate) mod memory;
 mod nodes;
 pub(crate) mod origins;
 mod pacelc;
@@ -17,7 +16,7 @@ use std::collections::BTreeMap;
 use meridian_config::shared::Scope;
 use meridian_config::units::ByteSize;
 use meridian_control_node::sys;
-use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
+use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryPressure, MemoryStatus};
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeView, Edges, Intent, RegionView, Regions};
@@ -29,7 +28,6 @@ use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::commands::content::publish::current::describe_served;
 use crate::commands::node::run::runtime;
-use crate::commands::start::status::memory::format_memory;
 use crate::commands::start::status::nodes::{
     NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node,
 };
@@ -448,4 +446,27 @@ fn format_estimates(ratios: &BTreeMap<String, f64>) -> String {
     values.map_or_else(String::new, |((half, twice), four_times)| {
         format!("{half:.1}, {twice:.1}, {four_times:.1} %")
     })
+}
+
+/// A table of the edges under memory pressure, or of all edges.
+fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
+    let mut table =
+        Table::default().text_col("edge").num_col("memory").num_col("limit").text_col("from");
+    for (part, _) in MemoryStatus::default().parts() {
+        table = table.num_col(part);
+    }
+    let budgets = nodes.iter().filter_map(|node| Some((&node.name, node.memory.as_ref()?)));
+    let mut rows = 0;
+    for (name, memory) in
+        budgets.filter(|(_, budget)| all || budget.pressure != MemoryPressure::Normal)
+    {
+        rows += 1;
+        let used = format_size(memory.used_bytes);
+        let limit = format_size(memory.limit_bytes);
+        let parts = memory.parts().map(|(_, bytes)| format_size(bytes));
+        table.add_row(
+            [name.clone(), used, limit, memory.limit_source.clone()].into_iter().chain(parts),
+        );
+    }
+    if rows == 0 { String::new() } else { format!("\n{table}") }
 }

@@ -4,7 +4,6 @@
 //! `functions.turn` is over, even in the middle of a task, and continues only when the site's CPU
 //! share allows.
 
-mod reader;
 mod session;
 mod sessions;
 

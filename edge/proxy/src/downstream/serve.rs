@@ -9,10 +9,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
@@ -34,7 +34,6 @@ use crate::downstream::http1_socket::{
     FastPathHandler, FastPathResult, Http1Socket, NextStep, try_close_notify,
 };
 use crate::downstream::http2;
-use crate::downstream::hyper_future::InfallibleFuture;
 use crate::downstream::tls_stream::DownstreamTls;
 
 /// The client connection preface of HTTP/2 (RFC 9113 §3.4).
@@ -306,5 +305,29 @@ impl<H: Handler> Service<Request<Incoming>> for ConnectionService<H> {
 impl<H: Handler> FastPathHandler for ConnectionService<H> {
     fn try_fast_path(&self, message: &[u8]) -> FastPathResult {
         self.handler.try_fast_path(message, &self.connection, self.peer)
+    }
+}
+
+/// Wraps a response future for hyper. Adds `Connection: close` to the last response of a
+/// connection, because hyper may write it before it learns of the shutdown.
+struct InfallibleFuture<F> {
+    future: F,
+    connection: Arc<Connection>,
+    /// The client is a node that wants all trailers.
+    packs_trailers: bool,
+}
+
+impl<F: Future<Output = Response<Body>> + Unpin> Future for InfallibleFuture<F> {
+    type Output = Result<Response<PackedTrailersBody<Body>>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut response = ready!(Pin::new(&mut self.future).poll(context));
+        if self.connection.is_closing() {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().entry(header::CONNECTION).or_insert(close);
+        }
+        let (mut head, body) = response.into_parts();
+        let body = PackedTrailersBody::new(body, &mut head.headers, self.packs_trailers);
+        Poll::Ready(Ok(Response::from_parts(head, body)))
     }
 }
