@@ -8,8 +8,8 @@ use std::{env, fs};
 const FAST_PATH: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "fn read(", "fn is_special("];
 
 fn main() {
-    copy_items("../../edge/src/request/fast_path.rs", &FAST_PATH);
-    copy_items("../../control/node/src/http1/writer.rs", &["pub fn has_content_length(", "fn is_decimal("]);
+    copy_items("../../edge/proxy/src/request/fast_path.rs", &FAST_PATH);
+    copy_items("../../edge/http/src/http1/writer.rs", &["pub fn has_content_length(", "fn is_decimal("]);
 }
 
 /// Writes the items with these beginnings to a file of the same name in `OUT_DIR`.

@@ -3,7 +3,7 @@
 //!
 //! The connection resets malformed requests: names with capitals, colons or spaces, values with CR, LF
 //! or NUL, connection-specific fields, repeated or misplaced pseudo-fields, and wrong lengths. The
-//! edge also requires `Host` to equal `:authority` (`edge/src/request/ambiguous_request.rs`).
+//! edge also requires `Host` to equal `:authority` (`edge/http/src/ambiguous_request.rs`).
 
 use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::raw_client::{RawClient, RawEvent};

@@ -12,8 +12,8 @@
 //! It keeps one of several equal lengths, and takes a bare LF as the end of a head line.
 //!
 //! # What the edge adds
-//! - It refuses a bare LF in a head (`edge/src/http/http1_framing.rs`).
-//! - It refuses codings other than a single `chunked` (`edge/src/request/ambiguous_request.rs`).
+//! - It refuses a bare LF in a head (`edge/http/src/http1_framing.rs`).
+//! - It refuses codings other than a single `chunked` (`edge/http/src/ambiguous_request.rs`).
 //! - It sends lengths upstream as plain numbers, and `Host` as one host with a valid port.
 //! - It closes the connection after each such refusal.
 //!

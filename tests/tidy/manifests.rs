@@ -11,20 +11,20 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 17] = [
+pub(crate) const RESTRAINTS: [Restraint; 21] = [
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],
         "a protocol takes bytes, and gives bytes",
     ),
     (
-        "meridian-edge-rules",
+        "meridian-edge-semantics",
         &["tokio", "hyper", "meridian-config"],
-        "the rules cannot await, and take their policy as a value",
+        "HTTP semantics cannot await, and take their policy as a value",
     ),
     (
         "meridian-edge-access",
-        &["tokio", "hyper", "meridian-edge-rules"],
+        &["tokio", "hyper", "meridian-edge-semantics"],
         "access is decided without waiting, from values",
     ),
     (
@@ -34,12 +34,12 @@ pub(crate) const RESTRAINTS: [Restraint; 17] = [
     ),
     (
         "meridian-edge-function",
-        &["hyper", "meridian-config", "meridian-edge-rules"],
+        &["hyper", "meridian-config", "meridian-edge-semantics"],
         "a function is called with values, and asks its host for the rest",
     ),
     (
         "meridian-console",
-        &["meridian-edge", "meridian-control", "meridian-origin"],
+        &["meridian-edge-base", "meridian-control", "meridian-origin"],
         "the console knows nodes by their APIs",
     ),
     ("meridian-config", &["tokio", "hyper"], "configuration is text and values"),
@@ -51,8 +51,8 @@ pub(crate) const RESTRAINTS: [Restraint; 17] = [
     (
         "meridian-control-node",
         &[
-            "meridian-edge",
-            "meridian-edge-rules",
+            "meridian-edge-http",
+            "meridian-edge-semantics",
             "meridian-control",
             "meridian-control-wire",
             "meridian-origin",
@@ -61,24 +61,40 @@ pub(crate) const RESTRAINTS: [Restraint; 17] = [
         "every process that listens needs it: it knows no edges, caching, purges or storage",
     ),
     (
+        "meridian-edge-http",
+        &["meridian-edge-semantics", "meridian-control-wire"],
+        "every node serves HTTP: the stack knows neither caching nor APIs",
+    ),
+    (
+        "meridian-edge-cache",
+        &["meridian-edge-upstream", "meridian-edge-function"],
+        "the cache stores responses, and does not know where they come from",
+    ),
+    (
+        "meridian-edge-upstream",
+        &["meridian-edge-function"],
+        "upstreams do not run the code of sites",
+    ),
+    ("meridian-control-steering", &["openraft", "redb"], "front doors steer without replication"),
+    (
         "meridian-edge",
-        &["meridian-control", "meridian-origin"],
+        &["meridian-control-replication", "meridian-origin"],
         "an edge does not know how control replicas agree, nor what is behind an upstream",
     ),
     (
         "meridian-control",
-        &["meridian-edge", "meridian-edge-rules", "meridian-origin"],
+        &["meridian-edge-base", "meridian-edge-semantics", "meridian-origin"],
         "the control plane does not know HTTP caching",
     ),
     (
-        "meridian-control-front",
-        &["meridian-edge", "meridian-edge-rules", "openraft", "redb"],
+        "meridian-edge-front",
+        &["meridian-edge-base", "meridian-edge-semantics", "openraft", "redb"],
         "a front door neither caches nor replicates",
     ),
     (
         "meridian-origin",
-        &["meridian-edge", "meridian-control"],
-        "an origin does not know edges; what HTTP demands of both is in the rules",
+        &["meridian-edge-base", "meridian-control"],
+        "an origin does not know edges; what HTTP demands of both is in edge/semantics",
     ),
     (
         "meridian-origin-release",
@@ -88,12 +104,12 @@ pub(crate) const RESTRAINTS: [Restraint; 17] = [
     ("meridian-origin-trace", &["tokio", "hyper"], "a trace is a file: it knows no networks"),
     (
         "meridian-links",
-        &["meridian-edge", "meridian-control", "meridian-control-wire", "meridian-origin"],
+        &["meridian-edge-base", "meridian-control", "meridian-control-wire", "meridian-origin"],
         "a link carries bytes and does not know what they say",
     ),
     (
         "meridian-tests",
-        &["meridian-edge", "meridian-control", "meridian-origin"],
+        &["meridian-edge-base", "meridian-control", "meridian-origin"],
         "tests know what a person outside may rely on, not the nodes' insides",
     ),
 ];

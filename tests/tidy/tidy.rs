@@ -44,7 +44,7 @@ mod workspace {
         assert!(tree.sources.len() > 50, "{} sources: is this the workspace?", tree.sources.len());
         assert!(tree.packages.len() >= 8, "{} packages", tree.packages.len());
         let ordered = crates.iter().filter(|one| folders::has_order(one)).count();
-        assert_eq!(ordered, 2, "edge and control promise an order");
+        assert_eq!(ordered, 4, "edge, its proxy and cache, and control promise an order");
 
         let mut breaches = layout::top_level(&tree.top);
         for source in &tree.sources {

@@ -14,7 +14,7 @@
 //! | [`rehearsal`] | whether a request takes part in an outage rehearsal |
 //! | [`interpretations`], [`aliases`] | how origins may interpret a path, for rules that protect it |
 //!
-//! The modules of `edge/src/access_rules.rs` apply them, in this order.
+//! The modules of `edge/proxy/src/access_rules.rs` apply them, in this order.
 //!
 //! This crate has no sockets, tasks or clocks.
 

@@ -1,4 +1,4 @@
-//! The parser in `edge/src/request/fast_path.rs`, copied by the build script.
+//! The parser in `edge/proxy/src/request/fast_path.rs`, copied by the build script.
 
 use std::cell::{Cell, RefCell};
 use std::mem::MaybeUninit;

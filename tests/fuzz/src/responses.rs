@@ -126,7 +126,7 @@ fn allows_reuse(message: &Message) -> bool {
     is_persistent && !has_option(b"close") && !has_both
 }
 
-/// Follows the loop in `control/node/src/http1/client.rs`.
+/// Follows the loop in `edge/http/src/http1/client.rs`.
 fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<LogLine, ParseError> {
     let (mut buffer, mut received, mut is_reusable) = (BytesMut::new(), 0, false);
     let mut current: Option<(Message, BodyDecoder)> = None;

@@ -132,7 +132,7 @@ const fn integer(rust_names: &'static [&'static str], range: &'static str) -> Sc
 }
 
 static SCALARS: &[Scalar] = &[
-    string(&["String", "Destination", "Format", "By", "Rate", "CodeName"], "string"),
+    string(&["String", "Destination", "Format", "LimitKey", "Rate", "CodeName"], "string"),
     string(&["Language", "Protocol", "PathPattern", "MediaPattern"], "string"),
     string(&["NodeName", "SiteName", "Region"], "name"),
     string(&["Host", "HostPattern"], "host"),

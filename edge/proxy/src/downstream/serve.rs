@@ -310,7 +310,7 @@ impl<H: Handler> FastPathHandler for ConnectionService<H> {
 
 /// Wraps a response future for hyper. Adds `Connection: close` to the last response of a
 /// connection, because hyper may write it before it learns of the shutdown.
-struct InfallibleFuture<F> {
+pub(crate) struct InfallibleFuture<F> {
     future: F,
     connection: Arc<Connection>,
     /// The client is a node that wants all trailers.

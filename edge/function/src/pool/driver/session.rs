@@ -304,7 +304,7 @@ impl Session {
 }
 
 /// Reads a body for a script in large chunks, because each costs a round trip.
-struct BodyReader {
+pub(super) struct BodyReader {
     body: BodyStream,
     /// The data that did not fit into the last chunk, or the error that follows it.
     rest: Result<Bytes, String>,
