@@ -33,9 +33,8 @@ use crate::commands::start::status::nodes::{
 };
 use crate::commands::start::status::origins::OriginView;
 use crate::commands::start::status::problems::{Problem, collect_problems, format_problems};
-use crate::commands::start::status::replicas::{self, Replica};
+use crate::commands::start::status::replicas::Replica;
 use crate::commands::start::status::watch::watch_cluster;
-use crate::commands::start::status::{certificates, pacelc};
 use crate::error::{CommandError, error_chain};
 use crate::numbers::{format_percent, format_size};
 use crate::output::{Format, write_result};
