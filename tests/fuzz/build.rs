@@ -5,7 +5,7 @@
 use std::path::{Path};
 use std::{env, fs};
 
-const FAST_PATH: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "fn read(", "fn is_special("];
+const FAST_PATH: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "pub fn parse_request(", "fn needs_hyper("];
 
 fn main() {
     copy_items("../../edge/proxy/src/request/fast_path.rs", &FAST_PATH);

@@ -1,6 +1,6 @@
 //! The parser in `edge/proxy/src/request/fast_path.rs`, copied by the build script.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::mem::MaybeUninit;
 
 use bytes::{Bytes, BytesMut};
@@ -8,6 +8,8 @@ use http::header::{self, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Uri};
 use httparse::Status;
 use meridian_config::edge::Accept;
+
+use crate::header_pool::take_map;
 
 pub(crate) enum ClientBody {
     None,

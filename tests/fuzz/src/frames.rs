@@ -11,7 +11,7 @@ mod rules;
 use std::iter;
 
 use http::{StatusCode};
-use meridian_edge_http2::{Code, Content, Event, HeaderLimits, Limits, Session};
+use meridian_edge_http2::{BodyInfo, Code, Event, HeaderLimits, Limits, Session};
 
 use self::client::{Client};
 use self::reference::{Reference};
@@ -33,7 +33,7 @@ pub(crate) const SEEDS: &[&[u8]] = &[
 ];
 
 /// The preface, empty settings, and the acknowledgement of the server's settings.
-const STARTUP_TIMEOUT: &[u8] =
+const OPENING: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
 /// More streams than one byte can number.
 const WIDE: Limits = Limits { streams: 200, headers: HeaderLimits { size: 16 << 10, count: 9_999 } };
@@ -46,14 +46,14 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
     let Some((&mode, input)) = input.split_first() else { return Ok(()) };
     let limits = if mode % 2 == 0 { WIDE } else { NARROW };
     // Without the records, for frame headers and prefaces that are invalid themselves.
-    for opening in [&STARTUP_TIMEOUT[..usize::from(mode).min(STARTUP_TIMEOUT.len())], STARTUP_TIMEOUT] {
+    for opening in [&OPENING[..usize::from(mode).min(OPENING.len())], OPENING] {
         read_parts(&mut Session::new(limits), &[opening, input].concat())?;
     }
 
     let mut session = Session::new(limits);
-    read_parts(&mut session, STARTUP_TIMEOUT)?;
+    read_parts(&mut session, OPENING)?;
     let (mut client, mut requests) = (Client::new(), Requests::default());
-    let mut reference = (mode % 2 == 0).then(|| Reference::new(STARTUP_TIMEOUT, 16 << 10));
+    let mut reference = (mode % 2 == 0).then(|| Reference::new(OPENING, 16 << 10));
     for record in split_records(input) {
         let &[kind, flags, id, ref payload @ ..] = record else { continue };
         let id = u32::from(id);
@@ -68,7 +68,7 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
         let frame = encode_frame(kind, flags, id, payload);
         let mut incomplete = &frame[..usize::from(mode) % frame.len()];
         let length = incomplete.len();
-        let waits = matches!(session.read(&mut incomplete), Ok(None)) && incomplete.len() == length;
+        let waits = matches!(session.read_event(&mut incomplete), Ok(None)) && incomplete.len() == length;
         require(waits, "incomplete frame is consumed", length)?;
 
         let parts = read_parts(&mut session, &frame)?;
@@ -101,13 +101,13 @@ fn run_action(session: &mut Session, record: &[u8], bulk: &[u8]) {
             let status = StatusCode::from_u16(200 + u16::from(record[1] / 2)).unwrap();
             // Long enough for `CONTINUATION` frames, if the record asks for it.
             let value = vec![b'a'; bulk.len()];
-            session.head(id, status, iter::once((&b"x"[..], &value[..])), is_last);
+            session.send_head(id, status, iter::once((&b"x"[..], &value[..])), is_last);
         }
-        0xf2 => drop(session.data(id, bulk, is_last)),
+        0xf2 => drop(session.send_data(id, bulk, is_last)),
         0xf3 => session.release_capacity(id, bulk.len()),
         0xf4 => session.reset(id, Code::Internal),
         0xf5 => session.graceful_shutdown(),
-        _ => session.trailers(id, iter::once((&b"x"[..], &b"y"[..]))),
+        _ => session.send_trailers(id, iter::once((&b"x"[..], &b"y"[..]))),
     }
 }
 
@@ -116,13 +116,13 @@ fn read_parts(session: &mut Session, mut bytes: &[u8]) -> Result<Option<Vec<Part
     let mut parts = Vec::new();
     loop {
         let before = bytes.len();
-        let Ok(event) = session.read(&mut bytes) else { return Ok(None) };
+        let Ok(event) = session.read_event(&mut bytes) else { return Ok(None) };
         let Some(event) = event else { return Ok(Some(parts)) };
         require(bytes.len() < before, "event without input", &event)?;
         match event {
-            Event::Request(id, request, opened) => {
+            Event::Request(id, request, info) => {
                 parts.push(Part::from_request(id, &request));
-                parts.extend(matches!(opened.content, Content::None).then_some(Part::End(id)));
+                parts.extend(matches!(info.body, BodyInfo::None).then_some(Part::End(id)));
             }
             Event::Data(id, data, is_last) => {
                 parts.extend(Part::from_data(id, data));

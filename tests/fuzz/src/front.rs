@@ -2,15 +2,15 @@
 //!
 //! An input is one message.
 
-#[path = "../../../control/front/src/dns_zone.rs"]
-mod names;
+#[path = "../../../edge/front/src/dns_zone.rs"]
+mod dns_zone;
 
 use std::net::{IpAddr};
 use std::time::{Duration};
 
 use meridian_config::control::steering::{Dns};
 
-use self::names::{Way, Zone};
+use self::dns_zone::{Transport, Zone};
 use crate::config::{Value};
 use crate::finding::{Checked, Finding, require, require_equal};
 
@@ -60,14 +60,14 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
         answers: Value(ADDRESSES),
     });
     let zone = zone.unwrap();
-    check_exchange(&zone, input, Way::Udp)?;
-    check_exchange(&zone, input, Way::Tcp)
+    check_exchange(&zone, input, Transport::Udp)?;
+    check_exchange(&zone, input, Transport::Tcp)
 }
 
-fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
+fn check_exchange(zone: &Zone, input: &[u8], transport: Transport) -> Checked {
     let (v4, v6) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([1; 16]));
     let find_txt = |name: &str| vec![name.to_owned(); 2];
-    let output = zone.answer(input, v4, way, find_txt, |query| {
+    let output = zone.respond(input, v4, transport, find_txt, |query| {
         let addresses = vec![if query.v6 { v6 } else { v4 }; ADDRESSES as usize];
         (input[0] != 0).then_some(addresses)
     });
@@ -85,9 +85,9 @@ fn check_exchange(zone: &Zone, input: &[u8], way: Way) -> Checked {
     // We skip unused records without following their pointers, and so accept more than this.
     let Some((query, _)) = parse_message(input) else { return Ok(()) };
     let options = Vec::from_iter(query.additional.iter().filter(|record| record.owner.kind == OPT));
-    let max = match (way, options.first()) {
-        (Way::Tcp, _) => u16::MAX,
-        (Way::Udp, opt) => opt.map_or(512, |opt| opt.owner.class.clamp(512, 1_232)),
+    let max = match (transport, options.first()) {
+        (Transport::Tcp, _) => u16::MAX,
+        (Transport::Udp, opt) => opt.map_or(512, |opt| opt.owner.class.clamp(512, 1_232)),
     };
     require(output.len() <= max.into(), "response is too long", (output.len(), max))?;
     if response.questions.is_empty() {

@@ -60,12 +60,12 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
             encoder.resize(allowed);
         }
         let mut encoded = Vec::new();
-        encoder.begin(&mut encoded, None);
-        headers.iter().for_each(|(name, value)| encoder.field(&mut encoded, name, value));
+        encoder.start_block(&mut encoded, None);
+        headers.iter().for_each(|(name, value)| encoder.encode_header(&mut encoded, name, value));
         let again = decode_block(&mut client_table, &encoded);
         let again = again.map_err(|fault| Finding::new("encoded block is invalid", fault))?;
         require_equal(&again, &headers, "round trip changes headers")?;
-        require(client_table.most() <= allowed, "table size is not announced", allowed)?;
+        require(client_table.max_size() <= allowed, "table size is not announced", allowed)?;
         compare_with_h2(&mut client, &encoded, &headers, "h2 decodes our block differently")?;
     }
     Ok(())

@@ -1,8 +1,9 @@
 //! Coverage-guided fuzzing of our own parsers. `tests/fuzz/run` builds and starts this binary.
 //!
 //! - Targets, each with its seeds: [`requests`], [`responses`], [`frames`], [`hpack`], [`front`]
-//! - [`finding`] records disagreements; [`message`] is what is compared; [`pipe`] feeds hyper and h2
-//! - [`config`], [`fast_path`], [`http`](mod@http), [`upstream`], [`front`] and [`hpack`] include
+//! - [`finding`] records disagreements; [`http_message`] is what is compared; [`pipe`] feeds hyper
+//!   and h2
+//! - [`config`], [`fast_path`], [`http`](mod@http), [`http1`], [`front`] and [`hpack`] include
 //!   the product's files under the paths that these expect, because compiling their crates would
 //!   take minutes
 
@@ -11,16 +12,18 @@
 extern crate self as meridian_config;
 
 mod config;
+#[path = "../../../edge/front/src/dns_message.rs"]
+mod dns_message;
 mod fast_path;
 mod finding;
 mod frames;
 mod front;
+#[path = "../../../edge/http/src/header_pool.rs"]
+mod header_pool;
 mod hpack;
 mod http;
 mod http1;
 mod http_message;
-#[path = "../../../control/front/src/dns_message.rs"]
-mod message;
 mod pipe;
 mod requests;
 mod responses;

@@ -19,7 +19,7 @@ use tokio::io::{ReadBuf};
 use crate::config::{Value};
 use crate::fast_path;
 use crate::finding::{Checked, Finding, require, require_equal};
-use crate::http::http1_framing::{Follows, Framing};
+use crate::http::http1_framing::{BodyFraming, Framing};
 use crate::http_message::{End, Message, has_bare_cr, has_bare_lf};
 use crate::pipe::{Pipe, poll_until_idle};
 
@@ -38,9 +38,9 @@ pub(crate) const SEEDS: &[&[u8]] = &[
 const LIMITS: Accept = Accept { max_header_size: Value(1 << 16), max_headers: Value(100) };
 
 /// The first request of a connection, according to hyper.
-struct LogLine {
+struct Parsed {
     message: Message,
-    follows: Follows,
+    follows: BodyFraming,
     length: usize,
 }
 
@@ -58,7 +58,7 @@ struct Scanned {
 pub(crate) fn check_input(mut input: &[u8]) -> Checked {
     while !input.is_empty() {
         let parsed = parse_with_hyper(input);
-        let head = scan_whole_and_split(input, Follows::Empty)?;
+        let head = scan_whole_and_split(input, BodyFraming::Empty)?;
         if let Some(parsed) = &parsed {
             check_escaping(&head.passed, &parsed.message)?;
         }
@@ -73,7 +73,7 @@ pub(crate) fn check_input(mut input: &[u8]) -> Checked {
         require_equal((head.end, head.length, head.bare_lf), want, "head end differs")?;
         check_fast_path(&input[..length], Some(&parsed))?;
 
-        if parsed.follows != Follows::Empty {
+        if parsed.follows != BodyFraming::Empty {
             check_body(&input[length..], &parsed, parsed.length - length)?;
         }
         if parsed.message.end != End::Complete {
@@ -91,7 +91,7 @@ fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
     require_equal((line, &headers), (raw.line.replace('"', "%22"), &raw.headers), "escaping changes a request")
 }
 
-fn check_fast_path(bytes: &[u8], parsed: Option<&LogLine>) -> Checked {
+fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
     let Some(request) = fast_path::parse_request(bytes, &LIMITS) else { return Ok(()) };
     let mut ours = Message { end: End::Complete, ..Message::from_request(&request) };
     if let fast_path::ClientBody::Whole(body) = request.body() {
@@ -107,7 +107,7 @@ fn check_fast_path(bytes: &[u8], parsed: Option<&LogLine>) -> Checked {
 }
 
 /// `length`: how many of `bytes` hyper has consumed.
-fn check_body(bytes: &[u8], parsed: &LogLine, length: usize) -> Checked {
+fn check_body(bytes: &[u8], parsed: &Parsed, length: usize) -> Checked {
     let ours = scan_whole_and_split(bytes, parsed.follows)?;
     match (ours.end, parsed.message.end) {
         (_, End::Invalid) | (End::Invalid | End::Incomplete, End::Incomplete) => Ok(()),
@@ -121,7 +121,7 @@ fn check_body(bytes: &[u8], parsed: &LogLine, length: usize) -> Checked {
     }
 }
 
-fn scan_whole_and_split(bytes: &[u8], follows: Follows) -> Result<Scanned, Finding> {
+fn scan_whole_and_split(bytes: &[u8], follows: BodyFraming) -> Result<Scanned, Finding> {
     let whole = scan_parts(bytes, follows, usize::MAX);
     for size in [1, 2 + bytes.len() % 7] {
         require_equal(&scan_parts(bytes, follows, size), &whole, "result depends on read sizes")?;
@@ -130,7 +130,7 @@ fn scan_whole_and_split(bytes: &[u8], follows: Follows) -> Result<Scanned, Findi
 }
 
 /// Scans a body, or a head if nothing follows.
-fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
+fn scan_parts(bytes: &[u8], follows: BodyFraming, size: usize) -> Scanned {
     let mut framing = Framing::new();
     framing.set_body(follows);
     let (mut length, mut bare_lf, mut room) = (0, false, vec![0; 3 * bytes.len()]);
@@ -143,7 +143,7 @@ fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
         };
         length += part.len() - ahead.len();
         bare_lf |= has_bare_lf;
-        let is_body_over = follows != Follows::Empty && framing.is_between_messages();
+        let is_body_over = follows != BodyFraming::Empty && framing.is_between_messages();
         if is_body_over || matches!(framing, Framing::HeadDone) {
             return Scanned { end: End::Complete, length, bare_lf, passed: into.filled().to_vec() };
         }
@@ -152,7 +152,7 @@ fn scan_parts(bytes: &[u8], follows: Follows, size: usize) -> Scanned {
 }
 
 /// `None`: the head is incomplete or invalid.
-fn parse_with_hyper(bytes: &[u8]) -> Option<LogLine> {
+fn parse_with_hyper(bytes: &[u8]) -> Option<Parsed> {
     let (pipe, received) = (Pipe::default(), Cell::new(None));
     pipe.push_bytes(bytes);
     // Without a response, hyper does not go on to the next request.
@@ -165,7 +165,7 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<LogLine> {
     poll_until_idle(|context| {
         is_over = is_over || Pin::new(&mut connection).poll(context).is_ready();
         if let Some(head) = received.take() {
-            let follows = Follows::from_body(head.body());
+            let follows = BodyFraming::from_body(head.body());
             request = Some((Message::from_request(&head), follows, head.into_body()));
         }
         if let Some((message, _, body)) = &mut request {
@@ -174,5 +174,5 @@ fn parse_with_hyper(bytes: &[u8]) -> Option<LogLine> {
     });
     let (message, follows, _body) = request?;
     let length = bytes.len() - pipe.count_unread() - connection.into_parts().read_buf.len();
-    Some(LogLine { message, follows, length })
+    Some(Parsed { message, follows, length })
 }

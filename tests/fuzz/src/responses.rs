@@ -29,11 +29,11 @@ pub(crate) const SEEDS: &[&[u8]] = &[
     b"HTTP/1.1 101 \r\nUpgrade: a\r\nConnection: upgrade\r\n\r\nabc",
 ];
 
-const LIMITS: HeadLimits = HeadLimits { fields: 256, bytes: 1 << 16 };
+const LIMITS: HeadLimits = HeadLimits { headers: 256, bytes: 1 << 16 };
 
 /// A complete response, and the number of bytes that it took.
 #[derive(Debug, PartialEq)]
-struct LogLine {
+struct Parsed {
     message: Message,
     length: usize,
     is_reusable: bool,
@@ -49,7 +49,7 @@ fn check_response(input: &[u8], method: Method) -> Checked {
     // Only the reason for a rejection may depend on where the reads end.
     let split = parse_in_parts(input, &method, 1 + input.len() % 16);
     require_equal(split.as_ref().ok(), ours.as_ref().ok(), "result depends on read sizes")?;
-    let is_clean = |parsed: &LogLine| {
+    let is_clean = |parsed: &Parsed| {
         let bytes = &input[..parsed.length];
         !has_bare_lf(bytes) && !has_bare_cr(bytes)
     };
@@ -127,7 +127,7 @@ fn allows_reuse(message: &Message) -> bool {
 }
 
 /// Follows the loop in `edge/http/src/http1/client.rs`.
-fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<LogLine, ParseError> {
+fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<Parsed, ParseError> {
     let (mut buffer, mut received, mut is_reusable) = (BytesMut::new(), 0, false);
     let mut current: Option<(Message, BodyDecoder)> = None;
     for part in input.chunks(size) {
@@ -139,26 +139,26 @@ fn parse_in_parts(input: &[u8], method: &Method, size: usize) -> Result<LogLine,
             buffer.advance(head.length);
             let status = head.response.status();
             if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
-                current = Some((Message::from_response(&head.response), head.rest));
-                is_reusable = !head.is_last && !status.is_informational();
+                current = Some((Message::from_response(&head.response), head.decoder));
+                is_reusable = !head.must_close && !status.is_informational();
             }
         }
-        if let Some((message, rest)) = &mut current {
-            while let Some(frame) = rest.take_frame(&mut buffer)? {
+        if let Some((message, decoder)) = &mut current {
+            while let Some(frame) = decoder.take_frame(&mut buffer)? {
                 message.add_frame(frame);
             }
         }
     }
     let truncated = ParseError::Malformed("truncated");
-    let (message, mut rest) = current.ok_or(truncated)?;
+    let (message, mut decoder) = current.ok_or(truncated)?;
     let message = Message { end: End::Complete, ..message };
     let length = received - buffer.len();
-    rest.ends().then_some(LogLine { message, length, is_reusable }).ok_or(truncated)
+    decoder.handle_eof().then_some(Parsed { message, length, is_reusable }).ok_or(truncated)
 }
 
-fn parse_with_hyper(input: &[u8], method: &Method) -> Option<LogLine> {
+fn parse_with_hyper(input: &[u8], method: &Method) -> Option<Parsed> {
     let (pipe, mut builder) = (Pipe::default(), Builder::new());
-    builder.allow_spaces_after_header_name_in_responses(true).max_headers(LIMITS.fields);
+    builder.allow_spaces_after_header_name_in_responses(true).max_headers(LIMITS.headers);
     let (mut sender, mut connection) = poll_once(builder.handshake(pipe.clone())).unwrap().unwrap();
     let request = Request::builder().method(method).body(String::new()).unwrap();
     let mut head = pin!(sender.send_request(request));
@@ -180,5 +180,5 @@ fn parse_with_hyper(input: &[u8], method: &Method) -> Option<LogLine> {
     let (message, _body) = response?.ok()?;
     let length = input.len() - pipe.count_unread() - connection.into_parts().read_buf.len();
     let is_reusable = allows_reuse(&message);
-    (message.end == End::Complete).then_some(LogLine { message, length, is_reusable })
+    (message.end == End::Complete).then_some(Parsed { message, length, is_reusable })
 }
