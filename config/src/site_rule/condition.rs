@@ -1,5 +1,6 @@
 //! The conditions of a `when` table as one enum. Code that depends on the kind of a condition matches on it
-//! exhaustively, so a new kind does not compile until each such place handles it.
+//! exhaustively, so a new kind does not compile until each such place handles it. The manual's page on
+//! contributing names the two lists that the compiler cannot check.
 
 use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;

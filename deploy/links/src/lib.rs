@@ -27,7 +27,7 @@
 //! - A dropped packet has the same effect as in TCP: its data, and all data after it, waits for a
 //!   retransmission. Each read is treated as one packet, and handshakes lose none.
 //!
-//! Absent on purpose: HTTP (the origin can inject faults in responses).
+//! Links do not parse what they relay; the origin can inject faults into HTTP responses.
 
 pub mod selector;
 pub mod shape;

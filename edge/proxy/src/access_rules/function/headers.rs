@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Version};
+use meridian_config::hex;
 use meridian_control_node::trace_context::{TRACEPARENT, TRACESTATE};
 use meridian_edge_base::message::unkeyed_input::{
     is_forwarding_header, is_underscore_alias, overrides_url,
@@ -232,13 +233,7 @@ pub(super) fn hash_parts(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> A
         hash.update(part.as_ref().len().to_le_bytes());
         hash.update(part);
     }
-    let digits = hash
-        .finalize()
-        .iter()
-        .take(KEY_HASH_LEN)
-        .map(|byte| format!("{byte:02x}"))
-        .collect::<String>();
-    digits.into()
+    hex::encode(hash.finalize().iter().take(KEY_HASH_LEN)).into()
 }
 
 #[cfg(test)]
