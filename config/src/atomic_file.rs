@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// The mode of secrets.
+/// File mode for secrets: only the owner can read and write.
 pub const OWNER_ONLY: u32 = 0o600;
 
 /// The mode that `File::create` uses: only the umask restricts it.

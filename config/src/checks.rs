@@ -71,6 +71,7 @@ pub(crate) fn check_port_conflict(
 ) {
     let same_ip =
         address.ip() == used.ip() || address.ip().is_unspecified() || used.ip().is_unspecified();
+    // Port 0 selects a free port, so it never conflicts.
     if same_ip && address.port() == used.port() && used.port() != 0 {
         let rule = format!("must not be the port of {} = \"{used}\"", other.name());
         errors.push(key.invalid(&address, rule).with(other));
@@ -198,7 +199,7 @@ pub(crate) fn check_tokens(root: &KeyPath<'_>, tokens: &[Token], errors: &mut Ve
     }
 }
 
-/// Checks `[[token]]` of a role that has no operation for a single site.
+/// Rejects tokens with `sites`, for roles that have no per-site operations.
 pub(crate) fn reject_site_tokens(
     root: &KeyPath<'_>,
     tokens: &[Token],

@@ -10,7 +10,8 @@ use crate::load::AnyRole;
 use crate::units::NodeName;
 use crate::violation::{KeyPath, Violation, Violations};
 
-/// Checks `files`, each with its name, against each other. References to other nodes are ignored.
+/// Checks `files` (file name and content) against each other. References to nodes outside `files`
+/// are ignored.
 pub fn check_cluster(files: &[(String, AnyRole)]) -> Result<(), Violations> {
     let mut errors = Vec::new();
     let mut first: BTreeMap<&NodeName, &str> = BTreeMap::new();

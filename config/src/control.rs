@@ -190,9 +190,9 @@ impl Default for Health {
     fn default() -> Self {
         Self {
             heartbeat_timeout: HumanDuration::secs(1), // four heartbeats of 250 ms: clients move within 2 s
-            edge_recovery: HumanDuration::millis(500), // two heartbeats, not just the first
+            edge_recovery: HumanDuration::millis(500), // requires two heartbeats, not just one
             edge_expiry: HumanDuration::secs(86_400),
-            lease: HumanDuration::secs(3), // an election and a dozen heartbeats
+            lease: HumanDuration::secs(3), // outlasts an election, or a dozen heartbeats
         }
     }
 }
@@ -249,13 +249,13 @@ impl Default for Journal {
             keep_size: ByteSize::mib(64), // a thousand register values of the max size
             max_folded: count(50_000), // about 10 MB of memory
             key_expiry: HumanDuration::secs(86_400), // a later retry counts as a new request
-            max_keys: count(1_000_000), // a day at eleven per second
+            max_keys: count(1_000_000), // a day at eleven keys per second
             max_registers: count(60_000), // 10,000 sites with histories, certificates and functions
             register_size: ByteSize::kib(64), // a site with long lists takes a few KiB
-            site_revisions: count(20), // same as the versions of a function
-            max_queue: count(1_024), // the max batch of one sync
+            site_revisions: count(20), // same as the number of versions kept per function
+            max_queue: count(1_024), // the largest batch per disk sync
             page_cache: ByteSize::mib(16), // tables are read at startup and later only written
-            min_free: ByteSize::mib(16), // a full write-ahead log and its checkpoint
+            min_free: ByteSize::mib(16), // room for a full write-ahead log and its checkpoint
         }
     }
 }

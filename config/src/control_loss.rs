@@ -18,7 +18,7 @@ pub enum ControlLoss {
 }
 
 impl ControlLoss {
-    /// Its name in the configuration, in `explain` and in metrics.
+    /// The name used in the configuration, in `explain` and in metrics.
     pub const fn token(self) -> &'static str {
         match self {
             Self::ServeStale => "serve_stale",

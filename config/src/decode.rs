@@ -122,7 +122,7 @@ fn find_new_name(name: &str, known: &[&str]) -> Option<&'static str> {
 
 /// Why a key is skipped before serde sees it.
 enum SkipReason {
-    /// The table has only these keys.
+    /// The key is unknown. Contains the keys that the table accepts.
     Unknown(&'static [&'static str]),
     /// The table also has the same key under this new name.
     OldNameOf(&'static str),
@@ -140,7 +140,7 @@ enum Repair {
 }
 
 enum RepairOutcome {
-    /// A new error. Without a rule, the key is missing.
+    /// A new error: its key and message. `None`: the key is missing.
     NewError(Key, Option<String>),
     /// A consequence of an earlier error.
     FollowUp,
@@ -271,7 +271,7 @@ impl<'d, 't> Node<'d, 't> {
                 remaining.push((name, Source::Placeholder(value)));
             }
         }
-        remaining.reverse(); // taken from the end
+        remaining.reverse(); // entries are popped from the end
         Entries { remaining, value: None, at: self.at.clone(), context: self.context }
     }
 
@@ -292,7 +292,8 @@ impl<'d, 't> Node<'d, 't> {
         }
     }
 
-    /// Describes the value for an error. Visiting it would compile every visitor for every kind of value.
+    /// Builds the type error for this value. Does not call the visitor, which would compile every
+    /// visitor for every kind of value.
     fn reject_type(&self, expected: &dyn Expected) -> DecodeError {
         let kind = match self.value {
             Source::Root(_)

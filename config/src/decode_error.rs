@@ -9,7 +9,8 @@ use crate::key::Key;
 /// A deserialization error and its position.
 #[derive(Debug)]
 pub(crate) struct DecodeError {
-    /// The invalid value, or the table without a required key. Set by the innermost value.
+    /// The key of the invalid value, or of the table that lacks a required key. Set by the
+    /// innermost deserializer.
     at: Option<Key>,
     cause: Cause,
 }
@@ -21,13 +22,13 @@ enum Cause {
 }
 
 impl DecodeError {
-    /// Adds `key`, unless a deeper value has set its position.
+    /// Sets the position to `key`, unless a nested value has already set it.
     pub(crate) fn with_key(mut self, key: &Key) -> Self {
         self.at.get_or_insert_with(|| key.clone());
         self
     }
 
-    /// The key and the rule; no rule if the key is missing.
+    /// The key and the error message. The message is `None` if the key is missing.
     pub(crate) fn into_parts(self) -> (Key, Option<String>) {
         let at = self.at.unwrap_or_default();
         match self.cause {

@@ -1,11 +1,12 @@
-//! A unified diff of two site files. Pure.
+//! A unified diff of two site files. Does no I/O.
 
-/// Unchanged lines around a change.
+/// Number of unchanged lines shown around a change.
 const CONTEXT: usize = 3;
-/// Max product of the line counts. Beyond it, the changed part is shown as replaced.
+/// Max size of the LCS table (old lines times new lines). Beyond it, the changed part is shown as
+/// replaced.
 const MAX_CELLS: usize = 1 << 20;
 
-/// A line with its mark: a space, `-` or `+`.
+/// A line with its diff prefix: a space, `-` or `+`.
 type Edit<'t> = (char, &'t str);
 
 /// The hunks that turn `old` into `new`; empty if they are equal.
@@ -36,6 +37,7 @@ pub fn format_diff(old: &str, new: &str) -> String {
 
 fn list_edits<'t>(old: &[&'t str], new: &[&'t str]) -> Vec<Edit<'t>> {
     let common_len = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    // Strip the common prefix and suffix, to keep the quadratic LCS table small.
     let (head, old) = old.split_at(common_len);
     let (_, new) = new.split_at(common_len);
     let common_len = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();

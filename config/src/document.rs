@@ -19,7 +19,7 @@ use crate::sources::Sources;
 use crate::text::typography_hint;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, display_value};
 
-/// A valid TOML file.
+/// A parsed TOML file, merged with the files that it includes.
 #[derive(Clone)]
 pub(crate) struct Document<'t> {
     main: SourceText<'t>,
@@ -73,7 +73,7 @@ impl<'t> Document<'t> {
         Err(errors.into_iter().take(max).map(violation).collect())
     }
 
-    /// The table of the whole file.
+    /// The root table.
     pub(crate) fn root(&self) -> &DeTable<'t> {
         &self.root
     }
@@ -251,7 +251,8 @@ impl<'t> Document<'t> {
         self.walk(key.steps())
     }
 
-    /// The span to report (the key's own, if there is one) and the value.
+    /// Follows `steps` from the root. Returns the span to report (of the key, or of an array
+    /// element) and the value.
     fn walk(&self, steps: &[Step]) -> Option<(Range<usize>, &Spanned<DeValue<'t>>)> {
         let (first, rest) = steps.split_first()?;
         let Step::Name(name) = first else { return None };

@@ -304,8 +304,8 @@ impl Default for Cache {
             max_body: ByteSize::mib(64),  // a quarter of the capacity
             in_flight: ByteSize::mib(128), // half of the capacity
             max_variants: NonZeroU16::new(32).unwrap_or(NonZeroU16::MIN), // encodings times languages
-            max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // start, index and some seeks
-            memory_files: 16_384,                                      // 1GiB at the min size
+            max_parts: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // the start and index of a video, and some seeks
+            memory_files: 16_384,                                      // 1GiB of bodies at the min size of 64KiB
             finish_abandoned: ByteSize::mib(16), // a few seconds on a typical link
             // A quarter of the default `max_requests` of an origin.
             max_background: NonZeroU32::new(64).unwrap_or(NonZeroU32::MIN),
@@ -378,7 +378,7 @@ fn default_heartbeat_interval() -> HumanDuration {
     HumanDuration::millis(250)
 }
 
-/// At most a hundred acknowledgements per second.
+/// Allows at most a hundred acknowledgements per second.
 fn default_ack_pause() -> HumanDuration {
     HumanDuration::millis(10)
 }

@@ -10,8 +10,8 @@
 
 use crate::violation::{KeyPath, Violation, Violations};
 
-/// Replaces the variables in `text`, the content of `file`, using the lookup `value`. `$$` becomes
-/// `$`; comments stay unchanged.
+/// Expands the variables in `text`, the content of `file`, using the lookup function `value`. `$${`
+/// becomes a literal `${`. Comment lines stay unchanged.
 pub(crate) fn expand_variables(
     file: &str,
     text: &str,
@@ -72,6 +72,7 @@ fn resolve_variable(
     let from_env = value(name).filter(|value| !value.is_empty());
     let value = from_env.or_else(|| default.map(str::to_owned));
     let value = value.ok_or_else(|| format!("${{{name}}}: this variable is not set"))?;
+    // These characters could end the enclosing TOML string or line.
     if value.chars().any(|c| c.is_control() || c == '"' || c == '\\') {
         return Err(format!(
             "${{{name}}}: must not contain quotes, backslashes or control characters"

@@ -1,4 +1,4 @@
-//! The hosts of sites and rules: a name, or `*.shop.example` for all names below one.
+//! Host patterns of sites and rules: an exact name, or `*.shop.example` for all subdomains.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,12 +15,12 @@ impl HostPattern {
         &self.0
     }
 
-    /// Whether it starts with `*.`.
+    /// Whether the pattern starts with `*.`.
     pub fn is_wildcard(&self) -> bool {
         self.0.starts_with('*')
     }
 
-    /// Whether it matches `host`, which has no port and no trailing dot.
+    /// Whether the pattern matches `host`, which has no port and no trailing dot.
     pub fn matches(&self, host: &str) -> bool {
         match self.0.strip_prefix('*') {
             Some(parent) => list_parents(host).any(|suffix| suffix.eq_ignore_ascii_case(parent)),

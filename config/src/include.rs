@@ -96,7 +96,7 @@ impl IncludeReader {
             let paths = self.expand_pattern(dir, pattern.get_ref().as_str());
             for path in paths.map_err(|rule| self.errors.push(reject(rule))).unwrap_or_default() {
                 if self.is_over_limit() || self.errors.len() >= MAX_VIOLATIONS {
-                    return; // a violation already has the reason
+                    return; // the reason has already been reported
                 }
                 if let Err(rule) = self.read_file(&dir.join(path)) {
                     self.errors.push(reject(rule));
@@ -168,7 +168,7 @@ impl IncludeReader {
     }
 }
 
-/// Changes whenever a configuration file changes, or a file that it includes or reads.
+/// A hash that changes whenever a configuration file changes, or a file that it includes or reads.
 ///
 /// Included files are compared by their metadata, because there may be thousands.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ pub(crate) enum Step {
     Index(usize),
 }
 
-/// The position of a value. The empty key is the file itself.
+/// The path of a value. The empty path is the root table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key(Vec<Step>);
 

@@ -42,9 +42,11 @@ pub(crate) fn parse_role<T: Role>(text: &str, path: &Path) -> Result<T, Violatio
     Ok(role)
 }
 
-/// Reads any table of a configuration from `text`, without variables, includes or checks. Errors name it `file`.
+/// Parses any configuration table from `text`, without variables, includes or checks. `file` is the
+/// name shown in errors.
 ///
-/// Prefer it to `toml::from_str`, which compiles all types below `T` again for another deserializer.
+/// Prefer it to `toml::from_str`, which compiles all types below `T` again for another
+/// deserializer.
 pub fn parse_unchecked<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Violations> {
     let document =
         Document::parse(file, text, MAX_VIOLATIONS).map_err(|errors| to_error(file, errors))?;
@@ -55,7 +57,7 @@ pub fn parse_unchecked<T: DeserializeOwned>(text: &str, file: &str) -> Result<T,
         .ok_or_else(|| to_error(file, decoded.errors))
 }
 
-/// Checks a role built in code; errors name it `file`.
+/// Checks a role built in code. `file` is the name shown in errors.
 pub fn check<T: Role>(role: &T, file: &str) -> Result<(), Violations> {
     let mut errors = Vec::new();
     role.check(&KeyPath::root(file), &mut errors);
@@ -93,7 +95,7 @@ pub fn parse_site(text: &str, path: &Path) -> Result<SiteFile, Violations> {
     Ok(SiteFile { site, explicit_keys })
 }
 
-/// A file of any role.
+/// The configuration of a node of any role.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AnyRole {
     /// An edge.
@@ -124,7 +126,8 @@ pub fn load_any(path: &Path) -> Result<AnyRole, Violations> {
     parse_any(&read_text(path)?, path)
 }
 
-/// Like [`load_any`], for callers with checks of their own, which must name the right file.
+/// Like [`load_any`], but also returns which file each part comes from, so that the caller's own
+/// checks can report the right file.
 pub fn load_any_with_sources(path: &Path) -> Result<(AnyRole, Sources), Violations> {
     detect_role(&read_text(path)?, path)
 }
@@ -158,7 +161,8 @@ fn detect_role(text: &str, path: &Path) -> Result<(AnyRole, Sources), Violations
     Err(to_error(&file, best.unwrap_or_default()))
 }
 
-/// How badly a file fits a role: unknown and missing top-level keys first, then the others.
+/// Scores how badly a file fits a role: the number of unknown and missing top-level keys, then the
+/// number of all errors.
 fn mismatch_score(errors: &[Violation]) -> (usize, usize) {
     let is_top_level =
         |violation: &&Violation| violation.is_key_error && violation.at.steps().len() == 1;
@@ -227,7 +231,7 @@ fn decode_role<T: Role>(
     }
 }
 
-/// Converts `errors` to an error, limited to the number that is reported.
+/// Converts `errors` to `Violations`, truncated to `MAX_VIOLATIONS`.
 fn to_error(file: &str, mut errors: Vec<Violation>) -> Violations {
     errors.truncate(MAX_VIOLATIONS);
     match Violations::check_empty(errors) {

@@ -21,12 +21,12 @@ const SAFE_METHODS: [&str; 4] = ["GET", "HEAD", "OPTIONS", "TRACE"];
 pub struct LoopbackGuard {
     is_loopback: bool,
     names: Vec<String>,
-    /// Whether the configuration can add names.
+    /// Whether the listener has an `admin_hosts` setting, which the error message then suggests.
     is_configurable: bool,
 }
 
 impl LoopbackGuard {
-    /// The guard of a listener at `address`, without additional names.
+    /// Creates the check for a listener at `address`, without additional host names.
     pub fn new(address: SocketAddr) -> Self {
         let is_loopback = address.ip().to_canonical().is_loopback();
         Self { is_loopback, names: Vec::new(), is_configurable: false }
@@ -48,7 +48,7 @@ impl LoopbackGuard {
         Self { names: names.collect(), is_configurable: true, ..self }
     }
 
-    /// Whether it listens on loopback, where changes need no token.
+    /// Whether the listener is on loopback, where changes need no token.
     pub fn is_loopback(&self) -> bool {
         self.is_loopback
     }
@@ -127,7 +127,8 @@ fn parse_host(authority: &str) -> Option<String> {
     is_valid.then(|| host.to_ascii_lowercase())
 }
 
-/// `[::1]`, `127.0.0.1`, or the short form `127.1`, which some clients send unchanged.
+/// Whether `host` is an IP literal: `[::1]`, `127.0.0.1`, or the short form `127.1`, which some
+/// clients send unchanged.
 fn is_address_in_url(host: &str) -> bool {
     match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(inner) => inner.parse::<Ipv6Addr>().is_ok(),

@@ -6,12 +6,12 @@ use std::str::FromStr;
 use crate::pattern::glob_match;
 use crate::units::serde_as_text;
 
-/// A pattern for media types, without parameters and case.
+/// A case-insensitive pattern for media types, without parameters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MediaPattern(String);
 
 impl MediaPattern {
-    /// Whether it matches `essence`: type and subtype in lower case, without parameters.
+    /// Whether the pattern matches `essence`: type and subtype in lower case, without parameters.
     #[inline]
     pub fn matches(&self, essence: &str) -> bool {
         glob_match(&self.0, essence)

@@ -55,14 +55,14 @@ const fn host_mask(bits: u8, length: u8) -> u128 {
 }
 
 impl Network {
-    /// Whether it contains `address`.
+    /// Whether the network contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
         let (first, bits) = to_bits(self.first);
         let (address, other_bits) = to_bits(address);
         bits == other_bits && (first ^ address) & !host_mask(bits, self.length) == 0
     }
 
-    /// Its first and last address.
+    /// The first and last address of the network.
     pub fn bounds(&self) -> (IpAddr, IpAddr) {
         let (first, bits) = to_bits(self.first);
         let last = first | host_mask(bits, self.length);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::network::Network;
 
-/// Networks in the order in which they were written.
+/// A set of networks. Dereferences to the list in its configured order.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct NetworkSet(Arc<Lists>);
 
@@ -23,7 +23,7 @@ struct Lists {
     v6: Ranges<u128>,
 }
 
-/// First and last addresses: sorted, and without overlaps.
+/// Inclusive address ranges, sorted and without overlaps.
 #[derive(Default, PartialEq, Eq)]
 struct Ranges<T>(Box<[(T, T)]>);
 

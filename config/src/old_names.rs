@@ -3,14 +3,14 @@
 /// The path of a site in the file of an edge.
 pub(crate) const SITE: &str = "site";
 
-/// A key with two names.
+/// A renamed key, which is accepted under both names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RenamedKey {
     /// The dotted path of its table in a node's file, with new names and without indexes.
     pub table: &'static str,
-    /// Its name up to 0.2.0.
+    /// The key's name up to release 0.2.0.
     pub old: &'static str,
-    /// Its name now.
+    /// The key's current name.
     pub new: &'static str,
 }
 

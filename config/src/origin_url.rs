@@ -28,7 +28,7 @@ pub enum Transport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OriginUrl {
     text: String,
-    /// Its scheme.
+    /// The transport that the scheme selects.
     pub transport: Transport,
     /// `host:port`, the path of the socket, or the name of the bucket.
     pub address: String,
@@ -42,32 +42,32 @@ impl OriginUrl {
         &self.text
     }
 
-    /// Whether it is an `s3://` URL.
+    /// Whether this is an `s3://` URL.
     pub fn is_bucket(&self) -> bool {
         self.transport == Transport::S3
     }
 
-    /// Whether it is an `http://` or `https://` URL without a path.
+    /// Whether this is an `http://` or `https://` URL without a path.
     pub fn is_web_origin(&self) -> bool {
         matches!(self.transport, Transport::Http | Transport::Https) && self.base_path.is_empty()
     }
 
-    /// Its host, unless it is a socket.
+    /// The host. `None` for a Unix socket or a bucket.
     pub fn host(&self) -> Option<&str> {
         self.address.rsplit_once(':').map(|(host, _)| host)
     }
 
-    /// Its port, unless it is a socket.
+    /// The port. `None` for a Unix socket or a bucket.
     pub fn port(&self) -> Option<u16> {
         self.address.rsplit_once(':')?.1.parse().ok()
     }
 
-    /// Its host, if that is an IP address.
+    /// The host, if it is an IP address.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host()?.trim_matches(['[', ']']).parse().ok()
     }
 
-    /// Whether its host is a domain name. Such a server usually expects that name in `Host`.
+    /// Whether the host is a domain name. Such a server usually expects that name in `Host`.
     pub fn has_domain(&self) -> bool {
         self.ip().is_none() && self.host().is_some_and(|host| host.contains('.'))
     }
@@ -115,7 +115,7 @@ pub(crate) fn is_bucket_name(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// The socket and the base path in `/run/app.sock:/v2`.
+/// Splits `/run/app.sock:/v2` into the socket path and the base path.
 fn split_socket(rest: &str) -> Result<(String, &str), String> {
     let rest = rest.strip_prefix("//").unwrap_or(rest);
     let (socket, path) = rest.split_once(':').unwrap_or((rest, ""));

@@ -1,8 +1,8 @@
-//! Points of presence: their locations, and the round trips between them.
+//! Points of presence: their locations, and the round-trip times between them.
 //!
-//! A place is named by the IATA code of its airport in lower case, as in other CDNs. Round trips
-//! are measured where the table has both places, else estimated from the great circle. A region
-//! need not be a place; it then has no distance here.
+//! A place is named by the IATA code of its airport in lower case, as in other CDNs. Round-trip
+//! times are measured values if the table has both places, else estimated from the great-circle
+//! distance. A region that is not a place has no known distance.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ pub fn measured_round_trip(a: &str, b: &str) -> Option<Duration> {
     Some(Duration::from_millis(u64::from(millis)))
 }
 
-/// The estimated round trip for a great circle of `km`.
+/// The estimated round-trip time for a great-circle distance of `km`.
 pub fn estimate_round_trip(km: f64) -> Duration {
     LOCAL_ROUND_TRIP.max(fibre_round_trip(km).mul_f64(DETOUR_FACTOR))
 }
@@ -92,7 +92,7 @@ pub fn fibre_round_trip(km: f64) -> Duration {
     Duration::from_secs_f64((2.0 * km / 200_000.0).max(0.0))
 }
 
-/// The great circle between two locations on a sphere, in km.
+/// The great-circle distance between two locations, in km.
 pub fn great_circle_km(a: Location, b: Location) -> f64 {
     const EARTH_RADIUS_KM: f64 = 6_371.0;
     let lat_a = a.0.to_radians();

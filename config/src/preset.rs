@@ -49,7 +49,7 @@ impl Preset {
         }
     }
 
-    /// Its name in files and options.
+    /// The preset's name in files and command-line options.
     pub const fn name(self) -> &'static str {
         self.list_texts()[0]
     }
@@ -58,7 +58,7 @@ impl Preset {
         self.list_texts()[1]
     }
 
-    /// Its file for `meridian site test`.
+    /// The content of the preset's file for `meridian site test`.
     pub const fn test_file(self) -> &'static str {
         self.list_texts()[2]
     }

@@ -23,12 +23,12 @@ impl RegexPattern {
         &self.text
     }
 
-    /// The number of its capture groups.
+    /// The number of capture groups, not counting the whole match.
     pub const fn groups(&self) -> usize {
         self.groups
     }
 
-    /// Compiles it.
+    /// Compiles the expression.
     pub fn compile(&self, ignore_case: bool) -> Regex {
         build_regex(&self.text, ignore_case).expect("parsing has compiled both forms")
     }
@@ -41,13 +41,14 @@ impl RegexPattern {
         };
         let is_literal = |ch: char| ch.is_ascii_alphanumeric() || "/-_".contains(ch);
         let (literal, after) = rest.split_at(rest.find(|c| !is_literal(c)).unwrap_or(rest.len()));
+        // A quantifier applies to the last literal character, so that character is left out.
         let is_last_optional = after.starts_with(['?', '*', '{', '+']);
         literal.get(..literal.len().saturating_sub(is_last_optional.into())).unwrap_or_default()
     }
 }
 
-/// Whether there may be a `|` outside of all groups. Classes and escapes can hide parentheses, so
-/// any `|` after one is assumed to be.
+/// Whether there may be a `|` outside of all groups. Character classes and escapes can hide
+/// parentheses, so any `|` after one is treated as top-level.
 fn has_top_level_choice(text: &str) -> bool {
     let mut depth = 0_i32;
     for byte in text.bytes() {
@@ -76,6 +77,7 @@ impl FromStr for RegexPattern {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        // Try both case modes here, so that `compile` cannot fail later.
         let compiled = build_regex(text, true).and_then(|_| build_regex(text, false));
         let regex = compiled.map_err(|error| match error {
             regex::Error::CompiledTooBig(_) => {

@@ -106,7 +106,8 @@ struct Merger {
 }
 
 impl Merger {
-    /// The value at `key` that applies from now on.
+    /// Returns the value of `key` after the reload, and records each change as applied or as
+    /// needing a restart.
     fn merge_key(&mut self, key: &str, before: &Value, after: &Value) -> Value {
         if before == after {
             return before.clone();

@@ -27,7 +27,7 @@ pub fn other_site_name(name: &str) -> Option<&'static str> {
     find_renamed(SITE, name).map(|key| if key.old == name { key.new } else { key.old })
 }
 
-/// The dotted `path` within a site, as sites are stored.
+/// Converts the dotted `path` within a site to the old key names, under which sites are stored.
 pub(crate) fn to_stored_path(path: &str) -> String {
     let mut table = SITE.to_owned();
     let mut names = Vec::new();
@@ -38,10 +38,11 @@ pub(crate) fn to_stored_path(path: &str) -> String {
     names.join(".")
 }
 
-/// `site` as it is stored: with the old names. `register` names it in errors.
+/// Converts `site` to its stored form, with the old key names. `register` is the name shown in
+/// errors.
 ///
 /// # Errors
-/// If it has a key under both names.
+/// If the site has a key under both names.
 pub fn to_stored_site(register: &str, site: &Value) -> Result<Value, Violations> {
     let mut site = site.clone();
     let mut errors = Vec::new();
@@ -93,7 +94,8 @@ fn rename_keys(
     }
 }
 
-/// Returns `false` if both keys are set. A `null` is not set: `meridian config get` shows such keys.
+/// Renames the key `from` to `to`. Returns `false` if both are set. A `null` is treated as unset,
+/// because `meridian config get` shows such keys.
 fn move_key(keys: &mut Map<String, Value>, from: &str, to: &str) -> bool {
     let Some(value) = keys.remove(from) else { return true };
     if keys.get(to).is_some_and(|other| !other.is_null()) {
@@ -152,17 +154,18 @@ pub fn respell_reloaded(keys: &mut [String], text: &str) {
     }
 }
 
-/// Serializes `role` as a human-readable file, with the new names also in its sites. Tables within
-/// rules keep the old names, which their headers repeat.
+/// Serializes `role` as a human-readable file, with the new key names also in its sites. Tables
+/// within rules keep their old names, because these also appear in TOML table headers.
 ///
 /// # Errors
-/// If TOML cannot express it, such as a path that is not UTF-8.
+/// If TOML cannot express a value, such as a path that is not UTF-8.
 pub fn to_toml(role: &impl Serialize) -> Result<String, toml::ser::Error> {
     let mut text = toml::to_string(role)?;
     let mut names = Vec::new();
     find_names(DeTable::parse_recoverable(&text).0.get_ref(), "", &mut names);
     names.retain(|name| name.is_old && !name.is_table);
     names.sort_by_key(|name| name.start);
+    // Replace from the end, so that the earlier offsets stay valid.
     for KeyOccurrence { key, start, .. } in names.into_iter().rev() {
         text.replace_range(start..start + key.old.len(), key.new);
     }

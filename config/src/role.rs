@@ -9,7 +9,7 @@ use crate::violation::{KeyPath, Violation, Violations};
 
 /// A role of a node: one kind of configuration file.
 pub trait Role: DeserializeOwned + Serialize {
-    /// Its name on the command line.
+    /// The role's name on the command line.
     const NAME: &'static str;
 
     /// The keys that a reload applies, each with all keys below it: see [`crate::reload`].

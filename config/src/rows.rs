@@ -11,9 +11,9 @@ const NO_SEPARATOR: u8 = 0;
 /// A row that is neither empty nor a comment (`#`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Its line in the text, counted from 1.
+    /// The line number, counted from 1.
     pub line: usize,
-    /// Without quotes and surrounding spaces.
+    /// The cells, without quotes and surrounding spaces.
     pub cells: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ pub struct Rows<'t> {
     text: &'t str,
     reader: csv::Reader<&'t [u8]>,
     record: StringRecord,
-    /// The start of the last row, and its line.
+    /// The byte offset and line number of the previous row.
     last: (usize, usize),
 }
 
@@ -81,7 +81,7 @@ impl Rows<'_> {
     }
 }
 
-/// A cell with a space before its first quote still has its quotes.
+/// Removes the quotes that the CSV reader leaves on a cell with a space before its opening quote.
 fn unquote(cell: &str) -> String {
     let inner = cell.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     inner.map_or_else(|| cell.to_owned(), |inner| inner.replace("\"\"", "\""))

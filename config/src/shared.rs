@@ -56,7 +56,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// As written in the configuration.
+    /// The scope's name in the configuration.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",

@@ -1,9 +1,10 @@
-//! Where a signature is in a path: `/_signed/TOKEN/film/1/a.ts`. Edges and front doors must both keep it out of
-//! their logs and traces, also before they know the site.
+//! Finds the signature token in a path such as `/_signed/TOKEN/film/1/a.ts`. Edges and front doors
+//! must keep it out of their logs and traces, even before the site is identified.
 
 /// The path prefix before the token.
 pub const MARKER: &str = "/_signed/";
-/// The fixed prefix of `expires=` in base64. Other paths below the marker belong to the site.
+/// The start of every token: `expires=` in base64. Other paths below `MARKER` are ordinary paths of
+/// the site.
 const TOKEN_START: &str = "ZXhwaXJlcz";
 
 /// The token that `path` starts with, and the path after it.
@@ -19,7 +20,8 @@ pub fn strip_token(path: &str) -> &str {
     split_token(path).map_or(path, |(_, rest)| rest)
 }
 
-/// A `Referer` without its token, which may follow the path prefix of a proxy. `None`: it has none.
+/// Removes the token from a `Referer` URL, where it may follow the path prefix of a proxy. `None`
+/// if there is no token.
 pub fn strip_token_from_url(url: &[u8]) -> Option<Vec<u8>> {
     let url = str::from_utf8(url).ok()?;
     let (before, path) = url.split_at(url.find(MARKER)?);

@@ -304,7 +304,8 @@ pub(crate) fn read_rules<'de, D: Deserializer<'de>>(
             rule.name = format!("rule-{number}").parse().expect("it is a label");
         }
         mark_exceptions(rule);
-        // Older edges reject this key. Without it they would send the variables literally.
+        // Set `variables` so that older edges, which do not know the key, reject the rule instead
+        // of sending the variables literally.
         let mut lines = rule.request_set.iter().chain(&rule.response_set);
         if rule.variables.is_none() && lines.any(|line| header_template::has_variable(line)) {
             rule.variables = Some(true);
@@ -339,15 +340,16 @@ impl SiteRule {
         self.conditions().any(Condition::affects_key)
     }
 
-    /// Whether its `rewrite` applies only on the way to its `origin`.
+    /// Whether the rule is a route: its `rewrite` applies only to the request that is sent to its
+    /// `origin`.
     pub fn is_route(&self) -> bool {
         self.origin.is_some()
             && self.rewrite.as_ref().is_some_and(|to| rewrite::leaves_rule(to, &self.when))
     }
 }
 
-/// Uses the old names: edges hash this text and store the hash on disk with each cached response,
-/// to detect whether the rules have changed since.
+/// Uses the old key names: edges hash this text and store the hash on disk with each cached
+/// response, to detect whether the rules have changed since.
 impl fmt::Debug for SiteRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
@@ -405,6 +407,7 @@ impl fmt::Debug for SiteRule {
             cors, security_headers as "security_fields", error_pages, basic_auth as "passwords", signed,
             rate_limits as "limits"
         }
+        // Later keys are printed only if set, so that the hashes of existing rules do not change.
         let newer = (unless, variables, cookies, body_size, respond, redirects);
         if newer != (&None, &None, &None, &None, &None, &None) {
             fields.field("newer", &newer);

@@ -8,7 +8,7 @@
 //! `Authorization: abc` becomes `Authorization sealed:1:...`. Without the colon, an edge that
 //! cannot decrypt the line rejects the site instead of sending the ciphertext to an origin.
 //!
-//! Absent on purpose: keys and ciphers.
+//! This module handles no encryption keys or ciphers.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -129,7 +129,7 @@ fn matches_step(step: &str, name: &str) -> bool {
 
 /// Whether any secret of `site` is encrypted.
 pub fn has_encrypted(site: &Value) -> bool {
-    // An error ends the search.
+    // `Err` stops the search at the first encrypted value.
     let mut probe = |_: &str, text: &str| if is_encrypted(text) { Err(()) } else { Ok(None) };
     replace_secrets(&mut site.clone(), &mut probe).is_err()
 }
@@ -157,7 +157,7 @@ pub(crate) fn redact_value(key: &Key, text: &str) -> Option<String> {
     Some(format!("{name}: …{}", quote.map(String::from).unwrap_or_default()))
 }
 
-/// How a key overlaps a secret: its value is one, contains one or is part of one.
+/// How the value at a key relates to a secret: it is the secret, contains it, or is part of it.
 pub(crate) struct SecretOverlap {
     /// The value is a secret, or part of one.
     is_inside: bool,
@@ -165,8 +165,8 @@ pub(crate) struct SecretOverlap {
     is_header_line: bool,
 }
 
-/// `None`: the value at `key` has no secret. `key` starts at a site, or at the root of an edge's
-/// file.
+/// Finds the secret that overlaps the value at `key`, if any. `key` starts at a site, or at the
+/// root of an edge's file.
 pub(crate) fn find_secret(key: &Key) -> Option<SecretOverlap> {
     if key.steps().is_empty() {
         return None; // the whole document is never shown

@@ -6,18 +6,19 @@ use std::path::{Path, PathBuf};
 use crate::key::{Key, Step};
 use crate::violation::Violation;
 
-/// Empty for a configuration without `include`.
+/// Maps the entries of a merged configuration to their included files. Empty without `include`.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     files: Vec<SourceFile>,
-    /// By the key in the merged configuration, such as `site[7]`: the file, and the key there.
+    /// Maps a key in the merged configuration, such as `site[7]`, to the index of its file and its
+    /// key in that file.
     entries: BTreeMap<Key, (usize, Key)>,
 }
 
 #[derive(Debug, Clone)]
 struct SourceFile {
     name: String,
-    /// Its directory, relative to that of the main file unless it is absolute.
+    /// The file's directory, relative to that of the main file unless it is absolute.
     dir: PathBuf,
 }
 
@@ -59,7 +60,8 @@ impl Sources {
         })
     }
 
-    /// Makes a violation of the merged configuration name the file and key as they are written.
+    /// Rewrites a violation of the merged configuration to refer to the included file and the key
+    /// within it.
     pub fn relocate(&self, mut violation: Violation) -> Violation {
         if let Some((file, key)) = self.find(&violation.at)
             && let Some(file) = self.files.get(file)

@@ -39,19 +39,19 @@ const MAX_EXCERPT: usize = 60;
 /// Why a file cannot be read as text.
 #[derive(Debug, thiserror::Error)]
 pub enum TextError {
-    /// It cannot be opened or read.
+    /// The file cannot be opened or read.
     #[error("cannot be read: {0}")]
     Read(io::Error),
-    /// It is too long.
+    /// The file exceeds the size limit.
     #[error("must be at most {limit} bytes long")]
     TooLong {
         /// The limit, in bytes.
         limit: u64,
     },
-    /// It is a ZIP archive, such as a spreadsheet file.
+    /// The file is a ZIP archive, such as a spreadsheet.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
-    /// It is not UTF-8 and declares no other encoding.
+    /// The file is not UTF-8 and declares no other encoding.
     #[error("line {line}: {value:?} is not UTF-8: save the file as UTF-8")]
     Encoding {
         /// The first invalid line, counted from 1.

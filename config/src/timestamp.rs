@@ -1,8 +1,8 @@
-//! Formats a time since 1970 as in RFC 3339, in UTC.
+//! Formats Unix times as RFC 3339, in UTC.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The end of the year 9999, after which RFC 3339 has no form.
+/// The end of the year 9999, the latest time that RFC 3339 can represent.
 const MAX: Duration = Duration::new(253_402_300_799, 999_999_999);
 
 /// `2026-12-24T08:00:00Z`.

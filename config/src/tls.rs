@@ -58,7 +58,7 @@ fn default_handshake_timeout() -> HumanDuration {
 }
 
 fn default_max_handshakes() -> NonZeroU32 {
-    NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN) // 0.1 s of CPU: the max delay for requests
+    NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN) // 0.1 s of CPU time, which bounds the delay for other requests
 }
 
 /// A version of TLS.
@@ -115,9 +115,10 @@ pub enum CertificateSource {
     Local,
 }
 
-/// Checks both tables of a node. `listeners`: its other listeners, by key. `has_encryption_key`: it
-/// also receives certificates from the control plane. `encryption_key_file`: the name of the key
-/// that enables that, for messages.
+/// Checks `[tls]` and `[[certificate]]` of a node. `listeners` are its other listeners, by
+/// configuration key. `has_encryption_key` is true if it also receives certificates from the
+/// control plane. `encryption_key_file` is the name of the setting that enables that, for error
+/// messages.
 pub(crate) fn check(
     at: &KeyPath<'_>,
     tls: Option<&Tls>,

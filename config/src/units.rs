@@ -354,8 +354,9 @@ fn parse_language(text: &str) -> Result<String, String> {
     }
 }
 
-/// Implements Serde by `FromStr` and `Display`. Within this crate, a text after the name of a type
-/// describes the expected value, in place of "a string".
+/// Implements `Serialize` and `Deserialize` through `Display` and `FromStr`. Within this crate, the
+/// form `Type: "text"` sets the description of the expected value in errors, in place of "a
+/// string".
 #[macro_export]
 macro_rules! serde_as_text {
     ($($name:ident),+) => {$(

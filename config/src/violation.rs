@@ -27,7 +27,7 @@ pub struct Violation {
     pub rule: String,
     /// The line in the file, counted from 1, if there is one.
     pub line: Option<usize>,
-    /// `file` is included by the one that was loaded.
+    /// Whether `file` is an included file rather than the main one.
     pub is_included: bool,
     /// The parsed form of `key`.
     pub(crate) at: Key,
@@ -43,7 +43,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Adds another key that the rule involves. If that one is already invalid, this violation is
+    /// Adds another key that the rule involves. If that key is already invalid, this violation is
     /// dropped.
     #[must_use]
     pub fn with(mut self, other: &KeyPath<'_>) -> Self {
@@ -191,7 +191,7 @@ impl<'a> KeyPath<'a> {
         self.error(format!("is the old name of `{new}`, which is also set; remove one of them"))
     }
 
-    /// A violation by an access rule that is not `{}` but has nothing to check clients against.
+    /// A violation by an access rule that is not `{}` but has no users, keys or networks.
     pub(crate) fn empty_access_rule(&self, rule: &str) -> Violation {
         Violation { fails_closed: true, ..self.error(rule) }
     }
@@ -227,10 +227,10 @@ impl<'a> KeyPath<'a> {
     }
 }
 
-/// The value at `key`, written as `text`: on one line, and without secrets.
+/// Formats `text`, the value at `key`, for an error message: on one line, and without secrets.
 pub(crate) fn display_value(key: &Key, text: &str) -> Option<String> {
     if key.is_within(&Key::default().name("telemetry").name("headers")) {
-        return None; // they may contain API keys
+        return None; // collector headers may contain API keys
     }
     site_secrets::redact_value(key, text).as_deref().map(truncate_value)
 }

@@ -112,7 +112,7 @@ impl ApiHandler for Api {
             let outcome = outcome.unwrap_or_else(|_elapsed| Err(timeout_error(timeout)));
             let error_code = outcome.as_ref().err().map(ApiError::code);
             if error_code.is_some() || !is_console {
-                context.metrics.count_request(resource, error_code); // a header cannot hide an error from the metrics
+                context.metrics.count_request(resource, error_code); // the console's header cannot hide errors
             }
             let response = outcome.unwrap_or_else(ApiError::into_response);
             if let Some(mut span) = span {

@@ -48,7 +48,7 @@ pub(crate) struct Context {
     /// Applies a changed configuration file, if there is one.
     pub(crate) reloads: OnceLock<Arc<Reloader<Control>>>,
     pub(crate) stores: Stores,
-    /// The store of all classes in `ap` mode.
+    /// The store shared by all data classes that are in `ap` mode.
     pub(crate) ap: Option<Arc<ApStore>>,
     pub(crate) broadcaster: Arc<Broadcaster>,
     pub(crate) metrics: Arc<ControlMetrics>,
@@ -74,17 +74,18 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// The seed tasks of the edges. Held only for short operations in memory.
+    /// Locks the seed scheduler. Hold the lock only for short operations in memory.
     pub(crate) fn scheduler(&self) -> MutexGuard<'_, SeedScheduler> {
         self.seeds.lock()
     }
 
-    /// The shared rate limit counters. Held only for short operations in memory.
+    /// Locks the shared rate limit counters. Hold the lock only for short operations in memory.
     pub(crate) fn limit_relay(&self) -> MutexGuard<'_, LimitRelay> {
         self.limits.lock()
     }
 
-    /// A GET for another replica, which may have `require_read_token`.
+    /// Builds a GET for another replica. It carries the replica secret, in case that replica has
+    /// `require_read_token`.
     pub(crate) fn replica_request(&self, path: &'static str) -> Request<Bytes> {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(path);

@@ -28,7 +28,7 @@ use crate::context::Context;
 
 /// Prefix of the register keys, followed by the name of the edge.
 pub(crate) const PREFIX: &str = "edge-disk-history/";
-/// Histories may use the free register capacity divided by this.
+/// Histories may use at most 1/N of the register capacity that other registers leave free.
 const CAPACITY_DIVISOR: usize = 4;
 
 /// The stored history of the disk of `edge`, merged with the one from its last heartbeat.
@@ -127,7 +127,7 @@ async fn write_register(
     context.store(DataClass::Health).change_register(change).await.map(drop)
 }
 
-/// All registers, each with the entry of its last change.
+/// The keys of all registers, each with the log position of its last change.
 fn list_registers(context: &Context) -> Vec<(String, u64)> {
     let Some(store) = context.ap_store(DataClass::Health) else {
         let all = context.store(DataClass::Health).registers("").into_iter();
@@ -137,8 +137,8 @@ fn list_registers(context: &Context) -> Vec<(String, u64)> {
     all.map(|(key, register)| (key, store.log.revision(&register))).collect()
 }
 
-/// Retains at most as many histories as edges may be registered, and leaves most of the capacity to
-/// other registers: edge names may change with each deployment.
+/// Deletes the oldest histories. Retains at most `limits.max_edges`, and leaves most of the
+/// capacity to other registers: edge names may change with each deployment.
 async fn prune_oldest(context: &Context) {
     let limits = &context.config.limits;
     let journal = &context.config.journal;

@@ -45,7 +45,8 @@ pub(crate) struct Joins {
     pub(crate) directory: NodeDirectory,
     pub(crate) authority: Authority,
     keyring: Keyring,
-    /// Queues the updates of this replica, which would otherwise conflict with each other again and again.
+    /// Serializes this replica's roster updates, which would otherwise keep conflicting with each
+    /// other.
     update_lock: tokio::sync::Mutex<()>,
     /// The members and the replicas that are joining. Empty until this replica has caught up.
     pub(crate) replicas: Mutex<Peers>,
@@ -64,7 +65,7 @@ pub fn check_files(config: &Control) -> Result<(), RunError> {
 }
 
 impl Joins {
-    /// Reads the files of `[join]`, and puts the saved replicas into `config`. Blocks.
+    /// Reads the files of `[join]`, and adds the saved replicas to `config`. Blocks.
     pub(crate) fn open(config: &mut Control) -> Result<Option<Self>, RunError> {
         let Some(join) = &config.join else { return Ok(None) };
         let directory = NodeDirectory::new(&join.directory);
@@ -106,7 +107,8 @@ impl Joins {
         Ok(roster)
     }
 
-    /// Applies `edit` to the current roster atomically. The caller limits the time.
+    /// Applies `edit` to the current roster atomically. Retries on conflicts, so the caller must
+    /// set a timeout.
     pub(crate) async fn update<T>(
         &self,
         store: &dyn ControlStore,
@@ -143,7 +145,7 @@ impl Joins {
         }
     }
 
-    /// A certificate for a node, as of the time `issued`.
+    /// Issues a node certificate, dated `issued`.
     pub(crate) fn issue(
         &self,
         name: &NodeName,
@@ -159,7 +161,7 @@ impl Joins {
         certificate.map_err(|error| JoinError::Invalid(format!("public_key: {error}")))
     }
 
-    /// The files that a node of `role` gets. Blocks.
+    /// Reads the secret files to send to a node of `role`. Blocks.
     pub(crate) fn read_secrets(
         &self,
         role: JoinRole,

@@ -58,7 +58,7 @@ pub fn openapi() -> serde_json::Value {
 /// Checks the file of `acme.external_account.hmac_key_file`. Blocks.
 ///
 /// # Errors
-/// What is wrong with the file, without the key.
+/// If the file is unusable. The message never contains the key.
 pub fn check_hmac_key(file: &std::path::Path) -> Result<(), String> {
     certificates::binding::read_hmac_key(file).map(drop)
 }

@@ -1,5 +1,5 @@
-//! The tasks of a replica with `[join]`: follows the list of replicas, gives joined ones a vote, and renews its own
-//! certificate.
+//! The tasks of a replica with `[join]`: tracks the list of replicas, promotes joined replicas to
+//! voters, and renews its own certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// Edges learn of a replica within this time. If it voted earlier, it would report them as unhealthy.
+/// Delay before a joined replica becomes a voter. Edges discover it within this time; if it voted
+/// earlier, it would report them as unhealthy.
 const VOTE_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs until `stop`.

@@ -27,7 +27,8 @@ const MAX_REPORT_SIZE: usize = 16 << 20;
 /// Requests to each replica per `heartbeat_timeout`, while the state of an edge is disputed.
 const POLLS_IN_DISPUTE: u32 = 8;
 
-/// The same while all observers agree: enough that a report never expires.
+/// Requests to each replica per `heartbeat_timeout`, while all observers agree: enough that a
+/// report never expires.
 const POLLS_IN_AGREEMENT: u32 = 3;
 
 /// Why a report is unusable.

@@ -113,11 +113,12 @@ fn sites_version(store: &dyn ControlStore) -> (u64, usize) {
     (sites.iter().map(|(_, revision)| revision.seq).max().unwrap_or_default(), sites.len())
 }
 
-/// Encrypts the secrets in a register, and returns whether that is done.
+/// Encrypts the secrets in the register `key`. Returns `false` if this must be retried.
 async fn encrypt_site(context: &Context, keyring: &Keyring, key: &str) -> bool {
     let is_in_conflict = context.ap_store(DataClass::Config).is_some_and(|store| {
         store.log.register(key).is_some_and(|register| register.is_in_conflict())
     });
+    // Leave it to the operator. Resolving the conflict triggers another pass.
     if is_in_conflict {
         return true;
     }

@@ -77,7 +77,7 @@ pub struct BoundReplica {
     context: Arc<Context>,
     listener: TcpListener,
     address: SocketAddr,
-    /// The listener for other replicas only; `None`: they use the common one.
+    /// The dedicated listener for other replicas; `None`: they use the API listener.
     raft_listener: Option<TcpListener>,
     engines: Vec<Engine>,
 }
@@ -141,7 +141,7 @@ impl LoadedConfig {
 /// Checks tokens and prefixes, binds the listeners, opens the stores. Port 0 selects a free port.
 ///
 /// # Errors
-/// Names the setting to change.
+/// If the replica cannot start. The error names the setting to change.
 pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
     require_token_or_loopback("listen", config.listen, config.token.is_empty())?;
     let LoadedConfig { config, identity, joins, tokens, steering, registry, secret, keyring } =
@@ -343,7 +343,7 @@ impl BoundReplica {
             let _raft_guard = raft_guard;
             serve_api(listener, limits, api, stopped).await;
             broadcaster.close_and_wait().await;
-            // The engines have stopped: no more changes are possible.
+            // The listener and the streams have drained, so no more changes can arrive.
             for running in running {
                 running.shutdown(&drained).await;
             }
@@ -363,8 +363,8 @@ impl BoundReplica {
     }
 }
 
-/// Protects a listener of this replica. It also accepts the host names of this replica in
-/// `[peers]`, which other replicas use.
+/// Wraps the handler of a listener in a `LoopbackGuard`. The guard also accepts the host names of
+/// this replica in `[peers]`, which other replicas use.
 fn with_guard(
     config: &Control,
     address: SocketAddr,
@@ -462,7 +462,7 @@ async fn run_maintenance(context: Arc<Context>, stop: CancellationToken) {
             context.identity.refresh();
             let current_term = context.store(DataClass::Config).leader_term();
             if current_term != std::mem::replace(&mut term, current_term) {
-                context.scheduler().clear(); // the tasks were known only to the previous leader
+                context.scheduler().clear(); // seed tasks are valid for one term only
             }
             if current_term.is_some() {
                 seeding::maintain_seeds(&context).await;

@@ -19,18 +19,21 @@ use meridian_control_wire::rollout::{Rollout, RolloutCounts as Counts, RolloutRe
 
 use crate::edges::edge_table::RolloutEdge;
 
-/// How long a rise must last. Other regions may report the same outage a few heartbeats later.
+/// How long a rise in errors or misses must last before a rollback. Other regions may report the
+/// same outage a few heartbeats later.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
-/// How long an outage explains a rise. Circuit breakers close at different times.
+/// How long after an outage a rise is still attributed to it. Circuit breakers close at different
+/// times.
 const OUTAGE_GRACE: Duration = Duration::from_secs(60);
 /// Min requests for a meaningful comparison.
 const MIN_SAMPLE: u64 = 20;
 /// A rise within this many standard errors may be chance.
 const NOISE_SIGMAS: f64 = 3.0;
-/// The part of a rise that the control group must share. A warmer cache hides more of an outage.
+/// The fraction of a rise that the control group must also show for it to count as an outage. Low,
+/// since a warmer cache hides more of an outage.
 const SHARED_FRACTION: f64 = 0.1;
 
-/// What to do with a rollout, and why.
+/// The next action for a rollout, with the reason.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Wait(String),
@@ -63,7 +66,8 @@ impl Signal {
         part.min(counts.requests) as f64 / counts.requests.max(1) as f64
     }
 
-    /// The rise of the share, and how much of it chance explains. Without requests, `before` has a share of 0.
+    /// Returns the increase in this signal's share of requests, and the increase that random noise
+    /// could explain. If `before` has no requests, its share is 0.
     fn compute_rise(self, Sample { before, now }: Sample) -> (f64, f64) {
         let pooled = self.compute_share(before.plus(now));
         let sizes = [before.requests, now.requests].into_iter().filter(|size| *size > 0);
@@ -72,14 +76,14 @@ impl Signal {
     }
 }
 
-/// The traffic of some edges.
+/// The request counts of a group of edges, before and during the rollout.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sample {
     before: Counts,
     now: Counts,
 }
 
-/// A share that has risen by more than the rollout tolerates.
+/// A signal whose share of requests has risen by more than the rollout tolerates.
 struct Rise {
     signal: Signal,
     is_shared: bool,
@@ -135,12 +139,14 @@ impl Reports<'_> {
         let control =
             self.sum_stages(offsets, |other| other > rollout.stage || is_last && other != stage);
         let Sample { before, now } = self.sum_stages(offsets, |other| other == stage);
-        // Current 5xx responses elsewhere may be an outage, so they are no baseline.
+        // Current 5xx responses in the control group may be an outage, so they cannot serve as a
+        // baseline.
         let current = if signal == Signal::ServerErrors { Counts::default() } else { control.now };
         let before = [before, control.before, current]
             .into_iter()
             .find(|counts| counts.requests >= MIN_SAMPLE);
-        // Without a baseline, errors are unexpected, but misses are not.
+        // Without a baseline, errors are compared with zero. Misses are normal, so they are not
+        // checked.
         let before = before.or((signal != Signal::Forwarded).then(Counts::default))?;
         let (rise, noise) = signal.compute_rise(Sample { before, now });
         if rise <= rollout.tolerate + noise {
@@ -158,17 +164,18 @@ impl Reports<'_> {
     }
 }
 
-/// What the leader remembers about the current stage of a rollout.
+/// The leader's in-memory state for the current stage of a rollout.
 #[derive(Debug, Default)]
 pub(crate) struct StageMonitor {
     /// The id of the rollout, and the stage.
     stage_id: Option<(u64, usize)>,
-    /// When the hold began: once all edges of the stage had the site, or after an outage.
+    /// When the stage's hold time began: once all edges of the stage had the site, or after an
+    /// outage.
     hold_started_at: Option<Instant>,
     start: Offsets,
     halfway: Option<Offsets>,
     failing_since: Option<Instant>,
-    /// When the control group last shared a rise.
+    /// When each signal last rose in the control group too.
     outages: BTreeMap<Signal, Instant>,
 }
 
@@ -231,7 +238,8 @@ impl StageMonitor {
             for signal in [Signal::ServerErrors, Signal::ClientErrors] {
                 rises.extend(reports.find_rise(&self.start, stage, signal));
             }
-            // New cache keys empty the cache, which has half of the hold to fill again.
+            // New cache keys start with a cold cache, so allow the first half of the hold time for
+            // it to warm up.
             if is_hold_over && stage == *current {
                 let late = self
                     .halfway
@@ -247,7 +255,7 @@ impl StageMonitor {
         rises
     }
 
-    /// `None`: no share has risen.
+    /// Decides from the rises in errors and misses. `None`: no signal has risen.
     fn judge_traffic(
         &mut self,
         reports: &Reports<'_>,
@@ -256,7 +264,7 @@ impl StageMonitor {
     ) -> Option<Decision> {
         let rises = self.list_rises(reports, is_hold_over);
         for rise in rises.iter().filter(|rise| rise.is_shared) {
-            // Errors of an origin are misses, too.
+            // Origin errors also raise the share of origin requests.
             self.outages.extend([(rise.signal, now), (Signal::Forwarded, now)]);
         }
         if let Some(Rise { text, .. }) =
@@ -269,6 +277,7 @@ impl StageMonitor {
             ));
         }
         self.failing_since = None;
+        // Every rise is attributed to an outage, so the hold time and the counts start over.
         let text = &rises.first()?.text;
         (self.hold_started_at, self.start, self.halfway) = (None, reports.take_offsets(), None);
         Some(Decision::Wait(format!("{text}, with a rise in other regions too")))

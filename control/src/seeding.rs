@@ -39,7 +39,7 @@ pub(crate) enum SeedRecord {
     /// The seed is running.
     Running {
         order: SeedOrder,
-        /// The name of the token.
+        /// The name of the token that created the seed.
         by: String,
         at: Timestamp,
     },

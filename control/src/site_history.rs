@@ -69,7 +69,7 @@ impl<'c> History<'c> {
         Ok(Self { context, site, revisions, condition, observed, _lock: lock })
     }
 
-    /// Writes the history within its limits.
+    /// Trims the history to its limits, and writes it.
     pub(crate) async fn save(&mut self) -> Result<(), OperationError> {
         let context = self.context;
         let config = &self.context.config;
@@ -108,7 +108,7 @@ pub(crate) async fn prune_removed(context: &Context) -> Result<(), OperationErro
         }
     }
     removed.sort_unstable();
-    // A few at a time keep the request short.
+    // Delete at most two per call, to keep the request short.
     removed.truncate(removed.len().saturating_sub(MAX_REMOVED).min(2));
     for (seq, key) in removed {
         let condition = Condition::Revisions(vec![seq]);
@@ -129,12 +129,14 @@ pub(crate) async fn prune_removed(context: &Context) -> Result<(), OperationErro
 /// Keeps histories encrypted with the newest key, so that a rollback works after the old key is gone.
 #[derive(Default)]
 pub(crate) struct HistoryReencryptor {
-    /// The revision of each register when it was checked, and the id of the key then.
+    /// The revision of each register at its last check, and the fingerprint of the primary key at
+    /// that time.
     checked: BTreeMap<String, (u64, Option<[u8; 8]>)>,
 }
 
 impl HistoryReencryptor {
-    /// Returns whether all histories are done.
+    /// Re-encrypts the histories that were not checked yet. Returns `false` if one failed and must
+    /// be retried.
     pub(crate) async fn reencrypt_all(&mut self, context: &Context, keyring: &Keyring) -> bool {
         let before = std::mem::take(&mut self.checked);
         for (key, stored) in context.list_config(HISTORY_PREFIX) {

@@ -324,7 +324,7 @@ pub(crate) enum YesNo {
     No,
 }
 
-/// `--disk`.
+/// The value of `--disk`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskArg {
     Off,

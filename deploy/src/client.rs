@@ -1,11 +1,12 @@
-//! The API client as commands use it: with URLs, failover between replicas, and errors for people.
+//! The API client for CLI commands: takes URLs, fails over between replicas, and returns
+//! human-readable errors.
 //!
-//! Each call opens a new connection, since a command makes only a few calls. With `https`, the node must show a
-//! certificate of the cluster: see [`CA_VARIABLE`].
+//! Each call opens a new connection, since a command makes only a few calls. With `https`, the node
+//! must present a certificate from the cluster's CA: see [`CA_VARIABLE`].
 //!
 //! # Invariants
-//! - A call has a time limit, by default [`CALL_TIMEOUT`], and one for the size of the answer, by
-//!   default [`MAX_RESPONSE_SIZE`].
+//! - Each call has a timeout, by default [`CALL_TIMEOUT`], and a max response size, by default
+//!   [`MAX_RESPONSE_SIZE`].
 
 use std::env;
 use std::path::Path;
@@ -40,13 +41,15 @@ pub(crate) mod error;
 /// Timeout of a call, including connecting; longer than the nodes' own timeouts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Large enough for the metrics of many sites, and for long explanations.
+/// Default max response size. Large enough for the metrics of many sites, and for long
+/// explanations.
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// The environment variable with the path of the cluster's `ca.pem`, for `https` URLs of nodes.
 const CA_VARIABLE: &str = "MERIDIAN_AUTHORITY";
 
-/// The CA in the directory of the cluster that this command uses. It takes precedence.
+/// The CA from the directory of the cluster that this command uses. Takes precedence over
+/// `CA_VARIABLE`.
 pub(crate) static TARGET_CA: OnceLock<ClusterCa> = OnceLock::new();
 
 /// The CA that verifies nodes with `https` URLs, if the cluster directory or the environment
@@ -69,13 +72,13 @@ pub(crate) struct Client {
     /// Listeners to try next, in this order.
     fallbacks: Vec<BaseAddress>,
     token: Option<String>,
-    /// Sent only after a 401, so that nodes which need no token never see it.
+    /// A token that is sent only after a 401, so that nodes which need none never see it.
     challenge_token: Option<String>,
     /// The role that the node's certificate must have, if its URL is `https`.
     role: NodeRole,
     /// The TLS connector for an `https` server that is not a cluster node.
     site_tls: Option<Connector>,
-    /// The cluster CA, in place of that in [`CA_VARIABLE`].
+    /// The cluster CA. Overrides [`CA_VARIABLE`].
     ca: Option<ClusterCa>,
     timeout: Duration,
     max_size: usize,
@@ -156,7 +159,7 @@ impl Client {
         Ok(self)
     }
 
-    /// Repeats a request with `token` if the node answers 401.
+    /// Sets a token with which a request is repeated if the node responds with 401.
     #[must_use]
     pub(crate) fn with_challenge_token(self, token: Option<String>) -> Self {
         Self { challenge_token: token, ..self }
@@ -264,8 +267,8 @@ impl Client {
         self.fetch_json(Call::new(Method::POST, target).body(body)).await
     }
 
-    /// `GET target` with the consistency `level`; returns the response body and its actual
-    /// consistency.
+    /// `GET target` with the consistency `level`; returns the response body and the
+    /// `Meridian-Consistency` header.
     pub(crate) async fn get_at_level(
         &self,
         target: &str,
@@ -348,8 +351,8 @@ impl Client {
         self.parse_json(target, self.fetch(call).await?.body())
     }
 
-    /// Tries the listeners in order until one answers with a success. Stops at an error after which
-    /// the request may have taken effect.
+    /// Tries the listeners in order until a call succeeds. Stops at an error after which the
+    /// request may have taken effect.
     async fn fetch(&self, call: Call<'_>) -> Result<Response<Bytes>, ClientError> {
         let mut result = self.fetch_from_base(&call).await;
         for fallback in &self.fallbacks {

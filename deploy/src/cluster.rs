@@ -30,7 +30,7 @@ pub(crate) struct Cluster {
     pub(crate) consistency: String,
     /// URL of the front door.
     pub(crate) front: String,
-    /// URL of its admin listener; absent if an earlier version wrote the file.
+    /// URL of the front door's admin listener; absent if an earlier version wrote the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) front_admin: Option<String>,
     /// The URL at which browsers get the site without a redirect; absent if an earlier version
@@ -41,8 +41,8 @@ pub(crate) struct Cluster {
     /// create one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) https: Option<String>,
-    /// What the site serves unless a release was published: a directory, the sample, or a web
-    /// server.
+    /// Describes the content that the site serves unless a release was published: a directory, the
+    /// sample, or a web server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) content: Option<String>,
     /// The web console; none with `--console off`.
@@ -50,7 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) console: Option<ConsoleEntry>,
     /// API for changing links; `null` if they cannot be changed.
     pub(crate) net: Option<String>,
-    /// Absolute path of the file with the token of all scopes.
+    /// Absolute path of the file with the token that has all scopes.
     pub(crate) token_file: PathBuf,
     pub(crate) origins: Vec<OriginEntry>,
     pub(crate) controls: Vec<ControlEntry>,
@@ -122,7 +122,7 @@ pub(crate) enum ClusterError {
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is not a valid description of a cluster", file.display())]
     Malformed { file: PathBuf, source: serde_json::Error },
-    /// Another version wrote the file.
+    /// The file has an unsupported format version.
     #[error("{} has version {found}; this meridian reads version {VERSION}", file.display())]
     Version { file: PathBuf, found: u32 },
     /// The URL of `--control` is invalid.
@@ -178,7 +178,7 @@ impl Cluster {
     }
 }
 
-/// The field that all versions have.
+/// The only field that all format versions share. Parsed first, to detect a version mismatch.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,

@@ -95,7 +95,7 @@ impl CommandError {
         })
     }
 
-    /// Whether the reader of the output has closed it, as in `meridian status | head -1`: no
+    /// Whether the reader has closed the output, as in `meridian status | head -1`. That is not a
     /// failure.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)

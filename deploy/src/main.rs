@@ -49,12 +49,12 @@ use crate::commands::start::{explain, manual, purge, status, up};
 use crate::error::{CommandError, error_chain};
 use crate::output::{print_notice, write_text};
 
-/// Faster than glibc's.
+/// mimalloc, which is faster than glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Edges start workers often, so skip parsing the command line.
+    // Edges start function workers often, so skip the full parsing of the command line for them.
     if std::env::args_os().nth(1).is_some_and(|command| command == "function-worker") {
         return meridian_edge_function::worker::run();
     }

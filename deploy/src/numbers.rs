@@ -1,6 +1,6 @@
 //! Formats counts, shares, durations and sizes for the output of commands.
 
-/// `1 edge`, `2 edges`.
+/// Formats a count with its noun: `1 edge`, `2 edges`.
 pub(crate) fn format_count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

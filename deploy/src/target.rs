@@ -136,8 +136,8 @@ impl Target {
         token.or_else(|| self.token.clone())
     }
 
-    /// Like [`Self::edge_token`], for optional checks. With `--control`, edges register their own
-    /// addresses, so this is never the operator's token.
+    /// Like [`Self::edge_token`], for optional checks. With `--control`, edge addresses are
+    /// self-reported, so this never returns the operator's token.
     pub(crate) fn find_admin_token(&self) -> Option<String> {
         if self.cluster.is_some() || self.replica.is_some() {
             return self.edge_token();
@@ -202,7 +202,8 @@ impl Target {
     }
 }
 
-/// `dir` if it is the directory of a replica. Without `--dir` and a local CDN, the default one of `meridian init`.
+/// Returns `dir` if it is the directory of a replica. Without `--dir` and without a local CDN, also
+/// tries the default directory of `meridian init`.
 pub(crate) fn find_replica(dir: &Path) -> Option<&Path> {
     let is_default = dir == Path::new(DEFAULT_DIR) && !dir.join(cluster::FILE).exists();
     let mut candidates =
@@ -214,7 +215,8 @@ fn cluster_token(cluster: &Cluster) -> Option<String> {
     read_secret(&cluster.token_file).ok()
 }
 
-/// The token of `cluster`, if `url` is one of its replicas: no other listener may see it.
+/// The token of `cluster`, if `url` is one of its replicas. It must not be sent to any other
+/// listener.
 fn token_for_replica(cluster: &Cluster, url: &BaseAddress) -> Option<String> {
     let address = |base: &BaseAddress| base.address().replace("localhost:", "127.0.0.1:");
     let replicas =

@@ -35,7 +35,8 @@ pub(crate) const STARTING_TARGET: &str = "starting";
 /// Target of access log lines; written only if the configuration enables them.
 const ACCESS_TARGET: &str = "access";
 
-/// Target of what functions log. It may have personal data, so only the nodes of `up` write it.
+/// Target of the log lines of edge functions. They may contain personal data, so only the nodes of
+/// `up` write them.
 pub(crate) const FUNCTION_TARGET: &str = "function";
 
 static LOGS_FUNCTIONS: AtomicBool = AtomicBool::new(false);

@@ -40,7 +40,7 @@ const FILE_EXTENSIONS: [&str; 26] = [
     "xml",
 ];
 
-/// Whether `text` is a path with a `*` at its end, which matches all that follows.
+/// Whether `text` is a prefix pattern: it ends with `*` and has no query.
 pub(crate) fn is_prefix(text: &str) -> bool {
     text.trim().strip_suffix('*').is_some_and(|start| !start.contains('?'))
 }
@@ -63,7 +63,7 @@ pub(crate) fn prefix_selectors(text: &str) -> Result<Vec<Selector>, String> {
     }
 }
 
-/// The prefix of a URL with a wildcard. Its scheme and host are no part of the pattern.
+/// The literal prefix of a URL with a wildcard. Its scheme and host are not part of the pattern.
 fn find_prefix(text: &str) -> Option<Prefix> {
     let text = text.trim().trim_start_matches('^');
     let after_scheme = text.find("://").map_or(0, |at| at + 3);
@@ -106,8 +106,8 @@ pub(crate) fn parse_url(text: &str) -> Result<String, String> {
     Ok(if is_absolute { first } else { format!("http://{first}") })
 }
 
-/// The possible meanings of `text`: `index.html` is a path and `shop.example/a` has a host. `web/a`
-/// can be both; the path comes first.
+/// The possible meanings of `text`: `index.html` is a path, and `shop.example/a` has a host.
+/// `web/a` can be either; the path is listed first.
 fn candidate_urls(text: &str) -> Result<Vec<String>, String> {
     let text = text.trim();
     if text.is_empty() || text.starts_with('/') {

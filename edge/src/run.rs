@@ -152,7 +152,7 @@ pub fn bind(config: &EdgeConfig) -> Result<BoundEdge, RunError> {
     );
     let cores = cores.max(handover::listeners_at(config.listen));
     let reloader = Reloader::new(config.clone(), None);
-    let config = &mut config.clone(); // gets the ports of the listeners
+    let config = &mut config.clone(); // updated with the bound ports
     let misrouted = MisroutedQueues::new(cores);
     let mut core_sockets: Vec<CoreSockets> = Vec::new();
     for _ in 0..cores {
@@ -331,7 +331,7 @@ impl BoundEdge {
         self.addresses
     }
 
-    /// The controls for site tests.
+    /// Returns a handle that controls this edge in site tests.
     pub fn open_test_bench(&self) -> TestBench {
         TestBench::new(&self.edge)
     }
@@ -425,7 +425,7 @@ impl BoundEdge {
     }
 }
 
-/// `accept.max_connections`, as far as the open file limit allows.
+/// The client connection slots: `accept.max_connections`, capped by the open file limit.
 fn client_slots(edge: &Edge, cores: usize, memory_limit: u64) -> Arc<ConnectionSlots> {
     let wanted = to_usize(edge.settings().accept.max_connections);
     let max = clamp_to_limit("accept.max_connections", wanted, open_files::for_clients(cores));
@@ -599,7 +599,8 @@ fn spawn_core(
     net::spawn_runtime(name.clone(), work).map_err(|source| RunError::Thread { name, source })
 }
 
-/// Timeout for a slow log reader: less than the time that the process has left after its drain.
+/// Max wait for a slow reader of the access log. Shorter than the time that the process has left
+/// after its drain.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Flushes the access log after the drain, so that it includes the last requests.

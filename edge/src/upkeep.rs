@@ -26,7 +26,7 @@ use crate::upkeep::origin_checks::OriginChecks;
 
 /// Interval of these tasks: a connection exceeds its idle timeout by no more than this.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval at which popular responses are offered to the disk again.
+/// Interval at which popular responses are queued for the disk cache again.
 const REWRITE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Interval at which certificate and key files are checked for changes.
@@ -103,8 +103,8 @@ fn has_reloadable_files(edge: &Edge) -> bool {
             .any(|upstream| upstream.tls.is_some() || upstream.bucket.is_some())
 }
 
-/// Acquires the disk cache directory once another process has released it, and offers it the
-/// responses that have become popular meanwhile.
+/// Acquires the disk cache directory once another process has released it, and queues the responses
+/// that have become popular meanwhile for writing.
 async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
     handover::wait_for(Step::OldExited).await;
     while edge.disk.as_ref()?.is_waiting() {
@@ -124,8 +124,8 @@ async fn acquire_disk(edge: Arc<Edge>) -> Option<Infallible> {
     None
 }
 
-/// Offers popular responses to the disk again. While memory serves them, their disk copies age and
-/// would be evicted, so a killed edge would lose its hottest responses.
+/// Periodically queues popular responses for the disk again. While memory serves them, their disk
+/// copies age and would be evicted, so a killed edge would lose its hottest responses.
 async fn rewrite_popular(edge: Arc<Edge>) -> Option<Infallible> {
     loop {
         sleep(REWRITE_INTERVAL).await;
@@ -164,11 +164,12 @@ fn reload_changed_files(edge: &Edge) {
     edge.list_upstreams().iter().for_each(|upstream| upstream.reload_files(now));
 }
 
-/// Minutes of history for all sites together, 112 bytes each: a day for 100 sites with traffic.
+/// Max per-minute rows of traffic history for all sites together, 112 bytes each: a day for 100
+/// sites with traffic.
 const MAX_ROWS: usize = 100 * MAX_MINUTES;
 
-/// Closes the minutes of the traffic history, ends idle tails, and replays trials. Call it once a
-/// second. `minute` is that of the last call.
+/// Advances the per-minute traffic history, ends idle tails, and replays trials. Call it once a
+/// second. `minute` is the minute of the last call.
 async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
     let now = edge.clock.now();
     let traffic = Arc::clone(&edge.traffic);

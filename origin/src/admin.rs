@@ -160,7 +160,7 @@ impl Admin {
         }
     }
 
-    /// Releases need a token even on loopback.
+    /// Handles the releases API. Changes need a token even on loopback.
     async fn handle_releases(
         &self,
         request: Request<ClientBody>,

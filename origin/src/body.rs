@@ -28,7 +28,7 @@ const CHUNK_SIZE: u64 = 64 << 10;
 pub(crate) enum Source {
     /// In memory.
     Memory(Bytes),
-    /// Generated.
+    /// Synthetic bytes, generated on demand.
     Generated(Generator),
     /// Read from a file, as long as it is still the version that was hashed.
     File(Arc<File>, FileVersion),
@@ -96,8 +96,8 @@ impl Body {
         self
     }
 
-    /// Closes the connection after `bytes`, if the body is longer, and returns whether it is. Needs
-    /// [`Self::with_tracker`].
+    /// Closes the connection after `bytes` if the body is longer, and returns whether it is longer.
+    /// Needs [`Self::with_tracker`].
     pub(crate) fn cut_after(&mut self, bytes: u64) -> bool {
         let cuts = bytes < self.remaining;
         if cuts {

@@ -18,20 +18,21 @@ pub(crate) const SURROGATE_KEY: HeaderName = HeaderName::from_static("surrogate-
 /// The default `Cache-Control`.
 pub(crate) const DEFAULT_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=60");
 
-/// For versioned names: their bytes never change (RFC 8246).
+/// `Cache-Control` for versioned names, whose content never changes (RFC 8246).
 const IMMUTABLE: HeaderValue = HeaderValue::from_static("public, max-age=31536000, immutable");
 
 /// `CDN-Cache-Control` (RFC 9213).
 const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 
-/// For browsers, on the pages of a release: they revalidate each time, because purges do not reach
-/// them.
+/// `Cache-Control` for the pages of a release: browsers revalidate each time, because purges do not
+/// reach them.
 const PAGE_CACHE_CONTROL: HeaderValue = HeaderValue::from_static("max-age=0");
 
-/// For a 404: long enough to absorb many requests, short enough for new files.
+/// `Cache-Control` for a 404: long enough to absorb many requests, short enough for new files to
+/// appear soon.
 pub(crate) const NOT_FOUND_TTL: HeaderValue = HeaderValue::from_static("max-age=5");
 
-/// The rules of an origin, in order.
+/// The origin's rules for cache headers, in order.
 #[derive(Debug)]
 pub(crate) struct CacheHeaders {
     rules: Vec<HeaderRule>,
@@ -99,7 +100,7 @@ impl CacheHeaders {
     }
 }
 
-/// Adds `tags` to the existing ones.
+/// Appends `tags` to `Surrogate-Key`.
 pub(crate) fn add_tags(tags: &[String], headers: &mut HeaderMap) {
     let existing = headers.get(SURROGATE_KEY).and_then(|value| value.to_str().ok());
     let all: Vec<&str> = existing.into_iter().chain(tags.iter().map(String::as_str)).collect();

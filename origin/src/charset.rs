@@ -1,4 +1,4 @@
-//! Detects the charset of a text from its bytes. Pure.
+//! Detects the charset of a text from its bytes. Does no I/O.
 //!
 //! Checks the byte-order mark first, then whether the text is UTF-8 beyond ASCII, then its own
 //! declaration.

@@ -11,7 +11,7 @@ use crate::sample::Sample;
 use crate::target::Target;
 use crate::trace::Trace;
 
-/// The content: one of three kinds.
+/// The source of the served content.
 #[derive(Debug)]
 pub(crate) enum Content {
     Directory(Directory),
@@ -39,7 +39,7 @@ impl Content {
         }
     }
 
-    /// Why the content cannot be served now, if it cannot.
+    /// The reason if the content cannot be served now, for `/readyz`.
     pub(crate) async fn readiness_error(&self) -> Option<String> {
         match self {
             Self::Directory(dir) => dir.readiness_error().await,

@@ -57,7 +57,7 @@ struct EdgeIndex(u32);
 struct Table {
     indices: HashMap<Box<str>, EdgeIndex>,
     edges: Vec<(Box<str>, Arc<Counters>)>,
-    /// By path with its query. Sorted, so that all queries of a path are adjacent.
+    /// Counters by path and query. Sorted, so that all queries of a path are adjacent.
     paths: BTreeMap<Box<str>, Vec<(EdgeIndex, Arc<Counters>)>>,
     /// The path limit was reached, so some paths appear only in the totals.
     overflowed: bool,

@@ -37,7 +37,7 @@ use crate::version::FileVersion;
 const INDEX: &str = "index.html";
 /// Sent for missing files, if the directory has it.
 const NOT_FOUND_PAGE: &str = "404.html";
-/// How often hashing is repeated if the file changes meanwhile.
+/// Max attempts to hash a file that keeps changing.
 const MAX_ATTEMPTS: u32 = 5;
 /// `EMFILE` and `ENFILE`: no file descriptors left in the process or system.
 const OUT_OF_DESCRIPTORS: [i32; 2] = [24, 23];
@@ -48,11 +48,11 @@ pub(crate) struct Directory {
     /// The canonical path.
     root: Arc<Path>,
     hashes: HashCache,
-    /// The private keys that were found in it.
+    /// The private key files for which a warning has been logged.
     keys: Arc<LoggedKeys>,
 }
 
-/// What a path resolves to.
+/// The result of resolving a request path.
 #[derive(Debug)]
 enum PathTarget {
     File(OpenFile),
@@ -126,6 +126,8 @@ impl Directory {
                     }
                     PathTarget::Missing => return Ok(Lookup::Missing(None)),
                 };
+            // A file that has just changed could change again with the same timestamp, so wait
+            // before hashing it.
             if let Some(delay) = found.version.settle_delay(SystemTime::now()) {
                 sleep(delay).await;
                 continue;
@@ -154,7 +156,7 @@ impl Directory {
         listed.await.map_err(io::Error::other).flatten().map_err(|error| to_problem(&error))
     }
 
-    /// Why the directory cannot be served now, if it cannot.
+    /// The reason if the directory cannot be served now, for `/readyz`.
     pub(crate) async fn readiness_error(&self) -> Option<String> {
         let root = Arc::clone(&self.root);
         let read = spawn_blocking(move || fs::read_dir(&root).map(drop)).await;

@@ -1,6 +1,6 @@
-//! Why an origin does not start, or fails.
+//! Startup and fatal errors of an origin.
 //!
-//! [`meridian_control_node::problem`] has the errors of single requests.
+//! Per-request errors are in [`meridian_control_node::problem`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ pub enum RunError {
     Trace {
         /// The file as configured.
         path: PathBuf,
-        /// Line, value and rule.
+        /// The line, the invalid value, and the rule that it violates.
         reason: String,
     },
     /// The content is missing or ambiguous.
@@ -51,7 +51,7 @@ pub enum RunError {
     Rule {
         /// Index of the rule.
         index: usize,
-        /// The key in it.
+        /// The key with the invalid value.
         key: &'static str,
         /// The error.
         source: http::header::InvalidHeaderValue,
@@ -77,9 +77,9 @@ pub enum RunError {
     /// The release history is unreadable, so the current release is unknown.
     #[error("{file:?} {reason}")]
     History {
-        /// The history of releases.
+        /// The history file.
         file: PathBuf,
-        /// What is wrong with it, and the remedy.
+        /// The problem and its remedy.
         reason: String,
     },
     /// A token is unusable.
@@ -87,7 +87,7 @@ pub enum RunError {
     Token {
         /// The token's name.
         name: String,
-        /// Its file.
+        /// The token file.
         file: PathBuf,
         /// The error, without the secret.
         reason: String,
@@ -95,7 +95,7 @@ pub enum RunError {
     /// The certificate of this origin is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Changes would be possible without a token.
+    /// The admin listener is not on loopback and has no token.
     #[error("admin {0} is not a loopback address: add a [[token]], or use a loopback address")]
     AdminWithoutToken(SocketAddr),
     /// A listener could not be opened.
@@ -108,7 +108,7 @@ pub enum RunError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// An internal error.
+    /// A task of the origin panicked.
     #[error("a task of the origin panicked; its state may be broken, so it exits")]
     Panicked(#[from] JoinError),
 }

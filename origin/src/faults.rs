@@ -27,7 +27,7 @@ pub(crate) struct FaultList {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fault {
-    /// Paths, decoded, without the query.
+    /// A pattern for the decoded path, without the query.
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<PathPattern>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,7 +35,7 @@ pub(crate) struct Fault {
     /// Applies only to this share of matching requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     share: Option<Ratio>,
-    /// Applies only to the first matching requests.
+    /// Applies only to the first N matching requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     first: Option<u64>,
 
@@ -64,7 +64,7 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// A method; case matters.
+/// An HTTP method, case-sensitive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct MethodName(Method);
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-/// Keys that are in use.
+/// The locked keys. Dropping a key's sender wakes its waiters.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct KeyLocks(Arc<Mutex<HashMap<String, watch::Sender<()>>>>);
 

@@ -122,6 +122,7 @@ fn register_reload(
     reloads: Arc<Reloader<origin::Origin>>,
     site: &Arc<OriginState>,
 ) -> Arc<Reloader<origin::Origin>> {
+    // A weak reference, so that the reload handler does not keep a stopped origin alive.
     let site = Arc::downgrade(site);
     reloads.set_handler(move |config| {
         let site = site.upgrade().ok_or("the origin has stopped")?;
@@ -140,7 +141,7 @@ pub async fn bind(config: origin::Origin) -> Result<Origin, RunError> {
     bind_with(config, StdRng::from_rng(&mut rand::rng())).await
 }
 
-/// Like [`bind`], with the random numbers that select requests for faults.
+/// Like [`bind`], with the random number generator that selects requests for faults.
 ///
 /// # Errors
 /// Like [`bind`].
@@ -188,7 +189,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Its addresses, with the actual ports if 0 was configured.
+    /// The bound addresses, with the actual ports if 0 was configured.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
@@ -245,12 +246,12 @@ impl Origin {
 #[derive(Debug)]
 struct Prepared {
     config: origin::Origin,
-    /// Its cancellation token is set later.
+    /// The shared state. Its `stop` token is replaced when serving starts.
     site: OriginState,
 }
 
 impl Prepared {
-    /// Blocks.
+    /// Checks `config` and reads its files. Blocks.
     fn new(config: origin::Origin, rng: Box<dyn Rng + Send>) -> Result<Self, RunError> {
         if !config.admin.ip().to_canonical().is_loopback() && config.token.is_empty() {
             return Err(RunError::AdminWithoutToken(config.admin));

@@ -36,7 +36,7 @@ pub struct Manifest {
 pub struct Entry {
     /// SHA-256 of its content, in lower-case hexadecimal digits.
     pub sha256: String,
-    /// In bytes.
+    /// Size in bytes.
     pub size: u64,
     /// Whether the content of this path never changes.
     #[serde(default)]
@@ -96,8 +96,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Paths that differ from `before` and may be cached by clients: added, removed or changed
-    /// ones, without immutable paths.
+    /// The paths that were added, removed or changed since `before`, and may thus be stale in
+    /// caches. Excludes immutable paths.
     pub fn changed_paths(&self, before: &Self) -> Vec<String> {
         let paths: BTreeSet<&String> = self.files.keys().chain(before.files.keys()).collect();
         let differs = |path: &&String| {
@@ -122,7 +122,7 @@ impl Manifest {
     }
 }
 
-/// The tag of every path whose content can change.
+/// The cache tag of every path whose content can change.
 pub const UNVERSIONED: &str = "file:*";
 
 /// The decoded `path`, escaped for a request.
@@ -134,7 +134,7 @@ pub fn encode_path(path: &str) -> String {
 /// finds them under every query. Very long paths share a tag and are purged together.
 pub fn file_tag(path: &str) -> String {
     let mut tag = format!("file:{}", encode_path(path));
-    tag.truncate(MAX_TAG_LEN); // all of it is ASCII
+    tag.truncate(MAX_TAG_LEN); // the tag is ASCII, so any length is a character boundary
     tag
 }
 

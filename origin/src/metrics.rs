@@ -1,4 +1,4 @@
-//! All metrics of an origin. Each help text says what a rise means.
+//! All metrics of an origin. Each help text explains what an increase means.
 
 use std::time::Duration;
 
@@ -97,9 +97,9 @@ impl FaultEffect {
 /// Results of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum OrderResult {
-    /// Added.
+    /// A new order was stored.
     Placed,
-    /// Repeated with its key.
+    /// A retry with the same idempotency key got the earlier result.
     Replayed,
     /// The key belongs to another order or is in use, or a limit is reached.
     Rejected,
@@ -183,6 +183,7 @@ impl Metrics {
             hashed_bytes: Counter::default(),
             registry: Registry::with_prefix("origin"),
         };
+        // Create all series now, so that they are exported as 0 before their first event.
         for status in Outcome::ALL {
             drop(metrics.requests.get_or_create(&ByStatus { status }));
         }

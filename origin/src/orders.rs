@@ -64,9 +64,9 @@ pub(crate) struct OrderService {
 struct OrderView {
     id: String,
     order: Value,
-    /// RFC 3339, UTC.
+    /// When the order was placed: RFC 3339, UTC.
     at: String,
-    /// When its key expires.
+    /// When the order's idempotency key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_expires: Option<String>,
 }
@@ -187,7 +187,7 @@ impl OrderService {
         self.with_store(move |store| store.place(request)).await
     }
 
-    /// Locks `key`. If another request has it, waits or rejects, as configured.
+    /// Locks `key`. If another request holds the lock, waits or rejects, as configured.
     async fn lock_key(&self, key: &str) -> Result<KeyGuard, Problem> {
         match self.config.duplicates {
             Duplicates::Refuse => self.locks.try_lock(key).map_err(|_busy| {

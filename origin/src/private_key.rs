@@ -1,6 +1,6 @@
 //! Recognises private keys by their content: they are neither served nor published.
 //!
-//! Absent on purpose: keys in binary formats, which look like other files.
+//! Keys in binary formats are not detected, because they look like other files.
 
 use std::fs::File;
 use std::io;

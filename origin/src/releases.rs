@@ -70,7 +70,7 @@ pub(crate) struct Releases {
 /// The files that are served, as of the last change.
 #[derive(Debug, Default)]
 struct Snapshot {
-    /// The current release; without a manifest if that cannot be read.
+    /// The name and manifest of the current release. The manifest is `None` if it cannot be read.
     current: Option<(String, Option<Manifest>)>,
     /// Immutable files of all retained releases.
     assets: HashMap<String, Entry>,
@@ -89,12 +89,12 @@ pub(crate) struct ReleaseSummary {
     /// `current`: published now; `kept`: published earlier, with available assets; `prepared`:
     /// never published.
     pub(crate) state: &'static str,
-    /// Time of its last change: RFC 3339, UTC.
+    /// Time of the release's last change: RFC 3339, UTC.
     pub(crate) at: String,
     pub(crate) by: String,
     pub(crate) files: usize,
     pub(crate) bytes: u64,
-    /// Why it cannot be served, if so; its files are not known then.
+    /// The error if the manifest cannot be read. The release's files are then unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) unreadable: Option<String>,
 }
@@ -104,12 +104,13 @@ pub(crate) struct ReleaseSummary {
 pub(crate) struct ReleaseLookup {
     pub(crate) found: Lookup,
     pub(crate) is_immutable: bool,
-    /// Tags for purges, which cover every query.
+    /// Cache tags, with which a purge finds the response under any query string.
     pub(crate) tags: Vec<String>,
 }
 
-/// Makes origins that start with this directory serve their own content. Returns the release that
-/// was current, which is retained. Blocks; no origin may use the directory meanwhile.
+/// Withdraws the current release, so that an origin that starts with this directory serves its own
+/// content. Returns that release, which is retained. Blocks; no origin may use the directory
+/// meanwhile.
 ///
 /// # Errors
 /// If a file in the directory cannot be read or written.
@@ -208,7 +209,7 @@ impl Releases {
                     None => Lookup::Missing(None),
                 },
                 is_immutable: false,
-                // If one of these files is added later, the path exists.
+                // Publishing any of these files later changes this 404, so it must be purged then.
                 tags: purge_tags(false, [path, index.as_str(), NOT_FOUND_PAGE]),
             },
         };
@@ -345,7 +346,7 @@ fn describe_history_error(error: &LoadError) -> String {
     }
 }
 
-/// Tags for everything that depends on the files at `paths`.
+/// The cache tags for a response that depends on the files at `paths`.
 fn purge_tags<'p>(is_immutable: bool, paths: impl IntoIterator<Item = &'p str>) -> Vec<String> {
     let unversioned = (!is_immutable).then(|| UNVERSIONED.to_owned());
     unversioned.into_iter().chain(paths.into_iter().map(file_tag)).collect()

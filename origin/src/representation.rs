@@ -21,10 +21,10 @@ pub(crate) enum Lookup {
 /// A representation (RFC 9110 §3.2) that can be sent completely or in part.
 #[derive(Debug, Clone)]
 pub(crate) struct Representation {
-    /// Without `date`, which is the time of the response.
+    /// `date` is unset here: it is filled in with the time of the response.
     pub(crate) validators: Validators,
     pub(crate) content_type: HeaderValue,
-    /// Its TTL in seconds, if known; a rule for its path takes precedence.
+    /// The TTL in seconds, if known. A rule for the path takes precedence.
     pub(crate) ttl: Option<u32>,
     pub(crate) length: u64,
     pub(crate) source: Source,

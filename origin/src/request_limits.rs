@@ -6,7 +6,7 @@ use meridian_config::origin;
 use meridian_control_node::open_files;
 use meridian_edge_http::listener::limits::Limits;
 
-/// Max headers per request: twice the limit of edges, because they add headers.
+/// Max headers per request: more than twice the default limit of edges, because they add headers.
 const MAX_HEADERS: usize = 256;
 
 /// Converts a configured count to `usize`.

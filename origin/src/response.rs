@@ -40,7 +40,7 @@ pub(crate) fn build_response(
 ) -> Response<Body> {
     let now = HttpDate::from(request.now);
     let validators = Validators {
-        // RFC 9110 §8.8.2.1: not later than the response itself.
+        // RFC 9110 §8.8.2.1: `Last-Modified` must not be later than the response.
         last_modified: content.validators.last_modified.filter(|time| *time <= now),
         date: Some(now),
         etag: content.validators.etag.clone(),

@@ -59,7 +59,8 @@ impl Sample {
     }
 }
 
-/// Without `Last-Modified`, because an embedded file has no meaningful date.
+/// Builds the representation of an embedded file. It has no `Last-Modified`, because there is no
+/// meaningful date.
 fn to_representation(path: &str, content: &'static [u8]) -> Representation {
     let tag = EntityTag::strong(&hex::encode(&Sha256::digest(content)));
     Representation {

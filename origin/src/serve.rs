@@ -44,7 +44,7 @@ pub(crate) const SERVER_NAME: HeaderValue = HeaderValue::from_static("meridian-o
 pub(crate) struct OriginState {
     pub(crate) identity: Identity,
     pub(crate) settings: SharedSettings,
-    /// Replaces the content, once something is published.
+    /// Published releases, which are served in place of the configured content.
     pub(crate) releases: Option<Releases>,
     pub(crate) orders: Option<OrderService>,
     pub(crate) counts: Arc<RequestCounts>,
@@ -111,7 +111,7 @@ impl OriginState {
             Some(fault) => self.apply_fault(fault, request, &target, &connection).await,
         };
         let Ok(mut response) = outcome else {
-            // The connection closes, and on HTTP/2 all its streams.
+            // Never respond: the fault is closing the connection, with all its HTTP/2 streams.
             return std::future::pending().await;
         };
         response.headers_mut().insert(SERVER, SERVER_NAME);
@@ -196,7 +196,8 @@ impl OriginState {
         Ok(self.respond(request, target).await)
     }
 
-    /// Delays end when the origin stops: held requests then get their response immediately.
+    /// Sleeps for `delay`, or until the origin stops, so that delayed requests are answered at
+    /// shutdown.
     async fn sleep_unless_stopped(&self, delay: Duration) {
         tokio::select! {
             () = sleep(delay) => {}

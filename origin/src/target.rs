@@ -40,7 +40,8 @@ pub(crate) enum PathError {
 pub(crate) struct Target {
     /// Path and query as received.
     pub(crate) raw: String,
-    /// The decoded path, for patterns; as written if it is a [`PathError`].
+    /// The decoded path, for matching patterns. The raw path if decoding fails with a
+    /// [`PathError`].
     pub(crate) path: String,
     /// The decoded segments; the last one is empty after a final slash.
     segments: Result<Vec<Vec<u8>>, PathError>,
@@ -51,7 +52,7 @@ pub(crate) struct Target {
 pub(crate) struct RelativePath {
     /// Relative to the directory; empty for the directory itself.
     pub(crate) path: PathBuf,
-    /// It ends with a slash, and thus names a directory.
+    /// Whether the request path ends with a slash, and thus names a directory.
     pub(crate) is_dir: bool,
 }
 

@@ -10,7 +10,7 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// RFC 3339, UTC.
+/// Formats `ms` since 1970 as RFC 3339, in UTC.
 pub(crate) fn rfc3339(ms: u64) -> String {
     timestamp::format_millis(Duration::from_millis(ms))
 }

@@ -31,19 +31,19 @@ const DEFAULT_SIZE: ByteSize = ByteSize::kib(1);
 /// The objects of a trace.
 #[derive(Debug)]
 pub(crate) struct Trace {
-    /// By request target, as written in the trace.
+    /// The objects by request target, as written in the trace.
     objects: HashMap<Box<str>, Object>,
-    /// The trace's spelling by normalised target, where both differ.
+    /// Maps a normalised target to its spelling in the trace, if the two differ.
     spellings: HashMap<Box<str>, Box<str>>,
-    /// The size of objects without one.
+    /// The size of objects for which the trace has no size.
     default_size: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Object {
-    /// `None` for the default.
+    /// Size in bytes; `None` for the default.
     size: Option<u64>,
-    /// In seconds; `None` for the default.
+    /// TTL in seconds; `None` for the default.
     ttl: Option<u32>,
 }
 
@@ -99,7 +99,8 @@ impl Trace {
         self.find_exact(target).or_else(|| self.find_exact(path).filter(|_| !query.is_empty()))
     }
 
-    /// Also finds equivalent spellings, because proxies may have changed the target.
+    /// Looks up `target` with its query. Also finds equivalent percent-encodings, because proxies
+    /// may have changed the target.
     fn find_exact(&self, target: &str) -> Option<(&str, Object)> {
         let exact = self.objects.get_key_value(target);
         let (key, object) = exact.or_else(|| {

@@ -48,7 +48,7 @@ impl FileVersion {
         file(self) == file(other) && content(self) == content(other)
     }
 
-    /// How long until its timestamps are reliable; `None` if they already are at `now`.
+    /// How long until the file's timestamps are reliable; `None` if they already are at `now`.
     pub(crate) fn settle_delay(&self, now: SystemTime) -> Option<Duration> {
         let age = now.duration_since(to_system_time(self.changed.0, self.changed.1)?);
         // A change in the future comes from another machine's clock: do not wait.

@@ -8,10 +8,11 @@ use crate::manifest::encode_path;
 
 /// The usual length of a hash. Longer ones have only letters and digits.
 const MIN_HASH: usize = 8;
-/// Files that change a little with each release, and are not compressed already.
+/// Extensions of files that change little between releases, and are not already compressed.
 const EXTENSIONS: [&str; 6] = [".css", ".js", ".json", ".mjs", ".svg", ".wasm"];
 
-/// The parts of `path` before and after its hash, if it is worth a delta.
+/// Splits `path` into the parts before and after its hash. `None` if it has no hash, or its type
+/// does not benefit from delta compression.
 pub fn split_at_hash(path: &str) -> Option<[&str; 2]> {
     let (stem, extension) = path.split_at(path.rfind('.')?);
     let hash_start = stem.trim_end_matches(|c: char| c.is_ascii_alphanumeric()).len();

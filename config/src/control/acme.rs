@@ -147,7 +147,7 @@ impl Acme {
         }
     }
 
-    /// Checks the keys that are shared with an edge's `[acme]`.
+    /// Checks the CA settings, which an edge's `[acme]` has too.
     pub(crate) fn check_ca(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let key = |name: &str| at.key(name);
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());

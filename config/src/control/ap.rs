@@ -1,6 +1,7 @@
 //! `[ap]`: timing and limits of replicas that accept changes without a majority.
 //!
-//! `replicas` and `[peers]` name the replicas, and `raft.secret` is their secret in every mode.
+//! The replicas are listed in `replicas` and `[peers]`. `raft.secret` is their shared secret in
+//! every mode.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -75,10 +76,10 @@ impl Default for Ap {
         Self {
             interval: HumanDuration::millis(200), // hardly noticeable staleness, for 5 calls per second
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
-            quorum_timeout: HumanDuration::millis(800), // reported within a second
+            quorum_timeout: HumanDuration::millis(800), // a lost quorum is reported within a second
             message_size: ByteSize::mib(4),       // a few milliseconds at a gigabit
-            keep_absent: count(1_000_000),        // one night at tens per second
-            keep_absent_size: ByteSize::mib(128), // fits a copy with `journal.keep_size`
+            keep_absent: count(1_000_000),        // one night at tens of operations per second
+            keep_absent_size: ByteSize::mib(128), // fits into `copy_size` together with `journal.keep_size`
             copy_size: ByteSize::mib(256),        // brief memory use after a long outage
             merge: BTreeMap::new(),
         }

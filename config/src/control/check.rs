@@ -105,7 +105,8 @@ impl Role for Control {
 }
 
 impl Control {
-    /// AP is available only with Meridian's own engine.
+    /// Checks that AP is used only with the Raft engine, and that `ap.quorum_timeout` is below
+    /// `limits.call_timeout`.
     fn check_consistency(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if self.consistency.uses(Engine::Ap) && self.cp.engine != CpEngine::Raft {
             let rule = "must be \"raft\" if a class of [consistency] is \"ap\": the etcd engine \
@@ -221,7 +222,7 @@ impl Journal {
         let min = ByteSize::mib(1);
         let max = ByteSize::gib(16);
         check_range(&key("keep_size"), self.keep_size, min, max, errors);
-        check_range(&key("max_folded"), self.max_folded, one, count(1_000_000), errors); // in memory
+        check_range(&key("max_folded"), self.max_folded, one, count(1_000_000), errors); // the selectors are kept in memory
         let max = HumanDuration::secs(365 * 86_400);
         check_timeout(&key("key_expiry"), self.key_expiry, max, errors);
         check_range(&key("max_keys"), self.max_keys, one, count(100_000_000), errors);
@@ -281,7 +282,7 @@ impl Limits {
             HumanDuration::secs(300),
             errors,
         );
-        // A registration must fit; larger bodies are content and belong to an origin.
+        // An edge's registration must fit. Larger bodies are content, which belongs on an origin.
         let min = ByteSize::kib(4);
         let max = ByteSize::mib(64);
         check_range(&key("body_size"), self.body_size, min, max, errors);

@@ -39,7 +39,7 @@ pub enum Engine {
 /// A class of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataClass {
-    /// Purges, their streams, and the positions of edges.
+    /// Purges, their change streams, and each edge's position in them.
     Purges,
     /// Configuration registers and seed orders.
     Config,

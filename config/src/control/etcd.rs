@@ -1,6 +1,6 @@
-//! `[cp]` and `[etcd]`: the engine that orders changes, and etcd as that engine.
+//! `[cp]` and `[etcd]`: selects the consensus engine, and configures etcd if it is selected.
 //!
-//! `replicas` and `[peers]` name the replicas.
+//! The replicas are listed in `replicas` and `[peers]`.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -86,11 +86,11 @@ impl Default for Etcd {
             prefix: "/meridian".to_owned(),
             user: None,
             password: None,
-            quorum_timeout: HumanDuration::millis(800), // reported within a second
+            quorum_timeout: HumanDuration::millis(800), // a lost quorum is reported within a second
             lease: HumanDuration::secs(2),              // the minimum with etcd's own defaults
             request_size: ByteSize::mib(1),             // etcd accepts 1.5 MiB by default
             allow_local_reads: false,                   // stale reads are opt-in
-            snapshot_every: count(10_000), // its quota is 2 GiB: the log is not an archive
+            snapshot_every: count(10_000), // etcd's storage quota is 2 GiB
             keep_entries: count(1_000),    // a restarted replica needs no snapshot
             log_size: ByteSize::mib(64),
             compact: true, // by default etcd keeps all revisions until it rejects all writes

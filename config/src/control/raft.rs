@@ -1,6 +1,6 @@
-//! `[raft]`: timing and limits of the replication.
+//! `[raft]`: timing and limits of Raft replication.
 //!
-//! `replicas` and `[peers]` name the replicas.
+//! The replicas are listed in `replicas` and `[peers]`.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -85,11 +85,11 @@ impl Default for Raft {
             heartbeat: HumanDuration::millis(150), // shorter ones cause elections on a busy small machine
             election_min: HumanDuration::millis(450), // tolerates two lost heartbeats
             election_max: HumanDuration::millis(750), // writes resume within 1.5 s after a crash
-            quorum_timeout: HumanDuration::millis(800), // reported within a second
+            quorum_timeout: HumanDuration::millis(800), // a lost quorum is reported within a second
             rpc_timeout: HumanDuration::millis(500), // a write to a busy disk and the round trip
             snapshot_timeout: HumanDuration::secs(60), // about 50 MB over a slow link
             message_size: ByteSize::mib(4),        // a few milliseconds at a gigabit
-            batch_size: ByteSize::mib(1),          // one disk write without delay
+            batch_size: ByteSize::mib(1),          // small enough for one quick disk write
             allow_local_reads: false,              // stale reads are opt-in
             snapshot_every: count(50_000),         // a minute at a thousand writes per second
             keep_entries: count(10_000),           // a restarted replica needs no snapshot

@@ -79,7 +79,7 @@ fn default_ttl() -> HumanDuration {
 }
 
 fn default_answers() -> NonZeroU32 {
-    NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN) // allows a second attempt without spreading each URL
+    NonZeroU32::new(2).unwrap_or(NonZeroU32::MIN) // one fallback, without spreading each URL over many edges
 }
 
 impl Dns {

@@ -101,7 +101,7 @@ impl Default for Accept {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             max_connections: count(16_384), // 160 MB at 10 kB per idle connection
-            max_requests: count(1_000_000), // rare enough to cost nothing, but clients move eventually
+            max_requests: count(1_000_000), // reconnects cost little, and clients still rebalance eventually
             max_streams: count(128),        // RFC 9113 §6.5.2 advises no less than 100
             max_header_size: ByteSize::kib(32), // twice what large cookies need
             target_size: ByteSize::kib(8),  // RFC 9112 §3 advises no less than 8000 bytes
@@ -112,8 +112,8 @@ impl Default for Accept {
             send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
             min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
             rate_grace: HumanDuration::secs(60),     // outlasts a brief loss of signal
-            body_size: ByteSize::tib(1),             // streamed; image layers take gigabytes
-            body_memory: ByteSize::mib(64),          // a thousand bodies of the maximum size
+            body_size: ByteSize::tib(1),             // bodies are streamed; container image layers take gigabytes
+            body_memory: ByteSize::mib(64),          // a thousand bodies of the default `retry_buffer` size
             drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
             trusted_proxies: NetworkSet::default(),  // any client can forge the headers
             proxy_protocol: ProxyProtocol::Optional,

@@ -124,7 +124,7 @@ serde_as_text!(Destination);
 /// The format of a log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Format {
-    /// As configured.
+    /// The format string as configured.
     text: String,
     layout: Layout,
 }
@@ -132,7 +132,7 @@ pub struct Format {
 /// A parsed format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Layout {
-    /// An object with the names of OpenTelemetry's HTTP conventions.
+    /// A JSON object with the attribute names of OpenTelemetry's HTTP conventions.
     Json,
     /// A template: text with variables.
     Text(Vec<Part>),
@@ -147,7 +147,7 @@ pub enum Part {
     Field {
         /// The value to insert.
         field: Field,
-        /// Whether it is in quotes, where it may contain spaces.
+        /// Whether the variable is inside quotes, where its value may contain spaces.
         quoted: bool,
     },
 }
@@ -246,7 +246,7 @@ macro_rules! fields {
             /// All variables.
             pub const ALL: [Self; [$($name),*].len()] = [$(Self::$field),*];
 
-            /// Its name in a template.
+            /// The variable's name in a template.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$field => $name,)*

@@ -49,7 +49,7 @@ impl Role for Edge {
         check_listener_auth(at, "admin", self.admin, &self.token, errors);
         check_tokens(at, &self.token, errors);
         check_read_token(at, self.require_read_token, &self.token, errors);
-        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as for clients
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same limit as `accept.max_connections`
         let key = at.key("admin_connections");
         check_range(&key, self.admin_connections, NonZeroU32::MIN, max, errors);
         self.check_location(at, errors);
@@ -334,7 +334,8 @@ impl Edge {
         }
     }
 
-    /// A redirect to HTTPS would loop forever unless this edge can tell that a request used HTTPS.
+    /// Rejects a redirect to HTTPS if this edge cannot detect HTTPS requests: it would loop
+    /// forever.
     fn check_redirect(
         &self,
         site: &Site,
@@ -400,7 +401,7 @@ impl Accept {
         );
         let max = NonZeroU16::new(4_096).unwrap_or(NonZeroU16::MAX);
         check_range(&key("max_headers"), self.max_headers, NonZeroU16::MIN, max, errors);
-        let max = NonZeroU16::new(MAX_RANGES).unwrap_or(NonZeroU16::MAX); // each part has headers
+        let max = NonZeroU16::new(MAX_RANGES).unwrap_or(NonZeroU16::MAX); // each range adds part headers to the response
         check_range(&key("max_ranges"), self.max_ranges, NonZeroU16::MIN, max, errors);
         check_timeout(
             &key("header_timeout"),
@@ -420,7 +421,7 @@ impl Accept {
         check_range(&key("max_tunnels"), self.max_tunnels, variable, count(1_000_000), errors);
         let day = HumanDuration::secs(86_400);
         check_timeout(&key("tunnel_idle_timeout"), self.tunnel_idle_timeout, day, errors);
-        let max = HumanDuration::secs(3_600); // a longer upgrade has failed
+        let max = HumanDuration::secs(3_600); // an upgrade that drains for longer has failed
         check_range(
             &key("drain_timeout"),
             self.drain_timeout,
@@ -441,11 +442,11 @@ impl Cache {
         }
         // A single chunk of a body must fit.
         check_range(&at.key("in_flight"), self.in_flight, ByteSize::kib(64), max, errors);
-        let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each lookup scans them
+        let max = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // each lookup scans all variants
         check_range(&at.key("max_variants"), self.max_variants, NonZeroU16::MIN, max, errors);
         check_range(&at.key("max_parts"), self.max_parts, NonZeroU16::MIN, max, errors);
-        check_range(&at.key("memory_files"), self.memory_files, 0, 1_000_000, errors); // same as connections
-        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one origin
+        check_range(&at.key("memory_files"), self.memory_files, 0, 1_000_000, errors); // same limit as for connections
+        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // the number of ports for one origin
         check_range(&at.key("max_background"), self.max_background, NonZeroU32::MIN, max, errors);
         let min = HumanDuration::millis(0);
         let max = HumanDuration::secs(86_400);
@@ -456,7 +457,7 @@ impl Cache {
 impl Purge {
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
-        // With fewer, a single batch would already be folded.
+        // With a lower limit, a single batch of purges would already force selectors to be merged.
         let min = count(1_000);
         let max = count(100_000_000);
         check_range(&at.key("max_selectors"), self.max_selectors, min, max, errors);
@@ -523,7 +524,7 @@ impl Upstream {
             let rule = "must be a header name: letters, digits and '-'";
             errors.push(at.key("deadline_header").invalid(name, rule));
         }
-        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // ports to one address
+        let max = NonZeroU32::new(65_536).unwrap_or(NonZeroU32::MAX); // the number of ports for one address
         check_range(&at.key("max_requests"), self.max_requests, NonZeroU32::MIN, max, errors);
         if let Some(slow) = self.max_slow_requests {
             check_range(&at.key("max_slow_requests"), slow, NonZeroU32::MIN, max, errors);
@@ -534,11 +535,12 @@ impl Upstream {
         let max_headers = NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MAX); // parsed on the stack
         check_range(&at.key("max_headers"), self.max_headers, NonZeroU16::MIN, max_headers, errors);
         check_range(&at.key("max_idle"), self.max_idle, NonZeroU32::MIN, max, errors);
-        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same as connections
+        let max = NonZeroU32::new(1_000_000).unwrap_or(NonZeroU32::MAX); // same limit as for connections
         check_range(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, max, errors);
     }
 
-    /// Only explicitly set timeouts can contradict each other: the defaults adapt.
+    /// Checks `total_timeout` against the connect and first-byte timeouts. Its default adapts to
+    /// them, so only an explicit value can conflict.
     fn check_total(&self, at: &KeyPath<'_>, max: HumanDuration, errors: &mut Vec<Violation>) {
         let Some(total) = self.total_timeout else { return };
         check_timeout(&at.key("total_timeout"), total, max, errors);

@@ -1,4 +1,4 @@
-//! Checks of an edge's `[acme]`, of how it fits the other tables, and of the challenges of sites.
+//! Checks an edge's `[acme]`, its consistency with other tables, and the ACME challenges of sites.
 
 use crate::checks::check_path;
 use crate::control::acme::{Acme, Challenge, NEEDS_DNS_ZONE};
@@ -73,8 +73,8 @@ impl Site {
             && Challenge::select(self.challenge, &self.hosts) == Some(Challenge::Dns01)
     }
 
-    /// If the site uses DNS-01, a violation that names the key that selects it and says what it
-    /// `needs`.
+    /// If the site uses DNS-01, returns a violation at the key that selects that challenge. `needs`
+    /// describes what is missing.
     fn reject_dns(&self, at: &KeyPath<'_>, needs: &str) -> Option<Violation> {
         if !self.uses_dns() {
             return None;

@@ -68,7 +68,8 @@ impl Shield {
         }
     }
 
-    /// Shields and origins are contacted differently, so no node can be both.
+    /// Checks that the shield `name` is not also an origin of a site: the two are contacted
+    /// differently.
     fn check_not_origin(
         &self,
         edge: &Edge,

@@ -48,7 +48,7 @@ impl Site {
             errors.push(at.error(format!("must have at most {MAX_TAG_HEADERS} entries")));
         }
         for (index, (name, original)) in lower.iter().zip(&self.tag_headers).enumerate() {
-            // These headers are removed from responses.
+            // Tag headers are removed from responses, so a standard header must not be one.
             let is_standard = name.starts_with("content-")
                 || [
                     "cache-control",
@@ -140,7 +140,7 @@ impl Site {
 
     fn check_slices(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let min = ByteSize::kib(64);
-        let max = ByteSize::mib(64); // 10,000 reads; limited by CPU time
+        let max = ByteSize::mib(64); // smaller slices need too many reads, larger ones too much CPU time
         check_range(&at.key("slice_size"), self.slice_size, min, max, errors);
         let fill = self.effective_range_fill();
         if let Some(size) = self.slice_above {

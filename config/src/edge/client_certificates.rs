@@ -25,7 +25,7 @@ pub struct ClientCertificates {
 const NEEDS_ONE_KEY: &str = "needs exactly one of roots and roots_pem";
 
 impl ClientCertificates {
-    /// Replaces `roots` with its content in `roots_pem`.
+    /// Reads the file `roots` into `roots_pem`, and clears `roots`.
     pub(super) fn read_roots(
         &mut self,
         read: fn(&Path) -> Result<String, String>,

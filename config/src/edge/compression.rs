@@ -27,7 +27,7 @@ impl Default for Compressor {
     fn default() -> Self {
         Self {
             workers: NonZeroU16::MIN, // at 50 MB/s: the text of a whole site within a minute
-            queue: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN), // entries hold no body
+            queue: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN), // queue entries do not contain the body
         }
     }
 }
@@ -109,8 +109,8 @@ impl Default for Compression {
             max_deltas: None,
             uncacheable: false,
             types: DEFAULT_TYPES.into_iter().filter_map(|text| text.parse().ok()).collect(),
-            min_size: ByteSize::kib(1), // within one packet nothing is gained
-            max_size: ByteSize::mib(10), // takes 0.2 s of a worker
+            min_size: ByteSize::kib(1), // a body that fits one packet gains nothing
+            max_size: ByteSize::mib(10), // takes a worker 0.2 s
             // Higher levels cost more time than they save bytes.
             gzip_level: 6,
             br_level: 5,
@@ -123,7 +123,7 @@ impl Coding {
     /// All encodings. Brotli is first: it compresses best, and each body is compressed only once.
     pub const ALL: [Self; 3] = [Self::Br, Self::Zstd, Self::Gzip];
 
-    /// Its registered name.
+    /// The registered name, as in `Content-Encoding`.
     pub const fn token(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",

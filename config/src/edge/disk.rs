@@ -1,7 +1,7 @@
 //! `[disk]`: the disk cache, which keeps responses across a restart.
 //!
-//! Absent on purpose: a check against other nodes. Edges on several hosts may use the same path; on
-//! one host the second edge finds the directory locked.
+//! The directory is not checked against those of other nodes: edges on different hosts may use the
+//! same path, and on one host the second edge finds it locked.
 
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};

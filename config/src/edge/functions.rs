@@ -77,7 +77,7 @@ impl Default for Functions {
             max_waiting: NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN),
             max_streams: NonZeroU32::new(1_024).unwrap_or(NonZeroU32::MIN),
             stream_timeout: HumanDuration::secs(300),
-            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB, if all are full
+            max_running: NonZeroU16::new(16).unwrap_or(NonZeroU16::MIN), // 2 GiB if all reach their memory limit
             idle_timeout: HumanDuration::secs(60),
             allow_unsandboxed: false,
         }
@@ -101,7 +101,7 @@ impl Functions {
             let rule = "must be above 0: functions need CPU time";
             errors.push(at.key("share").invalid(&self.share, rule));
         }
-        let max = ByteSize::bytes(self.memory.get() / 4); // scripts hold several copies of it
+        let max = ByteSize::bytes(self.memory.get() / 4); // scripts keep several copies of a body
         if self.body > max {
             let rule =
                 format!("must be at most a quarter of functions.memory = \"{}\"", self.memory);

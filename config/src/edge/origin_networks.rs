@@ -22,7 +22,7 @@ pub enum OriginNetwork {
 }
 
 impl OriginNetwork {
-    /// Whether it allows connections to `address`.
+    /// Whether this entry allows connections to `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
         match self {
             Self::Public => is_public(address),
@@ -31,14 +31,16 @@ impl OriginNetwork {
         }
     }
 
-    /// Whether it allows connections to the Unix socket at `path`.
+    /// Whether this entry allows connections to the Unix socket at `path`.
     pub fn contains_socket(&self, path: &Path) -> bool {
         matches!(self, Self::Sockets(allowed) if path.starts_with(allowed))
     }
 }
 
-/// Follows the IANA registries of special-purpose addresses.
+/// Whether `address` is publicly routable, according to the IANA registries of special-purpose
+/// addresses.
 fn is_public(address: IpAddr) -> bool {
+    // An IPv4-mapped IPv6 address must be checked as the IPv4 address that it reaches.
     match address.to_canonical() {
         IpAddr::V4(address) => is_public_v4(address),
         IpAddr::V6(address) => is_public_v6(address),

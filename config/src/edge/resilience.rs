@@ -1,7 +1,8 @@
-//! Limits the effect of origin failures: retries, breaker, health checks, adaptive deadlines.
+//! Limits the effect of origin failures: retries, circuit breaker, health checks, adaptive
+//! timeouts.
 //!
-//! Each table belongs to an origin. The site's `resilience` turns retries and breaker on, unless
-//! the table sets `enabled` itself.
+//! Each table belongs to an origin. The site's `resilience` turns retries and the circuit breaker
+//! on, unless the table sets `enabled` itself.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -76,8 +77,8 @@ impl Default for Adaptive {
             quantile: Ratio::new(0.999),
             factor: 3.0, // a margin for outliers beyond the quantile
             floor: HumanDuration::millis(250), // tolerates a garbage collector's pause
-            ceiling: HumanDuration::secs(15), // the fixed default
-            min_samples: nonzero(1_000), // one sample beyond the quantile
+            ceiling: HumanDuration::secs(15), // used until there are enough samples
+            min_samples: nonzero(1_000), // the fewest that put one sample beyond the quantile
             half_life: HumanDuration::secs(300), // notices a deployment within minutes
         }
     }

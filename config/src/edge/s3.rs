@@ -103,7 +103,7 @@ impl S3 {
         self.key_file.iter_mut().for_each(|file| resolve(file, dir));
     }
 
-    /// Replaces `key_file` by its key.
+    /// Reads `key_file` into `key`, and clears `key_file`.
     pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         match self.key_file.as_ref().map(|_| self.read_key()) {
             Some(Ok(key)) => (self.key, self.key_file) = (Some(key.to_text()), None),
@@ -112,7 +112,7 @@ impl S3 {
         }
     }
 
-    /// `has_url`: an `s3://` URL names the bucket.
+    /// `has_url` is true if the bucket comes from an `s3://` URL.
     pub(super) fn check(&self, has_url: bool, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let mut require = |key: &str, is_valid: bool, rule: &str| {
             errors.extend((!is_valid).then(|| at.key(key).error(rule.to_owned())));

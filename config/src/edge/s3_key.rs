@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use crate::site_secrets::SecretText;
 
-/// The names of the three parts in the environment and, in lower case, in credentials files.
+/// The environment variables for the key ID, secret and session token. Credentials files use the
+/// same names in lower case.
 pub const VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
@@ -23,7 +24,7 @@ pub struct S3Key {
 }
 
 impl S3Key {
-    /// A text that parses to this key.
+    /// Formats the key so that `from_str` can parse it again.
     pub fn to_text(&self) -> SecretText {
         let token = self.token.as_deref().unwrap_or_default();
         format!("{}\n{}\n{token}", self.id, &*self.secret).into()

@@ -27,7 +27,7 @@ pub struct Seeding {
 impl Default for Seeding {
     fn default() -> Self {
         Self {
-            max_requests: NonZeroU16::new(8).unwrap_or(NonZeroU16::MIN), // leaves the origin to clients
+            max_requests: NonZeroU16::new(8).unwrap_or(NonZeroU16::MIN), // leaves most of the origin's capacity to clients
             rate: NonZeroU32::new(500).unwrap_or(NonZeroU32::MIN), // a large site within minutes
             pinned: Ratio::new(0.25), // leaves most of the memory to requested responses
         }

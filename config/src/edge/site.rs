@@ -358,7 +358,7 @@ fn default_hsts() -> HumanDuration {
 }
 
 fn default_upgrade() -> Vec<Protocol> {
-    "websocket".parse::<Protocol>().into_iter().collect() // the origin still decides where
+    "websocket".parse::<Protocol>().into_iter().collect() // the origin still decides which requests to upgrade
 }
 
 fn default_shielded() -> bool {
@@ -371,11 +371,11 @@ impl Site {
         self.preserve_host || self.hosts.iter().any(HostPattern::is_wildcard)
     }
 
-    /// The encodings for its cached responses, in order of preference.
+    /// The content codings for the site's cached responses, in order of preference.
     pub fn codings(&self) -> &[Coding] {
         match (&self.compression.codings, self.profile) {
             (Some(codings), _) => codings,
-            // Users expect it of a CDN; an origin can send `no-transform`.
+            // Users expect a CDN to compress. An origin can opt out with `no-transform`.
             (None, Profile::Cdn) => &Coding::ALL,
             // RFC 9111 does not require transformations.
             (None, Profile::Rfc) => &[],

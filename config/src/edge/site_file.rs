@@ -1,4 +1,4 @@
-//! A site in a file of its own: how to recognise one, its defaults, and the keys that name other files.
+//! Standalone site files: their detection, their defaults, and the keys that refer to other files.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use toml::de::{DeTable, DeValue};
 use crate::edge::Site;
 use crate::origin_url::OriginUrl;
 
-/// The keys whose files are read with the site.
+/// The keys that refer to files which are read together with the site.
 const FILE_KEYS: [&str; 4] = ["key_file", "redirects_file", "htpasswd_file", "roots"];
 
 /// A loaded site file.

@@ -21,10 +21,10 @@ use crate::site_secrets::{find_secret, has_encrypted};
 use crate::units::SiteName;
 use crate::violation::{KeyPath, MAX_VIOLATIONS, Violation, Violations};
 
-/// Reads `value` as the site `name`, which the value may omit.
+/// Parses `value` as the site `name`. `value` may omit its `name` key.
 ///
 /// # Errors
-/// All violations. They name the register instead of a file, and have no line numbers.
+/// All violations. They refer to the register instead of a file, and have no line numbers.
 pub fn site_from_json(name: &str, value: &Value) -> Result<Site, Violations> {
     require_decrypted(name, value)?;
     parse_value(name, value, Source::New)
@@ -198,7 +198,7 @@ pub fn format_site_file(stored: &Value) -> Result<String, toml::ser::Error> {
     let mut site = stored.clone();
     shorten_long_forms(&mut site);
     if let Some(keys) = site.as_object_mut() {
-        // A site file has other defaults for these.
+        // For these keys, the defaults of a site file differ from those of a stored site.
         for (key, value) in [("upgrade", json!([])), ("preserve_host", json!(false))] {
             keys.entry(key).or_insert(value);
         }
@@ -223,7 +223,7 @@ fn remove_defaults(value: &mut Value, defaults: &Value) {
     }
 }
 
-/// TOML has no null: removes such keys.
+/// Removes keys whose value is null, at every depth: TOML has no null.
 fn remove_nulls(fields: &mut Map<String, Value>) {
     fields.retain(|_, field| !field.is_null());
     fields.values_mut().for_each(remove_nested_nulls);

@@ -23,7 +23,7 @@ impl Site {
         self.origin.iter().chain(self.origins.iter().filter(|name| !self.is_rule_only(name)))
     }
 
-    /// All origins: the primary ones, the backups, those that only serve rules, and auth services.
+    /// All origins, in this order: primary, backup, rule-only, and auth services.
     pub fn ordered_origins(&self) -> Vec<&OriginRef> {
         let mut all: Vec<_> = self.primary_origins().chain(&self.backup_origins).collect();
         let rule_origins = self.rule.iter().flat_map(|rule| &rule.origin);
@@ -91,7 +91,8 @@ impl Site {
         }
     }
 
-    /// Whether one of its origins is written as an `s3://` URL, to which `s3` applies.
+    /// Whether any origin of the site is an `s3://` URL. The site's `s3` table applies to such
+    /// origins.
     pub fn has_bucket_url(&self) -> bool {
         self.ordered_origins()
             .iter()
@@ -246,7 +247,7 @@ impl Site {
         }
     }
 
-    /// Whether the server of `origin` also gets requests without the rewrite of a route.
+    /// Whether the server of `origin` also receives requests whose path no route has rewritten.
     fn serves_unchanged_paths(&self, origin: &OriginRef) -> bool {
         let server = |origin| self.find_url(origin).map_or(origin.as_str(), |url| &url.address);
         let rule_origins =

@@ -1,7 +1,7 @@
-//! Replaces `preset` of a site by its settings and rules.
+//! Expands the `preset` of a site into settings and rules.
 //!
-//! This happens after the site's own keys were checked, so that errors have the right lines. Edges and the control
-//! plane get only the result.
+//! Runs after the site's own keys have been checked, so that errors have the right line numbers.
+//! Edges and the control plane get only the result.
 
 use std::mem;
 
@@ -74,6 +74,7 @@ impl Site {
             site_rules.iter().all(|other| other.name != rule.name)
                 && find_overriding(rule, &site_rules).is_none()
         });
+        // The site's own rules go last, because later rules take precedence.
         rule.extend(site_rules);
         self.rule = rule;
     }

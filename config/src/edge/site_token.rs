@@ -1,9 +1,9 @@
-//! Which changes to its site a token with `sites` may make.
+//! The site changes that a site-scoped token (one with `sites`) may make.
 //!
 //! # Invariants
 //! - A key that is not listed here cannot be changed. So a new key is denied until it is added.
 //! - No listed key changes which requests the site gets, which servers it reaches, or the `Host`
-//!   that they see.
+//!   header that those servers receive.
 
 use std::collections::BTreeSet;
 
@@ -78,7 +78,7 @@ const HEADER_CONDITIONS: [&str; 9] = [
     "function.when.response_header",
 ];
 
-/// Keys that are compared by their meaning, in [`find_routing_change`].
+/// Keys that [`find_routing_change`] compares by their effect on routing rather than by value.
 pub const ROUTING_KEYS: [&str; 7] = [
     "hosts",
     "origin",
@@ -106,7 +106,8 @@ pub fn find_forbidden_change(old: &Site, new: &Site) -> Option<String> {
     routing.or_else(|| find_unlisted_change(json!(old), json!(new)))
 }
 
-/// A token may only use the servers that its site already has, each in its current role.
+/// Finds a forbidden routing change. A token may only use the servers that its site already has,
+/// each in its current role.
 fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
     let has_same_origins =
         old.primary_origins().eq(new.primary_origins()) && old.backup_origins == new.backup_origins;

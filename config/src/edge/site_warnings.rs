@@ -94,7 +94,8 @@ impl Site {
         }
     }
 
-    /// A rule that restricts access to `path`, going by path patterns alone.
+    /// Finds a rule that restricts access to `path`. Considers only path patterns, not other
+    /// conditions.
     fn find_protecting_rule(&self, path: &str) -> Option<&SiteRule> {
         // For each kind of access rule: whether the rule sets it to `{}`.
         let kinds: [fn(&SiteRule) -> Option<bool>; 3] = [

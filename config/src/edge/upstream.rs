@@ -164,8 +164,8 @@ pub struct Upstream {
     pub s3: Option<S3>,
 }
 
-/// The default, same as in nginx, Varnish and load balancers: reports and long polls take this
-/// long.
+/// Default of `first_byte_timeout`, as in nginx, Varnish and load balancers: reports and long polls
+/// take this long.
 const FIRST_BYTE_TIMEOUT: HumanDuration = HumanDuration::secs(60);
 /// Time for the queue, the connection and a retry, in addition to the first byte.
 const TOTAL_MARGIN: Duration = Duration::from_secs(5);
@@ -231,7 +231,8 @@ impl Upstream {
         }
     }
 
-    /// `max_slow_requests` or its default. A lowered `max_requests` marks an origin with few connections.
+    /// `max_slow_requests` or its default. If `max_requests` is below its default, the origin is
+    /// assumed to accept few connections, so the same limit applies.
     pub fn slow_requests(&self) -> u32 {
         let max = self.max_requests;
         let default =

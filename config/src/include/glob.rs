@@ -52,7 +52,8 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// As in a shell, `*` does not match a leading dot: editors and Kubernetes put such files there.
+/// Lists the names in `dir` that match `wildcard`. As in a shell, `*` does not match a leading dot:
+/// editors and Kubernetes create such files.
 fn list_names(dir: &Path, wildcard: &str) -> io::Result<Vec<PathBuf>> {
     let is_match = |name: &OsStr| {
         let name = name.to_string_lossy();

@@ -14,7 +14,7 @@ use crate::role::{Role, resolve};
 use crate::units::{ByteSize, HumanDuration};
 use crate::violation::{KeyPath, Violation, Violations};
 
-/// One year: a later retry counts as a new order.
+/// Max `key_expiry`: one year. A later retry is treated as a new order.
 const MAX_EXPIRY: HumanDuration = HumanDuration::secs(365 * 86_400);
 
 impl Role for Origin {

@@ -92,7 +92,7 @@ impl Traces {
             if !is_token(name) {
                 errors.push(here.error("must be a header name"));
             } else if !is_header_value(value) {
-                // The value may be a secret.
+                // Omit the value from the message: it may be a secret.
                 errors.push(here.error("must be visible ASCII characters, and not empty"));
             }
         }
@@ -115,11 +115,11 @@ impl Traces {
 /// The trace endpoint of a collector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Whether it uses TLS.
+    /// Whether the collector is reached over TLS.
     pub is_https: bool,
-    /// Its host, without the port.
+    /// The host, without the port.
     pub host: String,
-    /// Its port.
+    /// The port.
     pub port: u16,
     /// The path for traces.
     pub path: String,

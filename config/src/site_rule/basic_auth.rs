@@ -1,6 +1,6 @@
 //! `basic_auth` of a rule: HTTP Basic authentication, with password hashes from common tools.
 //!
-//! No violation shows a hash, or what was written in its place.
+//! Error messages never include a hash, or an invalid value given as one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::violation::{KeyPath, Violation};
 const MAX_USERS: usize = 1_000;
 /// Max length of a user name, in bytes.
 const MAX_NAME_LENGTH: usize = 255;
-/// Max bcrypt cost: about a second. Each step doubles the time.
+/// Max bcrypt cost, at which a check takes about a second. Each step doubles the time.
 const MAX_BCRYPT_COST: u32 = 14;
 /// Max Argon2 memory in KiB, and max passes.
 const MAX_ARGON2: (u32, u32) = (128 * 1_024, 10);
@@ -109,7 +109,7 @@ impl std::fmt::Debug for BasicAuth {
 }
 
 impl BasicAuth {
-    /// Whether it cancels an earlier rule.
+    /// Whether this is `{}`, which cancels an earlier rule.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
     }
@@ -148,7 +148,8 @@ impl BasicAuth {
         self.list_users().any(|(_, hash)| hash.starts_with("$apr1$") || hash.starts_with("$1$"))
     }
 
-    /// `key` is the configuration key that the text of `htpasswd` came from.
+    /// Checks the user names and hashes. `key` is the configuration key that the text of `htpasswd`
+    /// came from.
     pub(crate) fn check_users(&self, key: &str, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = self.users.len() + self.lines().count();
         if count == 0 {
@@ -183,7 +184,7 @@ impl BasicAuth {
     }
 }
 
-/// The name and the hash in a line. Some programs add a comment.
+/// Parses a `NAME:HASH` line. Ignores the comment that some programs add after another colon.
 fn parse_user(line: &str) -> Option<(&str, &str)> {
     let (name, rest) = line.split_once(':')?;
     Some((name.trim(), rest.split(':').next().unwrap_or_default().trim()))

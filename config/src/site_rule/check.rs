@@ -264,7 +264,7 @@ fn header_lists(rule: &SiteRule) -> [(&'static str, &[String]); 6] {
     ]
 }
 
-/// Settings that are needed before a lookup cannot depend on the response.
+/// Checks that settings which are needed before the cache lookup do not depend on the response.
 fn check_request_side(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let request_side = [
         ("origin", rule.origin.is_some()),

@@ -36,7 +36,7 @@ pub enum Condition<'w> {
 }
 
 impl Condition<'_> {
-    /// Its key in the configuration.
+    /// The condition's key in the configuration.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Path(_) => "path",
@@ -53,7 +53,7 @@ impl Condition<'_> {
         }
     }
 
-    /// The number of its entries.
+    /// The number of entries in the condition's list.
     pub fn entry_count(self) -> usize {
         match self {
             Self::Path(patterns) => patterns.len(),
@@ -68,8 +68,8 @@ impl Condition<'_> {
         }
     }
 
-    /// Whether it can differ between two requests with the same cache key. The key must then record that the rule
-    /// matched, or one client's request would decide what others get.
+    /// Whether the result can differ between two requests with the same cache key. The key must
+    /// then record that the rule matched, or one client's request would decide what others get.
     pub const fn affects_key(self) -> bool {
         match self {
             // The site may leave the host and any parameter out of the key.
@@ -81,7 +81,7 @@ impl Condition<'_> {
         }
     }
 
-    /// Whether it can only be evaluated once the response has arrived.
+    /// Whether the condition can only be evaluated once the response has arrived.
     pub const fn needs_response(self) -> bool {
         match self {
             Self::Status(_) | Self::ResponseHeader(_) => true,

@@ -107,7 +107,8 @@ fn has_invalid_port(origin: &str) -> bool {
     port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|number| number.to_string() == port))
 }
 
-/// Browsers convert these methods to upper case, and then compare case-sensitively.
+/// Whether `name` is a method that browsers convert to upper case, written in another case.
+/// Browsers compare case-sensitively, so it never matches.
 fn is_miscased_method(name: &str) -> bool {
     ["DELETE", "OPTIONS", "PUT"]
         .iter()

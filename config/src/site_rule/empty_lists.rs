@@ -33,8 +33,9 @@ pub fn has_long_form(site: &Value) -> bool {
     short != *site
 }
 
-/// Rewrites the long forms in a new `site` that make the same exceptions as a rule of the `stored` one. So a program can
-/// read a site that an earlier release has stored, change something else, and write it back.
+/// Rewrites the long form of each rule in the new `site` that makes the same exceptions as a rule
+/// of the `stored` site. This lets a program read a site that an earlier release has stored, change
+/// something else, and write it back.
 pub fn shorten_unchanged_rules(site: &mut Value, mut stored: Value) {
     shorten_long_forms(&mut stored);
     let existing: Vec<_> =

@@ -5,7 +5,7 @@ use crate::host_pattern::HostPattern;
 use crate::pattern::PathPattern;
 use crate::violation::{KeyPath, Violation};
 
-/// The alternatives in `*.{css,js}` or `*(a|b)*`, each as a pattern of its own.
+/// Expands the alternatives in `*.{css,js}` or `*(a|b)*` into separate patterns.
 fn expand_choice(pattern: &str) -> Option<Vec<String>> {
     [('{', ',', '}'), ('(', '|', ')')].into_iter().find_map(|(open, separator, close)| {
         let (before, rest) = pattern.split_once(open)?;

@@ -172,12 +172,13 @@ serde_as_text! {
 }
 
 impl ForwardAuth {
-    /// Whether it replaces or cancels the service that an earlier rule has for `scope`.
+    /// Whether this setting replaces or cancels an earlier rule's auth service for `scope`.
     pub fn replaces(&self, scope: AuthScope) -> bool {
         self.url.is_none() || self.on == scope
     }
 
-    /// `is_reserved`: whether rules cannot set a request header, by its name in lower case.
+    /// `is_reserved` returns whether a request header, given in lower case, is one that rules
+    /// cannot set.
     pub(super) fn check(
         &self,
         at: &KeyPath<'_>,

@@ -17,9 +17,9 @@ pub enum Variable {
     Country,
     /// A random number for the request.
     RequestId,
-    /// The outcome, as in metrics and logs.
+    /// The cache outcome, as in metrics and logs.
     CacheStatus,
-    /// The outcome, with the values of nginx.
+    /// The cache outcome, with the values of nginx's `$upstream_cache_status`.
     UpstreamCacheStatus,
 }
 
@@ -61,7 +61,7 @@ fn find_variable(name: &str) -> Option<Variable> {
     VARIABLES.iter().find(|(known, _)| *known == name).map(|(_, variable)| *variable)
 }
 
-/// The parts of `text`.
+/// Splits `text` into literals and variables.
 pub fn split_value(text: &str) -> Vec<Part<'_>> {
     let mut parts = Vec::new();
     let mut offset = 0;

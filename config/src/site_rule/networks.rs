@@ -75,7 +75,7 @@ impl From<Networks> for RawNetworks {
 }
 
 impl Networks {
-    /// Whether it cancels an earlier rule.
+    /// Whether this is `{}`, which cancels an earlier rule.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
     }
@@ -84,7 +84,7 @@ impl Networks {
         !self.allow.is_empty() || !self.allow_countries.is_empty()
     }
 
-    /// Whether it depends on the client's country.
+    /// Whether access depends on the client's country.
     pub fn has_countries(&self) -> bool {
         !self.allow_countries.is_empty() || !self.deny_countries.is_empty()
     }

@@ -68,7 +68,7 @@ pub struct RateLimit {
     pub max_counters: NonZeroU32,
 }
 
-/// Uses the old names, because edges keep a hash of this text.
+/// Uses the old key names, because edges keep a hash of this text.
 impl fmt::Debug for RateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

@@ -31,7 +31,7 @@ impl Default for Redirect {
 }
 
 impl Redirect {
-    /// Checks it for a rule with these conditions.
+    /// Checks the redirect of a rule with the conditions `when`.
     pub(crate) fn check(&self, when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         if !STATUSES.contains(&self.status) {
             let rule = "must be 301, 302, 303, 307 or 308";

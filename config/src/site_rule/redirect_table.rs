@@ -20,7 +20,8 @@ const FROM: [&str; 7] = ["from", "source", "sourceurl", "old", "oldurl", "oldpat
 const TO: [&str; 7] = ["to", "target", "targeturl", "new", "newurl", "newpath", "destination"];
 const STATUS: [&str; 4] = ["status", "code", "statuscode", "type"];
 
-/// A valid table. Clones share the data, because a node clones its configuration often.
+/// The CSV text of a validated table. Clones share the data, because a node clones its
+/// configuration often.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RedirectTable(Arc<str>);
 
@@ -29,15 +30,15 @@ pub struct RedirectTable(Arc<str>);
 pub struct Entry {
     /// The source: an optional host, the path and an optional query: `/a`, `shop.example/a?b`.
     pub from: String,
-    /// A path or a URL.
+    /// The target: a path or a URL.
     pub to: String,
-    /// Its status.
+    /// The redirect's status code.
     pub status: u16,
     line: usize,
 }
 
 impl RedirectTable {
-    /// Its redirects.
+    /// Parses the table into its redirects.
     pub fn list_entries(&self) -> impl Iterator<Item = Entry> {
         read_entries(&self.0).flatten()
     }
@@ -47,6 +48,7 @@ fn read_entries(text: &str) -> impl Iterator<Item = Result<Entry, String>> {
     let is_row = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let first = text.lines().find(is_row).unwrap_or_default();
     let mut rows = parse_rows(text, detect_separator(first).or(Some(b','))).peekable();
+    // Every redirect has a path or URL, so a first row without a slash is a header.
     let header = rows.next_if(|row| !row.cells.iter().any(|cell| cell.contains('/')));
     let columns = header.and_then(|row| {
         Some([
@@ -155,7 +157,7 @@ impl fmt::Display for RedirectTable {
     }
 }
 
-/// Short, but different for each table.
+/// Prints a hash of the text: short, but different for each table.
 impl fmt::Debug for RedirectTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut hasher = DefaultHasher::new();

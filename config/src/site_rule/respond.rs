@@ -29,7 +29,7 @@ pub struct Respond {
 }
 
 impl Respond {
-    /// Its status. `None`: it cancels an earlier rule.
+    /// The response status. `None` for `{}`, which cancels an earlier rule.
     pub fn effective_status(&self) -> Option<u16> {
         (*self != Self::default()).then(|| self.status.unwrap_or(200))
     }

@@ -5,8 +5,8 @@ use crate::site_rule::template::{TemplatePart, find_capture_error, parse_templat
 use crate::site_rule::when::When;
 use crate::violation::{KeyPath, Violation};
 
-/// Checks `to` for a rule with these conditions. An empty text cancels the rewrite of an earlier
-/// rule.
+/// Checks the rewrite target `to` of a rule with the conditions `when`. An empty string cancels the
+/// rewrite of an earlier rule.
 pub(crate) fn check(to: &str, when: &When, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
     let error = match parse_template(to) {
         Ok(parts) => find_capture_error(&parts, when).or_else(|| find_path_error(to, &parts)),

@@ -1,6 +1,6 @@
 //! `signed` of a rule: URLs and cookies that need a signature.
 //!
-//! No violation shows a key.
+//! Error messages never include a signing key.
 
 use serde::{Deserialize, Serialize};
 
@@ -105,7 +105,7 @@ impl std::fmt::Debug for Signed {
 }
 
 impl Signed {
-    /// Whether it cancels an earlier rule.
+    /// Whether this is `{}`, which cancels an earlier rule.
     pub fn is_open(&self) -> bool {
         *self == Self::default()
     }

@@ -198,7 +198,7 @@ impl When {
         all.into_iter().filter(|condition| condition.entry_count() > 0)
     }
 
-    /// Whether it has a condition on the path.
+    /// Whether there is a condition on the path.
     pub fn has_path(&self) -> bool {
         !self.path.is_empty() || !self.path_regex.is_empty()
     }
@@ -212,7 +212,7 @@ pub fn status_range(text: &str) -> Option<(u16, u16)> {
         }),
         None => text.parse().ok().map(|status| (status, status)),
     };
-    // Only final responses are checked.
+    // Rules see only final responses, not 1xx.
     range.filter(|(first, last)| *first >= 200 && *last <= 599)
 }
 
@@ -270,7 +270,7 @@ fn check_condition(condition: Condition<'_>, at: &KeyPath<'_>, errors: &mut Vec<
         errors.extend(invalid.map(|(index, entry)| at.index(index).invalid(entry, rule)));
     };
     match condition {
-        Condition::Network(_) => {} // checked when they are parsed
+        Condition::Network(_) => {} // networks are validated when they are parsed
         Condition::Path(patterns) => foreign_syntax::check_paths(patterns, at, errors),
         Condition::Host(hosts) => foreign_syntax::check_hosts(hosts, at, errors),
         Condition::PathRegex(regexes) => {

@@ -38,7 +38,7 @@ use rustls::pki_types::ServerName;
 use tokio::task::JoinSet;
 use tokio::time::timeout_at;
 
-/// The address of a server, as `host:port`, and what it has to prove.
+/// An HTTP client for one server: its `host:port`, and how it is authenticated.
 #[derive(Debug, Clone)]
 pub struct ApiClient {
     address: String,
@@ -58,11 +58,11 @@ enum Security {
 pub struct Connection {
     host: Option<HeaderValue>,
     sender: SendRequest<Full<Bytes>>,
-    /// Drives the connection; ends with it.
+    /// The task that drives the connection. Aborted on drop.
     _driver: JoinSet<()>,
 }
 
-/// The CAs that a client without a certificate trusts: usually that of a cluster.
+/// The trusted CAs of a client without a certificate: usually the cluster's CA.
 #[derive(Debug, Clone)]
 pub struct ClusterCa(Arc<ClientConfig>);
 
@@ -125,22 +125,24 @@ impl CallError {
 }
 
 impl ApiClient {
-    /// Without TLS.
+    /// Creates a client without TLS.
     pub fn plain(address: &str) -> Self {
         Self { address: address.to_owned(), security: Security::Plain }
     }
 
-    /// From a node to a node with this `role`: mutual TLS, if `identity` has a certificate.
+    /// Creates a client for calls from this node to a node with `role`. Uses mutual TLS if
+    /// `identity` has a certificate.
     pub fn with_identity(address: &str, identity: &Identity, role: NodeRole) -> Self {
         Self { address: address.to_owned(), security: Security::Node(identity.clone(), role) }
     }
 
-    /// TLS without a client certificate, to a server that has a certificate for `name` from a `ca` CA.
+    /// Creates a TLS client without a client certificate. The server needs a certificate for
+    /// `name`, issued by a CA in `ca`.
     pub fn with_ca(address: &str, ca: ClusterCa, name: ServerName<'static>) -> Self {
         Self { address: address.to_owned(), security: Security::ClusterCa(ca, name) }
     }
 
-    /// TLS by `connector`, whose handshake errors tell people what to do.
+    /// Creates a TLS client that uses `connector`, whose handshake errors suggest a fix.
     pub fn with_connector(address: &str, connector: Connector) -> Self {
         Self { address: address.to_owned(), security: Security::Connector(connector) }
     }
@@ -171,7 +173,8 @@ impl ApiClient {
 
     async fn open_connection(&self, deadline: Instant) -> Result<Connection, CallError> {
         let stream = self.open_stream(deadline).await.map_err(CallError::Connect)?;
-        // A node that answered in clear text may have a certificate when it is back.
+        // A peer that used plaintext may have a certificate after a restart, so the fallback
+        // expires with the connection.
         let downgraded = match (&self.security, &stream) {
             (Security::Node(identity, _), Stream::Plain(_)) => Some(identity.clone()),
             _ => None,

@@ -40,8 +40,8 @@ use tracing::{info, warn};
 
 use crate::client::{ApiClient, CallError, Connection};
 
-/// Names the hung edge on a request that a front door has failed over. The next edge may use that
-/// edge as its shield, and the client should not wait for it twice.
+/// Names the hung edge on a request that a front door has failed over. The next edge may use the
+/// hung edge as its shield, and the client should not have to wait for it twice.
 pub const HUNG_EDGE: HeaderName = HeaderName::from_static("meridian-hung-edge");
 
 /// Ticks in the probe timeout.
@@ -49,7 +49,7 @@ const TICKS: u32 = 15;
 /// Ticks in the probe timeout of an edge that the control plane or another node also considers
 /// unhealthy.
 const TICKS_IF_UNHEALTHY: u32 = 5;
-/// Ticks until requests that cannot fail over are aborted. They outlast a short stall.
+/// Ticks until requests that cannot fail over are aborted. Long enough to survive a short stall.
 const TICKS_UNTIL_LOST: u32 = 5 * TICKS;
 /// Ticks that a request waits before it causes a probe, and between probes.
 const TICKS_BETWEEN_PROBES: u32 = 5;
@@ -57,37 +57,37 @@ const TICKS_BETWEEN_PROBES: u32 = 5;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Responsive,
-    /// Requests go elsewhere if they can.
+    /// Requests fail over if they can.
     Hung,
-    /// Requests that cannot go elsewhere fail.
+    /// Requests that cannot fail over are aborted.
     Lost,
 }
 
 /// The edge to watch.
 pub struct ProbeTarget {
-    /// Its name, for the log.
+    /// The edge's name, for the log.
     pub name: String,
     /// `host:port`.
     pub address: String,
     /// The identity of this node.
     pub identity: Identity,
-    /// How long it may leave a probe unanswered.
+    /// Max time that the edge may leave a probe unanswered.
     pub probe_timeout: Duration,
-    /// Whether the control plane has marked it unhealthy.
+    /// Returns whether the control plane has marked the edge unhealthy.
     pub is_marked_unhealthy: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-/// Whether one edge responds. Probes end when the last clone is dropped.
+/// Tracks whether one edge responds. Probes end when the last clone is dropped.
 #[derive(Clone)]
 pub struct Liveness {
     prober: Arc<Prober>,
-    /// Started on first use.
+    /// The probe task, started on first use.
     task: Arc<OnceLock<JoinSet<Infallible>>>,
 }
 
 struct Prober {
     target: ProbeTarget,
-    /// Its receivers are the requests that wait.
+    /// The edge's state. Each waiting request holds a receiver.
     state: watch::Sender<State>,
     probe_wanted: Notify,
     last_response: Mutex<Option<Instant>>,
@@ -102,7 +102,7 @@ impl fmt::Debug for Liveness {
 }
 
 impl Liveness {
-    /// Sends nothing until a request waits.
+    /// Creates the tracker. No probe is sent until a request waits.
     pub fn new(target: ProbeTarget) -> Self {
         let state = watch::Sender::new(State::Responsive);
         let probe_wanted = Notify::new();
@@ -134,9 +134,9 @@ impl Liveness {
         self.prober.probe_wanted.notify_one();
     }
 
-    /// Returns when a request that waits from now on should be abandoned: as soon as the edge hangs
-    /// if `can_fail_over` returns true, and otherwise after five times as long. The result is the
-    /// limit that applied.
+    /// Waits until a request that starts waiting now should be abandoned: as soon as the edge hangs
+    /// if `can_fail_over` returns true, and otherwise after five times the probe timeout. Returns
+    /// the timeout that applied.
     ///
     /// Cancel-safe.
     pub async fn wait_until_abandoned(&self, can_fail_over: impl Fn() -> bool) -> Duration {
@@ -247,7 +247,8 @@ impl Prober {
         }
     }
 
-    /// Any status will do. The deadline only replaces a connection whose retransmissions have become rare.
+    /// Sends one `OPTIONS *`; any status counts as success. The deadline only serves to replace a
+    /// connection whose TCP retransmissions have backed off.
     async fn probe(&self, pooled: &mut Option<Connection>) -> Result<(), CallError> {
         let ProbeTarget { address, identity, .. } = &self.target;
         let deadline = sys::now() + self.ticks(2 * TICKS);

@@ -63,7 +63,7 @@ pub fn start(config: &Traces, process: &ProcessInfo<'_>) -> Result<(), TracesErr
     Ok(())
 }
 
-/// Adds to the metrics of a node how many spans were sent and lost.
+/// Registers the counters of sent and lost spans with a node's metrics.
 pub fn register_metrics(registry: &mut Registry) {
     counts::register(registry, || tracer().map_or((0, 0), |tracer| tracer.exporter.counts()));
 }
@@ -90,7 +90,7 @@ pub fn mark_unsampled(headers: &mut HeaderMap) {
 /// Makes sampling decisions, and creates spans.
 #[derive(Debug)]
 pub struct Tracer {
-    /// The share of new traces that is recorded.
+    /// The fraction of new traces that are sampled.
     sample: f64,
     clients: ClientTraces,
     client_limit: ClientLimit,
@@ -162,7 +162,7 @@ impl Tracer {
         span
     }
 
-    /// Begins the span of a request to another process, if `parent` is recorded.
+    /// Starts the span of a request to another process, if `parent` is sampled.
     pub fn start_client_span(&self, parent: TraceContext) -> Option<Span> {
         let queue = self.exporter.queue();
         parent.is_sampled().then(|| Span::new(parent.child(), Some(parent), Kind::Client, queue))

@@ -26,17 +26,17 @@ pub enum NodeError {
     /// The address is not available.
     #[error("cannot listen on {address} ({key}): {source}; is another process on that port?")]
     Listen {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// The address.
         address: SocketAddr,
         /// The cause.
         source: io::Error,
     },
-    /// No `meridian hold` runs at the socket, or it refuses this process.
+    /// No `meridian hold` process listens on the socket, or it refuses this process.
     #[error("holder = {path}: {source}; is there one `meridian hold {path}`, and only one?")]
     Holder {
-        /// The path of its socket.
+        /// The path of the holder's socket.
         path: PathBuf,
         /// The cause.
         source: io::Error,
@@ -47,7 +47,7 @@ pub enum NodeError {
     /// A non-loopback listener has no tokens, so anybody on the network could change the state.
     #[error("{key} = {address} is not a loopback address: add a [[token]], or listen on 127.0.0.1")]
     Unauthenticated {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// The address.
         address: SocketAddr,
@@ -93,7 +93,7 @@ pub enum NodeError {
     /// A secret for authentication between nodes cannot be used.
     #[error("{key}: {file}: {why}")]
     Secret {
-        /// The key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// The file.
         file: PathBuf,

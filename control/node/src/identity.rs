@@ -67,7 +67,8 @@ struct Inner {
 #[derive(Debug)]
 struct Files {
     loaded: LoadedTls,
-    /// A new certificate that is not valid, while the old one is. The clock may be wrong.
+    /// A reloaded certificate that is outside its validity period while the old one is still valid.
+    /// Checked again later, since the clock may be wrong.
     pending: Option<LoadedTls>,
     versions: [Option<FileVersion>; 3],
     checked_at: Instant,
@@ -81,7 +82,8 @@ struct LoadedTls {
     certificate: Arc<Certificate>,
 }
 
-/// Changes with each change of a file, including its permissions: inode, ctime and length.
+/// Inode, ctime (seconds, nanoseconds) and length of a file. Changes whenever the file or its
+/// permissions do.
 type FileVersion = (u64, i64, i64, u64);
 
 /// Why an identity cannot be used.
@@ -97,19 +99,20 @@ pub struct IdentityError {
 /// Why a client may not use a node-only resource.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeAuthError {
-    /// It presented no certificate.
+    /// The client presented no certificate.
     #[error("a node certificate of this cluster is required (identity.strict = true)")]
     NoCertificate,
-    /// Its certificate has another role.
+    /// The client's certificate is for another role.
     #[error("the certificate of {0} has the wrong role for this request")]
     WrongRole(String),
 }
 
 impl Identity {
-    /// Reads the files in `config`, if there is any, for a node with this role. Blocks.
+    /// Loads the certificate files named in `config`, if given, for a node with this role. Blocks.
     ///
     /// # Errors
-    /// If they cannot be used. An expired certificate can: without other nodes a node still serves clients.
+    /// If the files cannot be used. An expired certificate is accepted, because a node can serve
+    /// clients without other nodes.
     pub fn read(config: Option<&Config>, role: NodeRole) -> Result<Self, IdentityError> {
         let Some(config) = config.cloned() else { return Ok(Self::default()) };
         let versions = read_file_versions(&config);
@@ -128,7 +131,7 @@ impl Identity {
         Some(Tls::new(move || inner.current().server))
     }
 
-    /// The configuration for a handshake that another node begins now.
+    /// The TLS server configuration for an incoming handshake, with the current certificate.
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         Some(self.0.as_ref()?.current().server)
     }
@@ -178,11 +181,11 @@ impl Identity {
         }
     }
 
-    /// Connects to the node at `address`, which is `host:port` and must have this role. The caller limits the
-    /// time.
+    /// Connects to the node at `address` (`host:port`), which must have this role. The caller
+    /// enforces the timeout.
     ///
     /// # Errors
-    /// If there is no connection, or if another node listens there.
+    /// If connecting fails, or a different node listens there.
     pub async fn connect(&self, address: &str, role: NodeRole) -> io::Result<Stream> {
         self.connect_with(address, role, || sys::connect(address)).await
     }
@@ -202,7 +205,7 @@ impl Identity {
             return match dial().await {
                 Ok(stream) => Ok(Stream::Plain(stream)),
                 Err(error) => {
-                    self.expire_plaintext(address); // it may be back with a certificate
+                    self.expire_plaintext(address); // it may restart with a certificate
                     Err(error)
                 }
             };
@@ -283,7 +286,7 @@ impl Inner {
             files.versions = versions;
             files.pending = match load_tls(&self.config, self.role) {
                 Ok(loaded) => Some(loaded),
-                // The files are replaced one by one.
+                // The files are replaced one by one, so they may not match each other yet.
                 Err(error) => {
                     tracing::warn!(%error, "cannot use the new node certificate yet");
                     None

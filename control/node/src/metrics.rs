@@ -24,7 +24,7 @@ impl CertificateGauge {
         registry.register("own_certificate_remaining_seconds", help, self.0.clone());
     }
 
-    /// Both arguments are Unix times.
+    /// Sets the gauge to the time left. Both arguments are Unix times.
     pub fn observe(&self, expires: Option<Duration>, now: Duration) {
         let left = expires.map(|expires| expires.as_secs_f64() - now.as_secs_f64());
         self.0.set(left.unwrap_or(f64::INFINITY));

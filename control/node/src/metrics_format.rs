@@ -11,7 +11,7 @@ mod classic;
 use http::HeaderMap;
 use http::header::ACCEPT;
 
-/// A format, as `Accept` names it.
+/// A metrics format, as a media type in `Accept`.
 struct Format {
     kind: &'static str,
     subtype: &'static str,

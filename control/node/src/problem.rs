@@ -25,9 +25,9 @@ pub enum Code {
     BadRequest,
     /// The token or key is missing or wrong.
     Unauthorized,
-    /// The token does not allow it.
+    /// The token does not permit this request.
     Forbidden,
-    /// A web page may have sent it.
+    /// The request may have been sent by a web page of another origin.
     ForeignRequest,
     /// There is no such resource.
     NotFound,
@@ -37,11 +37,11 @@ pub enum Code {
     NoLink,
     /// The resource does not support the method.
     MethodNotAllowed,
-    /// Another request with this key is in progress.
+    /// Another request with this idempotency key is in progress.
     IdempotencyInFlight,
-    /// The key was used with a different request.
+    /// The idempotency key was used with a different request.
     IdempotencyMismatch,
-    /// The current state does not match the request.
+    /// The request conflicts with the current state.
     Conflict,
     /// The request did not arrive in time.
     RequestTimeout,
@@ -49,13 +49,13 @@ pub enum Code {
     TooLarge,
     /// The listener does not serve this host name.
     Misdirected,
-    /// The cause is in this process: its log says more.
+    /// An internal error; the log of this process has details.
     Internal,
-    /// This node is not configured for it.
+    /// This node is not configured to offer the feature.
     NotOffered,
     /// Another node does not respond.
     Unreachable,
-    /// A limit is reached for now.
+    /// A capacity limit is temporarily reached.
     Overloaded,
     /// The max number of open resources is reached.
     TooMany,
@@ -103,7 +103,7 @@ pub struct Problem {
     pub code: Code,
     /// Human-readable text: the value and the rule that it violates, or the remedy.
     pub detail: String,
-    /// The methods of the resource.
+    /// The `Allow` header of a 405 response.
     allowed: Option<Cow<'static, str>>,
 }
 
@@ -161,7 +161,7 @@ impl<'a> ProblemBody<'a> {
     }
 }
 
-/// A response with the body `problem`: [`ProblemBody`] or more.
+/// Builds an error response. `problem` is a [`ProblemBody`], or a type that extends it.
 pub fn response(status: StatusCode, problem: &impl Serialize) -> Response<Bytes> {
     let mut response = bare_response(status, problem);
     let headers = response.headers_mut();

@@ -20,9 +20,9 @@ pub enum Plus {
 /// One parameter, not yet decoded.
 #[derive(Debug, Clone, Copy)]
 pub struct Param<'q> {
-    /// The name and the value together.
+    /// The undecoded `name=value` text.
     pub raw: &'q str,
-    /// What precedes the first `=`.
+    /// The text before the first `=`.
     pub name: &'q str,
     /// `None` if there is no `=`.
     pub value: Option<&'q str>,

@@ -37,7 +37,7 @@ pub struct Reloader<C> {
     /// Used instead of the content of `file`. The files that it includes do exist.
     text: Option<String>,
     state: Mutex<State<C>>,
-    /// Has its own lock, because a reload holds the other one while it reads files.
+    /// Separate from `state`, whose lock a reload holds while it reads files.
     last: Mutex<LastReload>,
 }
 
@@ -58,7 +58,7 @@ struct State<C> {
     process: Option<fn(&C)>,
 }
 
-/// What a reload has changed: the response of `POST /v1/reload`.
+/// The keys that a reload changed: the response to `POST /v1/reload`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ReloadReport {
     /// Keys whose new value has taken effect.
@@ -68,7 +68,7 @@ pub struct ReloadReport {
     pub restart: Vec<String>,
 }
 
-/// Why the previous configuration stays active.
+/// Why a reload failed. The previous configuration stays active.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     /// The node was configured by command-line arguments.
@@ -92,7 +92,7 @@ impl<C> fmt::Debug for Reloader<C> {
 }
 
 impl<C: Role + Clone + Send + 'static> Reloader<C> {
-    /// For a node that starts with `running`, from `file` if it has one.
+    /// Creates a reloader for a node that starts with `running`, read from `file` if it has one.
     pub fn new(running: C, file: Option<&Path>) -> Arc<Self> {
         let state = State { running, node: None, process: None };
         let state = Mutex::new(state);
@@ -100,10 +100,11 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         Arc::new(Self { file: file.map(Path::to_owned), text: None, state, last })
     }
 
-    /// For a node whose configuration is `text` with the files that it includes. Errors call it `name`.
+    /// Creates a reloader for a configuration given as `text`, which may include files. Error
+    /// messages use `name` as its file name.
     ///
     /// # Errors
-    /// If it is invalid.
+    /// If the configuration is invalid.
     pub fn from_text(text: String, name: &Path) -> Result<Arc<Self>, Violations> {
         let state = State { running: parse(&text, name)?, node: None, process: None };
         let state = Mutex::new(state);
@@ -111,8 +112,8 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         Ok(Arc::new(Self { file: Some(name.to_owned()), text: Some(text), state, last }))
     }
 
-    /// A fingerprint for detecting changes of its files. `None`: there is no file, or it is just
-    /// being replaced. Blocks.
+    /// Fingerprints the configuration files, to detect changes. `None` if there is no file, or it
+    /// is being replaced. Blocks.
     pub fn take_fingerprint(&self, last: Option<Fingerprint>) -> Option<Fingerprint> {
         match &self.text {
             Some(text) => Some(Fingerprint::from_text(text, self.file()?, last)),
@@ -124,7 +125,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         self.state.lock()
     }
 
-    /// The file.
+    /// The path of the configuration file.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
@@ -149,10 +150,10 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
         self.state().process = Some(process);
     }
 
-    /// Reads the file, and applies what has changed. `by` is the cause, for the log. Blocks.
+    /// Reads the file, and applies the changes. `by` names the trigger, for the log. Blocks.
     ///
     /// # Errors
-    /// Why nothing has changed.
+    /// If the file cannot be applied. The previous configuration then stays active.
     pub fn reload(&self, by: &str) -> Result<ReloadReport, ReloadError> {
         let outcome = self.reload_and_record();
         match &outcome {
@@ -257,7 +258,7 @@ pub fn build_reload_response<B: From<Bytes>>(
     response
 }
 
-/// A problem with all violations of the file.
+/// A problem document that lists all violations in the file.
 #[derive(Serialize)]
 struct RejectionBody<'a> {
     #[serde(flatten)]

@@ -21,7 +21,8 @@ use tokio::sync::mpsc;
 pub enum Body {
     /// The complete body.
     Complete(Full<Bytes>),
-    /// Chunks as they arrive; when the channel closes, the content of the cell is sent last.
+    /// Streams the chunks from the channel. When it closes, the bytes in the `OnceLock`, if any,
+    /// are sent last.
     Stream(mpsc::Receiver<Bytes>, Arc<OnceLock<Bytes>>),
 }
 
@@ -100,7 +101,7 @@ pub fn text(status: StatusCode, text: &'static str) -> ApiResponse {
     from_bytes(status, content_type, Bytes::from_static(text.as_bytes()))
 }
 
-/// Without a body.
+/// A response without a body.
 pub fn empty(status: StatusCode) -> ApiResponse {
     let mut response = Response::new(Body::default());
     *response.status_mut() = status;

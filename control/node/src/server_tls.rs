@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 
-/// TLS of a listener, as a part of its limits.
+/// The TLS configuration and handshake limits of a listener.
 #[derive(Clone)]
 pub struct Tls {
     config: Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>,
-    /// From the first byte of a handshake to its end.
+    /// Max duration of a handshake, from its first byte.
     pub handshake_timeout: Duration,
-    /// Handshakes at one time; more wait.
+    /// Max concurrent handshakes; further ones wait.
     pub max_handshakes: usize,
 }
 
 impl Tls {
-    /// With what `config` returns for each handshake, and the usual limits.
+    /// Uses the default limits. `config` is called for each handshake.
     pub fn new(config: impl Fn() -> Arc<ServerConfig> + Send + Sync + 'static) -> Self {
         let config = Arc::new(config);
         Self { config, handshake_timeout: Duration::from_secs(10), max_handshakes: 256 }

@@ -25,7 +25,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
 use crate::sys::TcpStream;
 
-/// Slices up to this total size are written as one.
+/// Vectored writes up to this total size are copied into a single write.
 const MAX_COALESCED: usize = 4096;
 
 /// A connection.
@@ -33,13 +33,13 @@ const MAX_COALESCED: usize = 4096;
 pub enum Stream {
     /// Plaintext TCP.
     Plain(TcpStream),
-    /// Over TLS, from a client.
+    /// TLS, accepted from a client.
     TlsServer(Box<server::TlsStream<PrefixedStream>>),
-    /// Over TLS, to a server.
+    /// TLS, opened to a server.
     TlsClient(Box<ClientTlsStream<TcpStream>>),
     /// Plaintext, to a server at a Unix socket.
     Unix(UnixStream),
-    /// Closed, since its handshake did not succeed.
+    /// Closed after a failed handshake.
     Closed,
 }
 
@@ -50,7 +50,7 @@ pub struct Handshake {
     pub server_name: Option<String>,
     /// The names in the peer's certificate, in lower case. Empty: it presented none.
     pub peer_names: Vec<String>,
-    /// Whether both agreed on HTTP/2 (ALPN).
+    /// Whether ALPN negotiated HTTP/2.
     pub is_http2: bool,
 }
 
@@ -65,7 +65,8 @@ impl Stream {
         Ok(Self::TlsServer(Box::new(TlsAcceptor::from(config).accept(stream).await?)))
     }
 
-    /// Begins TLS with a server, which must have a certificate for `name`. The caller limits the time.
+    /// Runs the client handshake with a server, which must have a certificate for `name`. The
+    /// caller enforces the timeout.
     ///
     /// # Errors
     /// If the handshake fails.
@@ -96,7 +97,7 @@ impl Stream {
         }
     }
 
-    /// Whether both sides agreed on HTTP/2 in the handshake.
+    /// Whether ALPN negotiated HTTP/2.
     pub fn is_http2(&self) -> bool {
         let alpn = match self {
             Self::TlsServer(stream) => stream.get_ref().1.alpn_protocol(),
@@ -106,8 +107,8 @@ impl Stream {
         alpn == Some(H2)
     }
 
-    /// Whether it is open and has received nothing, as far as is known. Otherwise it is no longer
-    /// usable, because the received data is lost. Costs a system call only after an event.
+    /// Whether the connection appears open and has no unread data. If not, it must be discarded,
+    /// because the check consumes data. Makes a system call only after a readiness event.
     pub fn is_idle(&mut self) -> bool {
         let mut buf = [0];
         let mut buf = ReadBuf::new(&mut buf);
@@ -135,7 +136,8 @@ impl Handshake {
     }
 
     fn from_state(state: &CommonState) -> Self {
-        // A certificate that was accepted is readable; without names it proves nothing.
+        // A verified certificate can always be parsed. Otherwise the names stay empty, which
+        // authenticates no one.
         let names = state.peer_certificates().and_then(|chain| subject_names(chain).ok());
         let is_http2 = state.alpn_protocol() == Some(H2);
         Self { server_name: None, peer_names: names.unwrap_or_default(), is_http2 }

@@ -60,8 +60,8 @@ pub fn jump_clocks(seed: u64) {
     JUMP.store(seed.max(1), std::sync::atomic::Ordering::Relaxed);
 }
 
-/// Error of this host's clock: up to an hour, different after each start; since a jump up to 400
-/// days.
+/// Simulated skew of this host's clock: up to an hour, different after each start; up to 400 days
+/// after a jump.
 #[cfg(feature = "simulation")]
 fn skew() -> Duration {
     use std::hash::{DefaultHasher, Hash, Hasher};
@@ -69,7 +69,7 @@ fn skew() -> Duration {
     const HOUR: u64 = 3_600_000;
 
     let jump = JUMP.load(std::sync::atomic::Ordering::Relaxed);
-    let mut hasher = DefaultHasher::new(); // equal in every run
+    let mut hasher = DefaultHasher::new(); // deterministic across runs
     jump.hash(&mut hasher);
     if let Ok(host) = tokio::runtime::Handle::try_current() {
         host.id().hash(&mut hasher);
@@ -110,7 +110,7 @@ pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 #[derive(Debug)]
 pub struct ReservedListener(std::net::TcpListener);
 
-/// An address that is bound when it starts to accept connections.
+/// A simulated address, bound only when the listener is opened.
 #[cfg(feature = "simulation")]
 #[derive(Debug)]
 pub struct ReservedListener(SocketAddr);
@@ -123,7 +123,7 @@ impl ReservedListener {
         handover::inherited_listener(address).unwrap_or_else(|| bind_listener(address)).map(Self)
     }
 
-    /// A listener for another core, which gets a part of the connections.
+    /// A listener at the same address for another core, which gets a share of the connections.
     pub fn share(&self) -> io::Result<Self> {
         let address = self.address()?;
         if platform::BALANCES_LISTENERS {
@@ -137,7 +137,8 @@ impl ReservedListener {
         self.0.local_addr()
     }
 
-    /// Starts to accept, on the current runtime, as soon as this process may.
+    /// Registers the listener with the current runtime, once a graceful upgrade allows this process
+    /// to accept.
     pub async fn open(self) -> io::Result<TcpListener> {
         handover::wait_for(Step::Accepting).await;
         TcpListener::from_std(self.0)
@@ -197,12 +198,12 @@ impl TcpListener {
         Ok(Self { _offer: offer, socket: tokio::net::TcpListener::from_std(socket)? })
     }
 
-    /// Accepts the next connection, and returns its address.
+    /// Accepts the next connection, and returns it with the peer address.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         self.socket.accept().await
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
@@ -214,12 +215,12 @@ pub struct TcpListener(turmoil::net::TcpListener);
 
 #[cfg(feature = "simulation")]
 impl TcpListener {
-    /// Accepts the next connection, and returns its address.
+    /// Accepts the next connection, and returns it with the peer address.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         self.0.accept().await
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
     }
@@ -247,7 +248,7 @@ pub async fn bind_datagrams(address: SocketAddr) -> io::Result<DatagramSocket> {
     turmoil::net::UdpSocket::bind(address).await.map(DatagramSocket)
 }
 
-/// Like `datagrams`, without a runtime.
+/// Binds a non-blocking UDP socket. Needs no runtime.
 #[cfg(not(feature = "simulation"))]
 pub fn datagram_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind(address)?;
@@ -282,13 +283,13 @@ pub fn datagrams_from_fd(socket: OwnedFd) -> io::Result<DatagramSocket> {
     DatagramSocket::from_std(socket.into())
 }
 
-/// Sockets of the system do not exist in the simulated network.
+/// Always fails: the simulated network has no OS sockets.
 #[cfg(feature = "simulation")]
 pub fn listener_from_fd(_: OwnedFd) -> io::Result<TcpListener> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Sockets of the system do not exist in the simulated network.
+/// Always fails: the simulated network has no OS sockets.
 #[cfg(feature = "simulation")]
 pub fn datagrams_from_fd(_: OwnedFd) -> io::Result<DatagramSocket> {
     Err(io::ErrorKind::Unsupported.into())
@@ -311,18 +312,18 @@ pub async fn blocking<T: Send + 'static>(
     Ok(work())
 }
 
-/// [`connect_within`], for callers that do not know their timeout.
+/// [`connect_within`] with a default limit of 30 seconds.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     connect_within(address, Duration::from_secs(30)).await
 }
 
-/// Connects to `address`, which is `host:port`. The caller enforces `limit`; here it paces the attempts
-/// at the addresses of a name, and ends a slow lookup with a [`dns_error::DnsError`].
+/// Connects to `address` (`host:port`). The caller enforces `limit`; here it only paces the
+/// attempts on a name's addresses, and fails a slow lookup with a [`dns_error::DnsError`].
 pub async fn connect_within(address: &str, limit: Duration) -> io::Result<TcpStream> {
     connect_checked(address, limit, &|_| Ok(())).await
 }
 
-/// [`connect_within`], to those addresses only that pass `check`.
+/// Like [`connect_within`], but only to addresses that pass `check`.
 #[cfg(not(feature = "simulation"))]
 pub async fn connect_checked(
     address: &str,
@@ -366,7 +367,7 @@ pub fn set_keepalive(stream: &TcpStream, interval: Duration) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Simulated machines do not vanish.
+/// Does nothing: simulated hosts never disappear silently.
 #[cfg(feature = "simulation")]
 pub fn set_keepalive(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
@@ -378,7 +379,7 @@ pub fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
     platform::limit_unsent(stream, bytes)
 }
 
-/// The simulated network has no such buffer.
+/// Does nothing: the simulated network has no send buffer.
 #[cfg(feature = "simulation")]
 pub fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
     Ok(())
@@ -392,10 +393,11 @@ pub fn lock_receive_buffer(stream: &TcpStream) -> io::Result<()> {
     const MAX: usize = 256 << 10; // below what `net.core.rmem_max` allows by default
     let socket = socket2::SockRef::from(stream);
     let size = socket.recv_buffer_size()?;
+    // Setting the size explicitly turns off the kernel's autotuning.
     if size > MAX { Ok(()) } else { socket.set_recv_buffer_size(size / platform::BUFFER_FACTOR) }
 }
 
-/// The simulated network has no such buffer.
+/// Does nothing: the simulated network has no receive buffer.
 #[cfg(feature = "simulation")]
 pub fn lock_receive_buffer(_: &TcpStream) -> io::Result<()> {
     Ok(())

@@ -49,7 +49,7 @@ impl Fingerprint {
 #[derive(Debug)]
 pub struct Tokens(Vec<StoredToken>);
 
-/// Tokens that a changed configuration replaces while the node runs.
+/// The accepted tokens, replaceable by a configuration reload.
 #[derive(Debug)]
 pub struct CurrentTokens(RwLock<Arc<Tokens>>);
 
@@ -96,7 +96,8 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Checks an operation on `site`; `None` for one that does not belong to a single site.
+    /// Checks that the token may act on `site`. Pass `None` for an operation that is not confined
+    /// to one site.
     ///
     /// # Errors
     /// If the token is limited to other sites.
@@ -129,7 +130,7 @@ struct StoredToken {
 pub struct TokenError {
     /// The token's name.
     pub name: String,
-    /// Its file.
+    /// The file with the token's secret.
     pub file: PathBuf,
     /// The error, without the secret.
     pub why: String,
@@ -141,10 +142,10 @@ pub enum Denied {
     /// The request has no bearer token.
     #[error("an Authorization: Bearer header with a token is required")]
     NoToken,
-    /// Its secret belongs to no token.
+    /// The presented secret matches no token.
     #[error("unknown secret")]
     UnknownToken,
-    /// Its token lacks the scope.
+    /// The token lacks the required scope.
     #[error("the token {name:?} lacks the scope {:?}", scope.as_str())]
     MissingScope {
         /// The token's name.
@@ -165,10 +166,11 @@ pub enum Denied {
 }
 
 impl Tokens {
-    /// Reads the files of `tokens`. Blocks.
+    /// Reads the secret files of `tokens`. Blocks.
     ///
     /// # Errors
-    /// If a file holds no valid secret, or a token for sites shares its secret, which would lift the limit.
+    /// If a file has no valid secret, or a site-limited token shares its secret with another token,
+    /// which would lift the limit.
     pub fn read(tokens: &[Token]) -> Result<Self, TokenError> {
         Self::read_files(tokens, |token| token.grant.sites.is_none())
     }
@@ -177,7 +179,7 @@ impl Tokens {
     /// something.
     ///
     /// # Errors
-    /// If a file holds no valid secret, or that of another token.
+    /// If a file has no valid secret, or the same secret as another token.
     pub fn read_distinct(tokens: &[Token]) -> Result<Self, TokenError> {
         Self::read_files(tokens, |_| false)
     }
@@ -221,12 +223,14 @@ impl Tokens {
     pub fn find_site_token(&self, headers: &HeaderMap) -> Option<&Grant> {
         let presented = Fingerprint::from_secret(parse_bearer(headers).ok()?);
         let limited = self.0.iter().filter(|token| token.grant.sites.is_some());
+        // `fold` instead of `find`, so that timing does not reveal which token matched.
         limited.fold(None, |found, token| {
             token.fingerprint.matches(&presented).then_some(&token.grant).or(found)
         })
     }
 
-    /// Like [`Self::authorize`], but also accepts a token for sites. The caller enforces its limit.
+    /// Like [`Self::authorize`], but also accepts a site-limited token. The caller enforces that
+    /// limit.
     ///
     /// # Errors
     /// Why the request is not allowed.
@@ -236,7 +240,7 @@ impl Tokens {
         let mut stored = None;
         for token in &self.0 {
             if token.fingerprint.matches(&presented) {
-                stored = Some(token); // continues, so that every token takes the same time
+                stored = Some(token); // no early exit, so that timing does not reveal the match
                 allowed = allowed.or(token.scopes.contains(&scope).then_some(token));
             }
         }

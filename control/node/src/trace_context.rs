@@ -16,7 +16,8 @@ pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Vendor-specific trace data.
 pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
-/// `traceparent` in version 00: version, trace, span and flags in hexadecimal digits.
+/// Length of a version 00 `traceparent`: version, trace ID, span ID and flags in hex, joined by
+/// hyphens.
 const TRACEPARENT_LEN: usize = 55;
 /// Max members of `tracestate`.
 const MAX_MEMBERS: usize = 32;
@@ -43,7 +44,7 @@ impl fmt::Display for TraceId {
 }
 
 impl TraceId {
-    /// As a number.
+    /// The ID as an integer.
     pub const fn get(self) -> u128 {
         self.0
     }
@@ -81,6 +82,7 @@ impl TraceContext {
 
     /// The first span of a new trace.
     pub fn new_root(is_sampled: bool) -> Self {
+        // An all-zero ID is invalid.
         let trace = TraceId(rand::random::<u128>().max(1));
         Self { trace, span: new_span_id(), flags: if is_sampled { SAMPLED } else { 0 } }
     }
@@ -170,7 +172,7 @@ fn parse_hex(digits: &[u8]) -> Option<u128> {
     })
 }
 
-/// The name of a tracing system, or of one of its tenants: `tenant@system`.
+/// Whether `key` is a valid `tracestate` key: `system` or `tenant@system`.
 fn is_key(key: &str) -> bool {
     let is_name = |name: &str, max_len: usize, is_valid_start: fn(u8) -> bool| {
         name.len() <= max_len

@@ -19,7 +19,7 @@ static REQUESTS: OnceLock<mpsc::Sender<UpgradeRequest>> = OnceLock::new();
 /// A request for an upgrade.
 #[derive(Debug)]
 pub struct UpgradeRequest {
-    /// The name of its token, for the log.
+    /// The name of the requester's token, for the log.
     pub by: String,
     /// Receives the ID of the new process, or the reason why this one keeps running.
     pub outcome: oneshot::Sender<Result<u32, Problem>>,

@@ -21,9 +21,9 @@ use crate::version;
 /// Commands that become durable together: one entry of a replicated log, one sync.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// Time of the proposal on the proposer's `SteadyClock`, by which keys expire: milliseconds
-    /// since 1970. Applied time never goes back: an earlier value is treated as the latest one
-    /// applied.
+    /// Time of the proposal on the proposer's `SteadyClock`, in milliseconds since 1970; used to
+    /// expire idempotency keys. Applied time never goes back: an earlier value is treated as the
+    /// latest one applied.
     pub(crate) at_ms: u64,
     /// Wall-clock time for display, which may go back. `None` in batches of earlier versions, which
     /// also ignore it.
@@ -32,25 +32,25 @@ pub(crate) struct Batch {
     /// The proposer's configured limits.
     pub(crate) bounds: StateLimits,
     pub(crate) orders: Vec<Command>,
-    /// From now on, every member can read this version; 0 if that did not change. See `version`.
+    /// The format version that every member can read from now on; 0 if unchanged. See `version`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) agreed: u64,
 }
 
-/// Limits of the state.
+/// Size limits of the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateLimits {
-    /// Entries in the log.
+    /// Max entries in the log.
     pub(crate) keep: u32,
-    /// Bytes of the entries in the log. Earlier versions neither write nor enforce it: they keep
-    /// more entries until they are upgraded.
+    /// Max total size of the log entries, in bytes. Earlier versions neither write nor enforce it:
+    /// they keep more entries until they are upgraded.
     #[serde(default = "any_size")]
     pub(crate) keep_size: u64,
-    /// Selectors of purges that left the log.
+    /// Max selectors kept from compacted purges.
     pub(crate) folded: u32,
-    /// Idempotency keys.
+    /// Max idempotency keys.
     pub(crate) keys: u32,
-    /// Milliseconds for which a key is remembered.
+    /// Lifetime of an idempotency key, in milliseconds.
     pub(crate) key_expiry_ms: u64,
     pub(crate) registers: u32,
     pub(crate) edges: u32,
@@ -69,15 +69,15 @@ pub(crate) enum Command {
     Edge(EdgeChange),
     /// Begins a new incarnation: see `incarnations`.
     Begin {
-        /// From the clock and a random number, so never used before.
+        /// Seed of the incarnation id: from the clock and a random number, so never used before.
         life: u64,
-        /// The cluster's id, if it has none yet.
+        /// The id to give the cluster, if it has none yet.
         cluster: [u8; 16],
     },
 }
 
 impl Command {
-    /// The version required to read it.
+    /// The format version needed to read this command.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
             Self::Purge { request, .. } => {
@@ -93,7 +93,7 @@ impl Command {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PurgeRequest {
     pub order: PurgeSpec,
-    /// Name of the token.
+    /// Name of the token that requested the purge.
     pub by: String,
     pub key: Option<IdempotencyKey>,
 }
@@ -115,7 +115,7 @@ pub struct RegisterChange {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
     pub condition: Condition,
-    /// Name of the token.
+    /// Name of the token that requested the change.
     pub by: String,
 }
 
@@ -127,9 +127,9 @@ pub enum Condition {
     Any,
     /// The register exists.
     Exists,
-    /// It does not exist.
+    /// The register does not exist.
     Absent,
-    /// Its revision is one of these.
+    /// The register's revision is one of these.
     Revisions(Vec<u64>),
 }
 
@@ -146,14 +146,16 @@ pub enum EdgeChange {
     Intend {
         region: Region,
         intent: Intent,
-        /// The region may have no edge yet, because the proposer knows its location.
+        /// Allows the change even if the region has no edge yet, because the proposer knows its
+        /// location.
         #[serde(default)]
         ahead: bool,
     },
     /// Records the states of edges, and removes edges whose heartbeats have expired.
     Keep {
         states: Vec<EdgeRecord>,
-        /// With the fingerprint of its secret: an edge that has registered again stays.
+        /// Edges to remove, each with the fingerprint of its secret, so that one that has
+        /// registered again stays.
         expired: Vec<(NodeName, Fingerprint)>,
     },
 }
@@ -180,7 +182,7 @@ pub enum Outcome {
     /// `None` if the edge did not exist.
     Removed(Option<Box<Registration>>),
     Intended,
-    /// The removed edges.
+    /// The edges that were removed because their heartbeats expired.
     Kept(Vec<NodeName>),
     Begun,
     Refused(CommandRejection),
@@ -191,7 +193,7 @@ pub enum Outcome {
 pub struct AcceptedPurge {
     pub id: String,
     pub seq: u64,
-    /// An earlier request with the same key created it.
+    /// Whether this is a replay of an earlier request with the same idempotency key.
     pub replayed: bool,
 }
 
@@ -201,7 +203,7 @@ pub struct Revision {
     /// `None` if it was deleted. `null` is a normal value.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
-    /// The entry that wrote it.
+    /// The number of the log entry that wrote the value.
     pub seq: u64,
 }
 
@@ -209,7 +211,7 @@ pub struct Revision {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum CommandRejection {
-    /// The key was used with another request.
+    /// The idempotency key was used with another request.
     #[error("this Idempotency-Key was used with a different request")]
     Mismatch,
     /// The condition does not match.
@@ -221,7 +223,7 @@ pub enum CommandRejection {
         /// The current revision.
         found: Option<u64>,
     },
-    /// The condition requires that it does not exist.
+    /// The register exists, but the condition requires that it does not.
     #[error("the configuration key already exists")]
     There,
     /// The register does not exist.

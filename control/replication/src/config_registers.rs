@@ -52,6 +52,7 @@ impl Registers {
         if self.all.get(key).is_some() {
             return Ok(None);
         }
+        // Tombstones of ACME challenges are evicted first, even below the limit.
         let proofs = self.all.iter_from(CHALLENGE_PREFIX);
         let proof = oldest_removed(proofs.take_while(|(key, _)| key.starts_with(CHALLENGE_PREFIX)));
         if proof.is_some() || self.all.len() < max {
@@ -91,13 +92,13 @@ impl Registers {
         matching.filter(|(_, revision)| revision.value.is_some())
     }
 
-    /// Registers for edges whose last change is at or before `upto`.
+    /// The registers that are sent to edges and were last changed at or before `upto`.
     pub(crate) fn sites(&self, upto: u64) -> impl Iterator<Item = (&String, &Arc<Revision>)> {
         self.all.iter().filter(move |(key, revision)| is_sent_to_edges(key) && revision.seq <= upto)
     }
 }
 
-/// The key of the register that was removed first.
+/// The key of the oldest tombstone among `registers`.
 fn oldest_removed<'r>(
     registers: impl Iterator<Item = (&'r String, &'r Arc<Revision>)>,
 ) -> Option<String> {

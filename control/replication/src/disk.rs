@@ -45,7 +45,7 @@ pub(crate) struct FileMetadata {
     pub(crate) created_ns: u64,
 }
 
-/// Files by name.
+/// A directory of named files, on a real or simulated disk.
 pub(crate) trait Disk: Debug + Send + Sync {
     /// Opens or creates the database `name`.
     fn open(&self, name: &str, builder: &Builder) -> Result<Database, StoreError>;
@@ -64,11 +64,11 @@ pub(crate) trait Disk: Debug + Send + Sync {
     fn page_cache(&self) -> usize {
         16 << 20
     }
-    /// Whether it has less free space than `journal.min_free`.
+    /// Whether the disk has less free space than `journal.min_free`.
     fn is_low_on_space(&self) -> bool {
         false
     }
-    /// The status of its latest writes.
+    /// The outcome of the latest writes to this disk.
     fn write_status(&self) -> &WriteStatus;
     /// Another handle of this disk.
     fn clone_handle(&self) -> Arc<dyn Disk>;
@@ -146,7 +146,7 @@ impl Disk for FsDisk {
     }
 
     fn is_low_on_space(&self) -> bool {
-        // If this is unknown, the next write shows it.
+        // If `statvfs` fails, assumes that there is space; the next write will show.
         let free = rustix::fs::statvfs(&self.path);
         free.is_ok_and(|free| free.f_bavail.saturating_mul(free.f_frsize) < self.min_free)
     }

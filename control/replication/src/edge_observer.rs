@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 pub struct EdgeRow {
     pub registration: Registration,
     pub secret: Fingerprint,
-    /// Its state when this row was written.
+    /// The edge's state when this row was written.
     pub state: EdgeState,
-    /// Its last heartbeat, as far as `state` needs it: milliseconds since 1970.
+    /// The edge's last heartbeat when this row was written, in milliseconds since 1970.
     pub(crate) heard_at_ms: u64,
 }
 
@@ -49,9 +49,9 @@ pub struct EdgesSnapshot {
 pub trait EdgeWatcher: Debug + Send + Sync {
     /// Replaces the complete state.
     fn on_restore(&self, snapshot: EdgesSnapshot);
-    /// Entries of the log got new numbers.
+    /// Called when the log entries are renumbered.
     fn on_renumber(&self) {}
-    /// A change, reported before any reader can see it.
+    /// Called with changes of the edges, before any reader can see them.
     fn on_events(&self, events: Vec<EdgeEvent>, position: u64);
 }
 

@@ -14,7 +14,7 @@ use crate::store::OperationError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum InjectedFault {
-    /// The stream reports to an edge that it is up to date before sending the rest.
+    /// The stream reports to an edge that it is up to date before sending the remaining entries.
     BookmarkFirst = 1,
     /// The leader remembers idempotency keys in its own memory instead of the replicated state.
     LocalKeys = 2,

@@ -27,17 +27,17 @@ pub(crate) enum FoldEdit {
     Remove(Arc<PurgeTarget>),
 }
 
-/// Purges that have left the log.
+/// Purges that were compacted out of the log, reduced to the newest entry number of each selector.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct FoldedPurges {
     newest: BTreeMap<Arc<PurgeTarget>, u64>,
     by_seq: BTreeSet<(u64, Arc<PurgeTarget>)>,
-    /// Purges up to this entry are no longer complete.
+    /// Purges up to this entry number may be missing.
     floor: u64,
 }
 
 impl FoldedPurges {
-    /// Restores the rows on disk.
+    /// Rebuilds the state from the rows on disk.
     pub(crate) fn from_rows(
         rows: impl IntoIterator<Item = (PurgeTarget, u64)>,
         floor: u64,
@@ -95,7 +95,8 @@ impl FoldedPurges {
         edits
     }
 
-    /// Entry `seq` is unreadable: readers before it can no longer get a complete list.
+    /// Records that purges up to entry `seq` may be missing, so earlier readers can no longer get a
+    /// complete list.
     pub(crate) fn raise_floor(&mut self, seq: u64) {
         self.floor = self.floor.max(seq);
     }

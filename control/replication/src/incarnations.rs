@@ -21,7 +21,7 @@ pub(crate) const MAX_INCARNATIONS: usize = 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Incarnation {
     pub(crate) id: u64,
-    /// The last entry before it.
+    /// The number of the last entry before this incarnation.
     pub(crate) start: u64,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Incarnations {
 }
 
 impl Incarnations {
-    /// Restores the data on disk.
+    /// Rebuilds the state from the rows on disk.
     pub(crate) fn from_rows(cluster: Option<[u8; 16]>, list: Vec<Incarnation>) -> Self {
         Self { cluster, list }
     }
@@ -59,7 +59,7 @@ impl Incarnations {
         self.list.last().map_or(0, |entry| entry.id)
     }
 
-    /// All incarnations, for the disk.
+    /// All incarnations, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Incarnation> + '_ {
         self.list.iter().copied()
     }
@@ -71,7 +71,7 @@ impl Incarnations {
         CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }.encode()
     }
 
-    /// Judges `cursor` in a history whose last entry is `last`.
+    /// Checks whether `cursor` belongs to this history, whose last entry is `last`.
     pub(crate) fn cursor_state(&self, cursor: &Cursor, last: u64) -> CursorState {
         let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) =
             cursor.decode()

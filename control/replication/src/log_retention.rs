@@ -25,7 +25,7 @@ impl LogSize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Retention {
     pub(crate) normal: LogSize,
-    /// Retained in addition, for replicas that are missing the entries.
+    /// Extra allowance for entries that an absent replica still lacks.
     pub(crate) absent: LogSize,
 }
 

@@ -78,7 +78,7 @@ struct State {
     registers: Registers,
     folded: Arc<FoldedPurges>,
     log_bytes: u64,
-    /// The engine's notes of the last change.
+    /// The `EngineNotes` stored with the last change, such as the engine's log position.
     notes: EngineNotes,
     recent: FrameCache,
 }
@@ -164,8 +164,8 @@ impl Machine {
         Ok(outcomes)
     }
 
-    /// Applies `batch` for an engine without another log. It is on disk when this returns, or the
-    /// error tells whether it had an effect. Blocks.
+    /// Applies `batch` for an engine that has no log of its own, and returns once it is on disk. An
+    /// error tells whether it may have had an effect. Blocks.
     pub(crate) fn commit(&self, batch: Batch) -> Result<Vec<Outcome>, WriteError> {
         let _guard = self.lock_writer();
         if self.tables.is_broken() {
@@ -255,7 +255,7 @@ impl Machine {
     {
         let _guard = self.lock_writer();
         if !self.tables.is_broken() {
-            return Ok(()); // another task has done it
+            return Ok(()); // another task has already restored it
         }
         self.tables.reopen().map_err(io::Error::other)?;
         let restored = self.replay(read_lost);
@@ -282,7 +282,7 @@ impl Machine {
             let written =
                 self.write(&mut draft, &mut Vec::new(), batches, &notes, Durability::None);
             written.map_err(io::Error::other)?;
-            // Memory has these already.
+            // These were published when the batches were first applied.
             draft.entries.clear();
             draft.events.clear();
         }
@@ -329,7 +329,7 @@ impl Machine {
         }
     }
 
-    /// Whether no writer is using it now.
+    /// Whether no write is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.writer.try_lock().is_some()
     }
@@ -348,7 +348,8 @@ impl Machine {
         if self.tables.is_broken() { self.reload_from_disk().map(drop) } else { Ok(()) }
     }
 
-    /// Like [`Self::sync`], for an engine without another log: also after an error. Blocks.
+    /// Like [`Self::sync`], but first reopens the file after an error. For engines without a log of
+    /// their own. Blocks.
     pub(crate) fn checkpoint(&self) -> Result<(), StoreError> {
         self.reopen_if_broken()?;
         self.sync()
@@ -392,7 +393,7 @@ impl Machine {
         self.lock_state().incarnations.cluster()
     }
 
-    /// The version that all members can read, and the one that the rows require.
+    /// The format version that all members can read, and the version that the stored rows require.
     pub(crate) fn versions(&self) -> (u64, u64) {
         let marks = self.lock_state().marks;
         (marks.agreed_version, marks.required_version)
@@ -426,7 +427,7 @@ impl Machine {
         })
     }
 
-    /// Frames after `after`.
+    /// The cached frames of the entries after `after`.
     pub(crate) fn recent(&self, after: u64) -> RecentFrames {
         let state = self.lock_state();
         state.recent.frames_after(after, state.marks.last)
@@ -457,17 +458,17 @@ impl Machine {
             .collect()
     }
 
-    /// The time by which keys expire.
+    /// The logical time used to expire idempotency keys, in milliseconds.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.lock_state().marks.clock_ms
     }
 
-    /// The date from which `steady_clock` continues; 0 if there is none.
+    /// The stored wall-clock time from which `steady_clock` resumes; 0 if there is none.
     pub(crate) fn date_ms(&self) -> u64 {
         self.lock_state().marks.date_ms
     }
 
-    /// Classifies a cursor by the local state.
+    /// Checks `cursor` against the local history.
     pub(crate) fn cursor_state(&self, cursor: &Cursor) -> CursorState {
         let state = self.lock_state();
         state.incarnations.cursor_state(cursor, state.marks.last)

@@ -10,12 +10,12 @@ use meridian_config::units::NodeName;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerView {
     pub name: NodeName,
-    /// Its disk ID, if the engine uses them.
+    /// The peer's disk ID, if the engine uses them.
     pub node: Option<String>,
     pub role: &'static str,
     /// `None` if unknown.
     pub reachable: Option<bool>,
-    /// Entries that it is missing; `None` if unknown.
+    /// Number of entries that the peer is missing; `None` if unknown.
     pub lag: Option<u64>,
     /// Upper bound for the age of its changes that may be missing here; `None` if unknown or not
     /// applicable.
@@ -33,6 +33,6 @@ pub struct ReplicationView {
     pub committed: u64,
     pub applied: u64,
     pub snapshot: u64,
-    /// No error has stopped it.
+    /// Whether replication is running, and was not stopped by an error.
     pub is_healthy: bool,
 }

@@ -153,7 +153,7 @@ fn find<'m, K: Borrow<Q>, V, Q: Ord + ?Sized>(
     }
 }
 
-/// The entries before `key`, and the others.
+/// Splits `tree` into the entries before `key`, and the rest.
 fn split<K: Ord, V>(tree: Tree<K, V>, key: &K) -> (Tree<K, V>, Tree<K, V>) {
     let Some(mut root) = tree else { return (None, None) };
     let node = Arc::make_mut(&mut root);

@@ -35,7 +35,7 @@ use crate::store::{
     ReadLevel, RecentFrames, Snapshot, StoreFuture, StoreState,
 };
 
-/// Limit of commands in one sync, which bounds the wait of the first.
+/// Max commands in one sync, which bounds the latency of the first one.
 const MAX_BATCH: usize = 1_024;
 
 /// After this idle time the file is checkpointed, so that a restart after a crash is quick.
@@ -57,7 +57,7 @@ pub struct SingleStore {
     space: DiskSpace,
 }
 
-/// The writing thread, before it runs.
+/// The writer thread; `run` starts it.
 #[derive(Debug)]
 pub struct Writer {
     queue: mpsc::Receiver<WriterMessage>,
@@ -119,8 +119,9 @@ pub(crate) fn begin_command(last: u64) -> Command {
     Command::Begin { life: next_incarnation(last, millis(sys::wall()), salt), cluster: *cluster }
 }
 
-/// The clock makes the number grow. After a clock that was ahead, the random part keeps it unique:
-/// a replica and an older copy of it must not continue with the same number.
+/// The next incarnation number, which normally grows with the clock. If the clock was ahead
+/// earlier, the random `salt` keeps it unique: a replica and an older copy of it must not continue
+/// with the same number.
 fn next_incarnation(last: u64, wall_ms: u64, salt: u32) -> u64 {
     let by_clock = (wall_ms << 16).saturating_add(u64::from(salt >> 16));
     by_clock.max(last.saturating_add(1).saturating_add(u64::from(salt)))

@@ -17,13 +17,13 @@ use meridian_control_node::sys::millis;
 /// How long keys are remembered even if the wall clock jumps ahead: clients repeat requests within
 /// minutes. Half of the expiry if that is shorter.
 const MIN_RETENTION_MS: u64 = 3_600_000;
-/// Two clocks differ by this much without a jump.
+/// Max difference between the wall clock and the monotonic clock that does not count as a jump.
 const JITTER_MS: u64 = 1_000;
 
 #[derive(Debug)]
 pub(crate) struct SteadyClock {
     at_ms: u64,
-    /// Both clocks at the last reading.
+    /// The wall clock at the last reading; `read_at` is the monotonic clock at that time.
     wall_ms: u64,
     read_at: Instant,
     /// Max time that the wall clock may add in one leap.
@@ -31,13 +31,13 @@ pub(crate) struct SteadyClock {
     /// The min time between two leaps.
     leap_interval: Duration,
     next_leap: Instant,
-    /// What the wall clock adds at the next leap.
+    /// Wall-clock time that is deferred to the next leap.
     deferred_ms: u64,
 }
 
 impl SteadyClock {
-    /// Continues from `state_ms`, the time of the state, and its date `date_ms`. Both are 0 if the
-    /// state is new, and the date if an earlier version wrote it.
+    /// Resumes from the stored steady time `state_ms` and wall-clock time `date_ms`. Both are 0 for
+    /// a new state; `date_ms` is also 0 if an earlier version wrote the state.
     pub(crate) fn resume(state_ms: u64, date_ms: u64, key_expiry_ms: u64, now: Instant) -> Self {
         let retention_ms = MIN_RETENTION_MS.min(key_expiry_ms / 2);
         let max_leap_ms = key_expiry_ms - retention_ms;
@@ -56,8 +56,8 @@ impl SteadyClock {
         }
     }
 
-    /// The time now, in milliseconds since 1970. `state_ms` is that of the state, which another
-    /// replica may have advanced.
+    /// The current time, in milliseconds since 1970. `state_ms` is the time in the replicated
+    /// state, which another replica may have advanced.
     pub(crate) fn read(&mut self, state_ms: u64, wall_ms: u64, now: Instant) -> u64 {
         #[cfg(feature = "simulation")]
         if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::WallClockExpiry)
@@ -70,7 +70,7 @@ impl SteadyClock {
         } else {
             let local = self.at_ms.saturating_add(self.take_step(elapsed, wall_ms, now));
             if state_ms > local.saturating_add(JITTER_MS) {
-                self.next_leap = now + self.leap_interval; // another replica has leapt
+                self.next_leap = now + self.leap_interval; // another replica's clock has leapt
             }
             local.max(state_ms)
         };

@@ -29,7 +29,7 @@ use crate::command::{
 use crate::quorum_status::ReplicationView;
 use crate::version::UnsupportedVersion;
 
-/// The future result of a store.
+/// The boxed future that `ControlStore` methods return.
 pub type StoreFuture<'s, T> = Pin<Box<dyn Future<Output = Result<T, OperationError>> + Send + 's>>;
 
 /// An entry of the log.
@@ -42,7 +42,7 @@ pub struct Entry {
 /// An entry as stored on disk.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LogRow {
-    /// Name of the token.
+    /// Name of the token that requested the change.
     pub by: String,
     pub what: EntryChange,
 }
@@ -83,16 +83,16 @@ pub enum ReadLevel {
     Quorum,
 }
 
-/// What a read is based on.
+/// The result of a read barrier: how fresh the following read is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
-    /// It sees everything up to this entry.
+    /// The read sees everything up to this entry.
     pub seq: u64,
-    /// The basis as a word, for the response.
+    /// How freshness was established, such as `read-index` or `lease`, for the API response.
     pub basis: &'static str,
     /// `None` for engines without terms.
     pub term: Option<u64>,
-    /// Upper bound for the age of changes that it may miss; `None` if unknown.
+    /// Upper bound for the age of changes that the read may miss; `None` if unknown.
     pub staleness: Option<Duration>,
 }
 
@@ -101,14 +101,14 @@ pub struct Barrier {
 pub enum LeaderLocation {
     /// This replica.
     Local,
-    /// Another one.
+    /// The replica with this name.
     Remote(NodeName),
 }
 
 /// The position of an entry, valid for one [`ControlStore::numbering`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogPosition {
-    /// The numbering, read before the number.
+    /// The numbering generation. It must be read before `seq`.
     pub numbering: u64,
     pub seq: u64,
 }
@@ -116,9 +116,9 @@ pub struct LogPosition {
 /// How a cursor relates to this log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CursorState {
-    /// Everything up to this entry of this history.
+    /// The cursor belongs to this history, and covers everything up to this entry.
     Known(u64),
-    /// It belongs to another cluster, or to a history that this one does not continue.
+    /// The cursor belongs to another cluster, or to a history that this one does not continue.
     Foreign,
 }
 
@@ -131,10 +131,10 @@ pub struct Snapshot {
     pub items: Option<Vec<SnapItem>>,
 }
 
-/// The newest entries in memory.
+/// The result of a lookup in the in-memory cache of the newest frames.
 #[derive(Debug, PartialEq)]
 pub enum RecentFrames {
-    /// Frames up to an entry.
+    /// Encoded frames, and the entry number of the last one.
     Frames(Vec<Bytes>, u64),
     /// There is nothing newer.
     UpToDate,
@@ -174,7 +174,7 @@ pub enum OperationError {
     /// Another replica is the leader; no effect.
     #[error("this replica is no longer the leader; nothing was changed")]
     NotLeader,
-    /// These replicas cannot read the change; no effect.
+    /// Some replicas run an older version that cannot read the change; no effect.
     #[error(transparent)]
     OlderVersion(#[from] UnsupportedVersion),
     /// Too many changes are waiting; no effect.
@@ -197,7 +197,7 @@ pub enum OperationError {
     ShuttingDown,
 }
 
-/// Why other engines reject the AP levels.
+/// The error message of non-AP engines for the AP consistency levels.
 pub(crate) const AP_LEVELS_ONLY: &str = "the levels one, quorum and all require consistency ap";
 
 /// Orders, stores and returns changes.
@@ -237,7 +237,7 @@ pub trait ControlStore: std::fmt::Debug + Send + Sync {
     fn purge_position<'s>(&'s self, id: &'s str) -> StoreFuture<'s, Option<u64>> {
         Box::pin(std::future::ready(Ok(parse_purge_seq(id))))
     }
-    /// Whether this replica has again all data from before its restart.
+    /// Whether this replica has recovered all data from before its restart.
     fn has_recovered(&self) -> bool {
         true
     }
@@ -250,11 +250,11 @@ pub trait ControlStore: std::fmt::Debug + Send + Sync {
     fn numbering(&self) -> u64 {
         0
     }
-    /// What makes a change durable, as a word for the response.
+    /// The durability mechanism, such as `fsync` or `quorum`, for the API response.
     fn durability_basis(&self) -> &'static str;
     /// At most `max` entries after `after`.
     fn entries(&self, after: u64, max: usize) -> StoreFuture<'_, Vec<Entry>>;
-    /// Frames after `after`.
+    /// The cached frames of the entries after `after`.
     fn recent(&self, after: u64) -> RecentFrames;
     /// A snapshot in place of compacted entries, for a reader that has everything up to `after`.
     fn snapshot(&self, after: u64) -> Snapshot;
@@ -281,7 +281,7 @@ pub trait ControlStore: std::fmt::Debug + Send + Sync {
     }
 }
 
-/// The log position in the purge id `id`, if it holds one.
+/// The log position encoded in the purge id `id`, if any.
 pub(crate) fn parse_purge_seq(id: &str) -> Option<u64> {
     u64::from_str_radix(id.split_once('-')?.0, 16).ok()
 }

@@ -1,13 +1,13 @@
 //! Which changes each replica can read, so that replicas can be upgraded one after the other.
 //!
-//! A version names a set of kinds of changes. Each replica advertises the newest one that it can
-//! read, in all messages; one that advertises none has the first. A leader, or an AP replica,
-//! rejects a change that a member cannot read.
+//! A version names a set of kinds of changes. Each replica advertises the newest version that it
+//! can read, in all messages; a replica that advertises none has the first. A leader, or an AP
+//! replica, rejects a change that a member cannot read.
 //!
 //! To add a kind of change, or a field that alters its effect: raise [`VERSION`], and return the
-//! new number for it in `Command::required_version`, or in `Done::required_version` and
-//! `LocalChange::required_version` of AP replicas. It is then rejected until every member has
-//! advertised that number.
+//! new number for it in `Command::required_version`, or in `Mutation::required_version` and
+//! `LocalChange::required_version` of AP replicas. The change is then rejected until every member
+//! has advertised that number.
 //!
 //! # Invariants
 //! - A version that all members have advertised once is stored with the state, so that a later
@@ -60,8 +60,8 @@ pub(crate) fn for_purge(selectors: &[Selector], site: Option<&str>) -> u64 {
     if selectors.iter().all(is_basic) { FIRST_VERSION } else { 2 }
 }
 
-/// The version required to read a change of the register `key`. With `purges = "ap"` an earlier
-/// replica does not forward what edges need besides sites, and nothing would repeat it after its
+/// The version required to read a change of the register `key`. With `purges = "ap"`, an older
+/// replica forwards only sites to edges, and would not forward the skipped registers after its
 /// upgrade.
 pub(crate) fn for_register(key: &str) -> u64 {
     match key {
@@ -94,7 +94,7 @@ impl PeerVersions {
     }
 }
 
-/// These replicas cannot read a change.
+/// The names of the replicas that cannot read a change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0} cannot read this change, or did not answer yet: upgrade all replicas, and repeat it; \

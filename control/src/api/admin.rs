@@ -103,7 +103,7 @@ pub(super) async fn transfer_leader(call: Call<'_>) -> Result<ApiResponse, ApiEr
     Ok(json(StatusCode::ACCEPTED, &Members { members: replication.members() }))
 }
 
-/// `POST /v1/admin/snapshot`: 202, since it is written in the background.
+/// `POST /v1/admin/snapshot`: 202, since the snapshot is written in the background.
 pub(super) async fn trigger_snapshot(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     let token = context.tokens.authorize(request.headers(), Scope::Operate)?;

@@ -39,7 +39,8 @@ pub(super) fn check_certificate(
     }
 }
 
-/// The node roles that may use an endpoint. `None`: operators and their tools use it, too.
+/// The node roles that may use an endpoint. `None`: it is not limited to nodes, since operators and
+/// their tools use it too.
 fn allowed_roles(access: &[Access]) -> Option<&'static [NodeRole]> {
     match access {
         [Access::Replica] => Some(&[NodeRole::Control]),
@@ -66,7 +67,8 @@ pub(super) fn authorize_read(
     if !context.identity.accepts_tokens(connection.handshake(), connection.client_ip()) {
         return Err(ApiError::new(ErrorCode::Forbidden, PLAINTEXT_TOKEN_ERROR));
     }
-    // A token may follow up on its own kind of change, as `meridian purge --wait` does.
+    // A token that may make a kind of change may also read its result, as `meridian purge --wait`
+    // does.
     let write_scope = match route.resource {
         "purge" => Some(Scope::Purge),
         "seed" => Some(Scope::Publish),

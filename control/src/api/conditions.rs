@@ -68,7 +68,6 @@ pub(super) fn parse_cp_condition(headers: &HeaderMap) -> Result<Condition, ApiEr
     })
 }
 
-/// Reads the precondition of a request.
 pub(super) fn parse_condition(headers: &HeaderMap) -> Result<RequestCondition, ApiError> {
     let joined_values = |name| -> Option<String> {
         let values: Vec<_> = headers.get_all(name).iter().map(|v| v.to_str().ok()).collect();

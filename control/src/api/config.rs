@@ -82,7 +82,7 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(build_response(context, key, &revision))
 }
 
-/// Applies `change`. Falls back to the value `plaintext` while a replica cannot read encrypted
+/// Applies `change`. Stores `plaintext` instead if some replica is too old to read encrypted
 /// secrets.
 pub(super) async fn change_register(
     context: &Context,
@@ -115,6 +115,7 @@ async fn set_unless_secret(
     loop {
         let current = store.register(key).await.map_err(store_error)?;
         current.as_ref().map_or(Ok(()), |current| reject_secret(key, current))?;
+        // Write only over the revision just checked, in case a secret is stored concurrently.
         let (condition, is_final) =
             narrow_condition(&change.condition, current.map(|current| current.seq));
         match store.change_register(RegisterChange { condition, ..change.clone() }).await {
@@ -179,7 +180,7 @@ fn trace_site(
     }
 }
 
-/// The register as clients see it.
+/// Converts a register to its API representation.
 pub(super) fn to_view(
     context: &Context,
     key: &str,
@@ -233,7 +234,8 @@ pub(super) fn check_writable(key: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether a register holds a secret of the control plane. Other registers below `tls/` are free storage.
+/// Whether a register holds a secret of the control plane. Clients may use the other registers
+/// below `tls/` freely.
 pub(super) fn is_secret(key: &str, revision: &Revision) -> bool {
     let text = revision.value.as_ref().and_then(Value::as_str);
     key.starts_with(SECRETS) && text.is_some_and(is_encrypted)

@@ -63,7 +63,7 @@ pub(super) async fn list_conflicts(context: &Context) -> Result<ApiResponse, Api
     Ok(json(StatusCode::OK, &Conflicts { conflicts }))
 }
 
-/// A purge, if it is still in the history.
+/// Looks up the purge `id`. The result has only the ID if the purge is no longer in the history.
 async fn find_purge(context: &Context, id: &str) -> Result<RepeatedPurge, ApiError> {
     let seq = context.store(DataClass::Purges).purge_position(id).await.map_err(store_error)?;
     let mut purge = RepeatedPurge { id: id.to_owned(), ..RepeatedPurge::default() };

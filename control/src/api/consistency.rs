@@ -31,12 +31,12 @@ pub(super) const NOT_LEADER: HeaderName = HeaderName::from_static("meridian-not-
 pub(super) enum Level {
     Read(ReadLevel),
     Committed,
-    /// On this many replicas' disks, in `ap` mode.
+    /// The number of replicas that must have a write on disk, in `ap` mode.
     Durable(WriteLevel),
 }
 
 impl Level {
-    /// The level for a read.
+    /// Parses the requested level of a read, or returns the default of `mode`.
     pub(super) fn for_read(headers: &HeaderMap, mode: Mode) -> Result<Self, ApiError> {
         match (requested_level(headers)?, mode) {
             (None, Mode::Cp) => Ok(Self::Read(ReadLevel::Linearizable)),
@@ -62,7 +62,7 @@ impl Level {
         }
     }
 
-    /// The level for a write.
+    /// Parses the requested level of a write, or returns the default of `mode`.
     pub(super) fn for_write(headers: &HeaderMap, mode: Mode) -> Result<Self, ApiError> {
         match (requested_level(headers)?, mode) {
             (None | Some("committed"), Mode::Cp) => Ok(Self::Committed),
@@ -144,7 +144,7 @@ pub(super) fn write_barrier(store: &dyn ControlStore) -> Barrier {
     Barrier { seq, basis, term, staleness: store.staleness() }
 }
 
-/// Waits until the entry `seq` is on as many disks as `level` requires.
+/// Waits until the entry at `position` is on as many disks as `level` requires.
 pub(super) async fn wait_durable(
     context: &Context,
     level: Level,

@@ -20,7 +20,7 @@ pub(super) fn is_from_console<B>(request: &Request<B>) -> bool {
     request.headers().contains_key(UNCOUNTED)
 }
 
-/// The part of a request that its cost depends on.
+/// The properties of a request under which its cost is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Measurement {
     operation: &'static str,
@@ -30,9 +30,11 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// The measurement for `request` to the resource with this label. `None`: its consistency
-    /// cannot be chosen, the console sent it, or another replica forwarded it and measures it. `waits`: it also waits
-    /// for edges, which is measured separately.
+    /// Starts a measurement for `request` to `resource`. `waits`: the request also waits for edges,
+    /// and is recorded as a separate operation.
+    ///
+    /// Returns `None` if the consistency of the request cannot be chosen, the console sent it, or
+    /// another replica forwarded it and measures it there.
     pub(super) fn for_request<B>(
         context: &Context,
         resource: &'static str,
@@ -70,7 +72,7 @@ impl Measurement {
     ) {
         let status = response.status();
         if status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED {
-            return; // independent of the replicas
+            return; // these errors do not depend on replication
         }
         let header =
             response.headers().get(consistency::LEVEL_HEADER).and_then(|value| value.to_str().ok());
@@ -88,7 +90,7 @@ impl Measurement {
     }
 }
 
-/// The level in a request, if it is valid.
+/// The consistency level that a request asks for, if it is valid.
 fn requested_level(headers: &HeaderMap) -> Option<&'static str> {
     parse_level(headers.get("consistency")?.to_str().ok()?.trim())
 }

@@ -54,8 +54,8 @@ pub(super) fn get_edges(context: &Context) -> ApiResponse {
 pub(super) fn get_observations(context: &Context) -> ApiResponse {
     let observer = context.config.name.clone();
     let mut observations = context.registry.table().observations(observer, sys::now());
-    // Otherwise the other replicas would report the missing leader at startup until their next
-    // poll.
+    // Report no problems during startup, or the other replicas would show a missing leader until
+    // their next poll.
     let local =
         problems::is_past_startup(context).then(|| problems::list_local(context).into_list());
     observations.problems = Some(summarize(&local.unwrap_or_default()));
@@ -95,7 +95,7 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     };
     disk_histories::save(context, id.as_str(), history).await;
     wait_for_quorum(context, &id).await;
-    context.broadcaster.remove_edge(id.as_str(), ByeReason::Replaced); // it reports its position again
+    context.broadcaster.remove_edge(id.as_str(), ByeReason::Replaced); // the edge will report its position again
     context.registry.rejections.lock().forget(&id);
     context.metrics.registrations.inc();
     tracing::info!(token, edge = %id, %region, %url, known, "edge registered");
@@ -121,7 +121,8 @@ async fn wait_for_quorum(context: &Context, edge: &NodeName) {
     }
 }
 
-/// Four heartbeats per `heartbeat_timeout`: three may get lost before an edge counts as unhealthy.
+/// The heartbeat interval: a quarter of `heartbeat_timeout`, so three may get lost before an edge
+/// is marked unhealthy.
 fn heartbeat_ms(context: &Context) -> u64 {
     millis(context.config.health.heartbeat_timeout.get() / 4)
         .clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
@@ -162,13 +163,15 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     let Call { context, name: id, request, .. } = call;
     let secret = parse_bearer(request.headers())?.to_owned();
     let store = context.store(DataClass::Purges);
-    authenticate(context, id, request.headers()).await?; // it may have just registered at another replica
+    authenticate(context, id, request.headers()).await?; // the edge may have just registered at another replica
     let is_forwarded = request.headers().contains_key(FORWARDED);
     let signal = if is_forwarded { EdgeSignal::ForwardedPing } else { EdgeSignal::Ping };
     let ping: Ping = read_json(context, request).await?;
-    // Read after the ping arrived: covers everything acknowledged to clients before.
+    // The barrier is taken after the ping arrived, so it covers every change acknowledged to
+    // clients before then.
     let barrier = store.barrier(store.default_read_level()).await.map_err(store_error)?;
     let Barrier { seq: barrier, staleness, .. } = barrier;
+    // Add 1 ms to a nonzero bound, so that truncation never understates it.
     let stale_ms = staleness
         .map_or(u64::MAX, |bound| millis(bound).saturating_add(u64::from(!bound.is_zero())));
     let cursor = ping.cursor.clone();
@@ -286,7 +289,7 @@ fn bad_cursor_error(detail: &str) -> ApiError {
 }
 
 /// `DELETE /v1/edges/{id}`, by an operator, or by the edge itself when it stops. A running edge
-/// would register again with its next ping, so stop it first.
+/// would register again with its next ping, so operators must stop it first.
 pub(super) async fn remove_edge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: id, request, .. } = call;
     let (head, body) = request.into_parts();
@@ -319,7 +322,8 @@ fn unknown_edge_error(id: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("edge {id} is not registered"))
 }
 
-/// `GET /v1/edges/{id}/explain?url=U[&header=N:V...]`: the explanation of that edge for `U`.
+/// `GET /v1/edges/{id}/explain?url=U[&header=N:V...]`: relays that edge's explanation of how it
+/// handles `U`.
 ///
 /// Uses the address of the edge in `[peers]`, or else the one from its registration.
 pub(super) async fn explain_url(call: Call<'_>) -> Result<ApiResponse, ApiError> {

@@ -24,13 +24,13 @@ use crate::api::consistency::{NOT_LEADER, store_error};
 use crate::api::input::read_body;
 use crate::context::Context;
 
-/// The replica that forwarded a request.
+/// The request header that names the forwarding replica.
 pub(super) const FORWARDED: HeaderName = HeaderName::from_static("meridian-forwarded");
 
 /// Max size of a response: enough for a list of 100,000 edges.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
-/// Delay before the next attempt if the replica was not the leader.
+/// Delay before the next attempt if the target replica was unreachable or not the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(15);
 
 /// The result of an attempt to forward.
@@ -41,8 +41,8 @@ pub(super) enum ForwardResult {
     Forwarded(ApiResponse),
 }
 
-/// Forwards `request` to the leader of `store`, unless that is this replica. The timeout includes
-/// the leader's wait for a majority, and `wait`, its wait for edges.
+/// Forwards `request` to the leader of `store`, unless that is this replica. The timeout covers the
+/// leader's wait for a majority, plus `wait`, the time that the leader may wait for edges.
 pub(super) async fn forward_to_leader(
     context: &Context,
     store: &dyn ControlStore,

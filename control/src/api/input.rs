@@ -21,7 +21,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
         .map_err(|error| ApiError::new(ErrorCode::BadRequest, format!("invalid body: {error}")))
 }
 
-/// Reads a raw body, with the same limits.
+/// Reads a raw body, limited by `limits.body_size` and a timeout.
 pub(super) async fn read_body(context: &Context, body: ClientBody) -> Result<Bytes, ApiError> {
     let limits = &context.config.limits;
     // Shorter than the call timeout, so that the client gets this more specific error.

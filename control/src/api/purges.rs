@@ -41,7 +41,7 @@ const PAGE_SIZE: usize = 1_000;
 /// between them.
 const MAX_SCANNED: usize = 20_000;
 
-/// Log entries in the first window of that scan.
+/// Number of log entries in the first window of the scan for the newest purges.
 const FIRST_WINDOW: usize = 64;
 
 /// Default timeout of the wait for edges.
@@ -143,7 +143,7 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
     Ok(response)
 }
 
-/// Logs a purge, and waits for the edges that `options` names.
+/// Appends a purge to the log, and waits for the edges that `options` selects.
 pub(super) async fn submit_purge(
     context: &Context,
     purge: PurgeRequest,
@@ -194,8 +194,8 @@ pub(super) async fn submit_purge(
     Ok(PurgeReceipt { id, position: Position::from_seq(position.seq), replayed, edges })
 }
 
-/// Fetches the registered edges of a majority. If registrations are not in `cp` mode, this replica
-/// may have missed one from before the purge.
+/// Syncs the edge registrations with a majority. If registrations are not in `cp` mode, this
+/// replica may have missed an edge that registered before the purge.
 async fn fetch_members(context: &Context) -> Result<(), ApiError> {
     if context.config.consistency.is_ap_with_cp_purges(DataClass::Health) {
         context.store(DataClass::Health).catch_up().await.map_err(store_error)?;
@@ -257,14 +257,14 @@ pub(super) async fn get_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(json(StatusCode::OK, &PurgeView { purge, edges, delivery, refused }))
 }
 
-/// The registered edges without heartbeats.
+/// The registered edges that are marked unhealthy.
 fn unhealthy_edges(context: &Context) -> BTreeSet<NodeName> {
     let edges = context.registry.table().edges(sys::now());
     let unhealthy = edges.into_iter().filter(|edge| edge.state == EdgeState::Unhealthy);
     unhealthy.map(|edge| edge.name).collect()
 }
 
-/// The position in the parameter `name`.
+/// Parses the log position in the query parameter `name`.
 fn parse_position(query: Option<&str>, name: &str) -> Result<Option<u64>, ApiError> {
     let Some(text) = query_param(query, name).transpose()? else { return Ok(None) };
     let position: Option<Position> = text.parse().ok();
@@ -299,7 +299,8 @@ pub(super) async fn list_purges(call: Call<'_>) -> Result<ApiResponse, ApiError>
     list_newest(context, before, max).await
 }
 
-/// The newest purges, optionally before an entry, with their delivery counts.
+/// Lists up to `max` purges with their delivery counts, newest first, optionally only those before
+/// the entry `before`.
 async fn list_newest(
     context: &Context,
     before: Option<u64>,
@@ -311,6 +312,7 @@ async fn list_newest(
     let mut collected = Vec::new();
     let mut scanned = 0;
     let mut step = max.max(FIRST_WINDOW);
+    // The log can only be read forwards, so step backwards in growing windows.
     while collected.len() < max && end > state.low_water.saturating_add(1) && scanned < MAX_SCANNED
     {
         let span = u64::try_from(step).unwrap_or(u64::MAX);
@@ -347,7 +349,7 @@ async fn list_newest(
     Ok(json(StatusCode::OK, &PurgeHistory { purges, next: next.filter(|_| has_more) }))
 }
 
-/// The purges after an entry, or after the beginning of the log.
+/// Lists the purges after the entry `after`, or from the beginning of the log, oldest first.
 async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiResponse, ApiError> {
     let after = after.unwrap_or_else(|| context.store(DataClass::Purges).state().low_water);
     let mut purges: Vec<PurgeEntry> = Vec::new();

@@ -30,7 +30,7 @@ use crate::reencryption::SITE;
 use crate::seeding::PREFIX;
 use crate::site_history::revisions::Revisions;
 
-/// A page ends with the register that reaches this size in bytes.
+/// Soft limit of a page in bytes. The register that reaches it is the last one on the page.
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// `GET /v1/config?after=KEY`: all registers except those of seeds, rollouts, secrets and disks of edges. `only=keys`
@@ -87,7 +87,7 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiErr
     Ok(json(StatusCode::OK, &page))
 }
 
-/// The registers after the key `after`, until the page is full.
+/// Builds one page from the registers after the key `after`.
 fn build_page<T>(
     all: Vec<(String, T)>,
     after: &str,

@@ -21,9 +21,9 @@ use crate::context::Context;
 /// An endpoint and its handler.
 #[derive(Debug)]
 pub(super) struct Route {
-    /// Its public description.
+    /// The endpoint's description for the OpenAPI document, including its access rules.
     pub(super) endpoint: Endpoint,
-    /// Its label in metrics, shared by the endpoints of one path.
+    /// The metric label, shared by the endpoints of one path.
     pub(super) resource: &'static str,
     pub(super) data: RouteData,
     pub(super) served_by: ServedBy,
@@ -57,11 +57,12 @@ pub(super) enum RouteData {
     Purges,
     Config,
     Health,
-    /// The classes in `cp` mode, if any.
+    /// Any data class that is in `cp` mode, if there is one.
     Cp,
     /// Purges and registers: in `ap` mode, two purges with one `Idempotency-Key` are in conflict.
     Conflicts,
-    /// Both are changed, which needs the leader if either is in `cp` mode.
+    /// The endpoint changes both registers and purges, so it needs the leader if either is in `cp`
+    /// mode.
     ConfigAndPurges,
 }
 
@@ -73,7 +74,7 @@ pub(super) enum ServedBy {
     /// The leader. Other replicas forward to it, because it alone changes data and has all
     /// heartbeats.
     Leader,
-    /// The leader if the query has one of these parameters, else any.
+    /// The leader if the query has one of these parameters, otherwise any replica.
     LeaderWith(&'static [&'static str]),
 }
 

@@ -75,7 +75,7 @@ pub(crate) fn resource_labels() -> Vec<&'static str> {
     resources
 }
 
-/// All endpoints. Those of one path are adjacent, `GET` first.
+/// All endpoints. Endpoints with the same path are adjacent, `GET` first.
 pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/edges", "Lists the registered edges")

@@ -60,6 +60,7 @@ pub(super) async fn create_seed(call: Call<'_>) -> Result<ApiResponse, ApiError>
     match context.store(DataClass::Config).change_register(change).await {
         Ok(_) => {}
         Err(OperationError::Rejected(CommandRejection::Conflict { .. })) => {
+            // A concurrent request with the same idempotency key created the seed first.
             let existing = find_seed(context, &id)
                 .await?
                 .ok_or_else(|| store_error(OperationError::Unknown))?;
@@ -73,7 +74,8 @@ pub(super) async fn create_seed(call: Call<'_>) -> Result<ApiResponse, ApiError>
     Ok(json(StatusCode::ACCEPTED, &view))
 }
 
-/// The first half of the key's hash, which cannot be guessed.
+/// Derives a seed ID from the first half of a hashed idempotency key or a random key. The ID cannot
+/// be guessed.
 fn id_from_key(key: &[u8; 32]) -> String {
     hex::encode(key.iter().take(16))
 }
@@ -207,7 +209,7 @@ pub(super) async fn cancel_seed(call: Call<'_>) -> Result<ApiResponse, ApiError>
     let token = context.tokens.authorize(request.headers(), Scope::Publish)?;
     let cancelled = seeding::cancel(context, id).await.map_err(store_error)?;
     let Some(view) = cancelled else {
-        return get_seed(context, id).await; // it has already ended
+        return get_seed(context, id).await; // the seed has already ended, or does not exist
     };
     tracing::info!(token, seed = id, "seed cancelled");
     Ok(json(StatusCode::OK, &view))

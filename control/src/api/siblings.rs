@@ -87,7 +87,7 @@ pub(super) async fn delete_value(store: &ApStore, call: Call<'_>) -> Result<ApiR
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Writes to as many disks as `level` requires.
+/// Writes a register, and waits until the write is on as many disks as `level` requires.
 pub(super) async fn write_register(
     context: &Context,
     store: &ApStore,
@@ -160,7 +160,7 @@ pub(super) fn format_etag(register: &Register) -> String {
     format!("\"{}\"", CursorData { cluster: [0; 16], incarnation: 0, at }.encode())
 }
 
-/// The value, or all conflicting ones.
+/// The API representation of a register: its value, or all conflicting values.
 pub(super) fn to_view(
     context: &Context,
     store: &ApStore,

@@ -28,14 +28,15 @@ use crate::site_history::revisions::Revisions;
 /// A checked value of a register.
 pub(super) struct ValidatedValue {
     pub(super) value: Value,
-    /// The unencrypted value, if that differs. It is stored while another replica cannot read
-    /// encrypted secrets (`Denied::OlderVersion`), until `sealing` catches up.
+    /// The unencrypted value, if it differs from `value`. Stored instead while another replica
+    /// cannot read encrypted secrets (`OperationError::OlderVersion`); `reencryption` encrypts it
+    /// later.
     pub(super) plaintext: Option<Value>,
 }
 
 impl ValidatedValue {
-    /// Validates a value from a client. Encrypted secrets and placeholders that it has read earlier
-    /// stay valid.
+    /// Validates a value from a client. The value may contain encrypted secrets and placeholders
+    /// that the client has read earlier.
     pub(super) async fn new(
         context: &Context,
         key: &str,
@@ -93,7 +94,7 @@ pub(super) async fn read_stored(context: &Context, key: &str) -> Result<Vec<Valu
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SecretsMode {
     Redacted,
-    /// For a backup, which would be useless with placeholders.
+    /// As stored. For backups, which would be useless with placeholders.
     Stored,
 }
 

@@ -43,7 +43,7 @@ pub(super) fn start_span(
     Some(span)
 }
 
-/// The scope that operators need for a route. Edges have another one.
+/// The token scope that operators need for a route. `None` for routes that only nodes use.
 fn operator_scope(route: &Route) -> Option<Scope> {
     let mut scopes = route.endpoint.access.iter().filter_map(|access| match access {
         Access::Token(scope) => Some(*scope),

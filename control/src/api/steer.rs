@@ -38,8 +38,8 @@ pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError
         Level::Read(level) if level != ReadLevel::Local => store.barrier(level).await,
         _ => {
             if !store.has_recovered() {
-                // Right after a restart this replica may be missing edges. Without a quorum, it
-                // uses the ones that it has.
+                // Right after a restart, this replica's list of edges may be incomplete. If there
+                // is no quorum to catch up with, use the list anyway.
                 drop(store.catch_up().await);
             }
             Ok(local_barrier(store))

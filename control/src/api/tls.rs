@@ -46,7 +46,7 @@ pub(super) fn get_certificates(call: Call<'_>) -> Result<ApiResponse, ApiError> 
     let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
         empty(StatusCode::NOT_MODIFIED)
     } else {
-        let state = store.state(); // read after the registers, so that older ones never look newer
+        let state = store.state(); // read last, so the position is never older than the registers
         let position = (state.incarnation, state.last);
         let body = FrontTls { position, ..build_front_tls(&sites, &tls) };
         let body = serde_json::to_vec(&body).map_err(|error| {
@@ -73,7 +73,7 @@ fn list_local_hosts(sites: &[(String, Option<Value>)]) -> Vec<String> {
     hosts.filter_map(Value::as_str).map(str::to_ascii_lowercase).collect()
 }
 
-/// Whether a site has its certificate from this source.
+/// Whether the site's `certificate` setting equals `source`.
 fn has_certificate_source(site: &Value, source: &str) -> bool {
     site.get("certificate").is_some_and(|value| value == source)
 }

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use crate::api::consistency::store_error;
 use crate::context::Context;
 
-/// Function code is named by its content hash, so it is immutable.
+/// Checks that function code matches the hash in its key, which makes the code immutable.
 fn check_code(key: &str, hash: &str, value: &Value) -> Result<(), ApiError> {
     let code = value.as_str().map(|code| CodeName::from_digest(&Sha256::digest(code.as_bytes())));
     if code.is_some_and(|name| name.hash() == hash) {
@@ -54,7 +54,8 @@ pub(super) fn check_site(context: &Context, key: &str, site: &Value) -> Result<V
     Ok(stored)
 }
 
-/// Edges would reject a site whose code is gone, and keep the bad version.
+/// Rejects a site whose function code was removed. Edges would refuse such a site, and keep running
+/// the bad version.
 pub(super) async fn check_code_exists(context: &Context, site: &Site) -> Result<(), ApiError> {
     let Some(function) = &site.function else { return Ok(()) };
     let keys: Vec<_> = function.code_names().map(|code| code.register_key()).collect();

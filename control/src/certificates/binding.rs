@@ -17,10 +17,10 @@ use meridian_control_node::tokens::read_secret;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Attempts while the CA rejects the nonce (RFC 8555 §6.5).
+/// Max attempts while the CA rejects the nonce (RFC 8555 §6.5).
 const MAX_ATTEMPTS: u32 = 3;
 
-/// The credentials of a customer of the CA.
+/// The external account credentials that the CA issued to its customer.
 pub(crate) struct AccountBinding {
     pub(crate) key_id: String,
     pub(crate) key: hmac::Key,
@@ -35,7 +35,7 @@ pub(crate) fn read_hmac_key(file: &Path) -> Result<hmac::Key, String> {
 }
 
 impl AccountBinding {
-    /// Creates the account of the key `pkcs8`. Repeating it is harmless.
+    /// Creates the ACME account for the key `pkcs8`. Idempotent.
     pub(crate) async fn register(
         &self,
         http: &dyn HttpClient,
@@ -78,7 +78,7 @@ impl AccountBinding {
 
 /// The public key as a JWK (RFC 7518 §6.2.1).
 fn encode_jwk(key: &EcdsaKeyPair) -> Result<Value, Error> {
-    let point = key.public_key().as_ref().get(1..); // after the tag of an uncompressed point
+    let point = key.public_key().as_ref().get(1..); // skip the tag of an uncompressed point
     let (x, y) = point.and_then(|point| point.split_at_checked(32)).ok_or(Error::KeyRejected)?;
     let [x, y] = [x, y].map(|part| URL_SAFE_NO_PAD.encode(part));
     Ok(json!({"crv": "P-256", "kty": "EC", "x": x, "y": y}))

@@ -56,11 +56,11 @@ pub(crate) struct PendingChallenge {
     pub(crate) txt_name: Option<String>,
 }
 
-/// Why there is no certificate yet.
+/// A failed step of a certificate order.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct AcmeError {
-    /// For operators: the host, what to do, and the CA's error.
+    /// The message for operators: the host, advice, and the CA's error.
     pub(crate) message: String,
     /// The order cannot continue: a new one is needed.
     pub(crate) is_fatal: bool,
@@ -116,8 +116,8 @@ fn problem_type(problem: &Problem) -> &str {
     kind.strip_prefix("urn:ietf:params:acme:error:").unwrap_or(kind)
 }
 
-/// The `names` that `problem` rejects. If it is a single name, CAs quote it in the detail instead
-/// of sending a subproblem.
+/// The `names` that `problem` rejects. If only one name is rejected, CAs quote it in the detail
+/// instead of sending a subproblem.
 fn find_rejected(problem: &Problem, names: &[String]) -> Vec<String> {
     let is_rejection = |kind: Option<&String>| {
         let kinds = [":rejectedIdentifier", ":unsupportedIdentifier"];
@@ -197,7 +197,7 @@ impl Ca {
         })
     }
 
-    /// The validation of sites without a challenge of their own.
+    /// The validation settings for sites that do not set their own challenge type.
     pub(crate) fn validation(&self) -> Validation<'_> {
         Validation { challenge: self.challenge, dns: self.dns.as_ref() }
     }
@@ -214,7 +214,7 @@ impl Ca {
         let der = PrivatePkcs8KeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_may_leak_key| AcmeError::transient("the key in tls/account is damaged"))?;
         let account = match self.open_account(directory, &der).await {
-            // The advice for validations would mislead here.
+            // The usual advice for `unauthorized` is about host validation, and would mislead here.
             Err(Error::Api(problem))
                 if self.binding.is_some() && problem_type(&problem) == "unauthorized" =>
             {
@@ -243,7 +243,8 @@ impl Ca {
             let signer = Key::from_pkcs8_der(der.clone_key());
             signer.map(|signer| (signer, PrivateKeyDer::Pkcs8(der.clone_key())))
         };
-        // The credentials are for this replica's CA, which may not be the one in use.
+        // The binding credentials are for the CA in this replica's config, which may not be the CA
+        // in use.
         let Some(binding) = self.binding.as_ref().filter(|_| directory == self.directory) else {
             return Ok(builder().create_from_key(key()?, directory.to_owned()).await?.0);
         };
@@ -274,7 +275,8 @@ impl Ca {
         };
         let created = match replaces.and_then(certificate_id) {
             Some(replaces) => match account.new_order(&order().replaces(replaces)).await {
-                // Replaced by a lost order: a leader died before it could store the URL.
+                // An earlier order already replaces this certificate, but was lost: its leader died
+                // before storing the URL.
                 Err(Error::Api(problem)) if problem_type(&problem) == "alreadyReplaced" => {
                     account.new_order(&order()).await
                 }

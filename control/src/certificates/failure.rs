@@ -10,7 +10,7 @@ const MAX_FAILURES: u32 = 5;
 /// Max characters of a stored reason.
 const MAX_REASON_LEN: usize = 2_000;
 
-/// The order of the site `name` after `error`.
+/// Returns the updated order state of the site `name` after `error`.
 pub(crate) fn record_failure(
     name: &str,
     site: SiteState,
@@ -37,9 +37,9 @@ pub(crate) fn record_failure(
     Order { open, failures, failure, not_before: now + delay, ..site.order }
 }
 
-/// Whether to order again without `rejected`. A host that has a certificate would lose HTTPS
-/// immediately, so it is only dropped in the last tenth of the lifetime. Until then the failure
-/// alerts the operator.
+/// Whether to order again without the `rejected` hosts. A host that the current certificate covers
+/// would lose HTTPS immediately, so it is only dropped in the last tenth of the certificate's
+/// lifetime. Until then the failure alerts the operator.
 fn can_drop_rejected(site: &SiteState, rejected: &[String], now: Seconds) -> bool {
     let is_serving = site.certificate.as_ref().is_some_and(|certificate| {
         let lifetime = certificate.expires.saturating_sub(certificate.valid_from);

@@ -27,11 +27,11 @@ use tokio::sync::watch;
 use crate::certificates::records::{Registers, Seconds, describe_site};
 use crate::certificates::store::{AcmeStore, BoolFuture, WaitFuture};
 
-/// The file in `acme.state`.
+/// Name of the state file in the directory `acme.state`.
 pub(super) const FILE_NAME: &str = "certificates.json";
 const VERSION: u64 = 1;
 
-/// How often an edge polls its sites, and the file while another process writes it.
+/// How often an edge polls its sites, and the state file while another process holds the lock.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The content of the file.
@@ -110,7 +110,7 @@ impl FileStore {
         }
     }
 
-    /// Replaces the sites that want a certificate. Blocks.
+    /// Replaces the list of sites that need a certificate. Blocks.
     pub(super) fn set_sites(&self, hosts: &BTreeMap<String, Vec<String>>, challenge: Challenge) {
         let _guard = self.write_lock.lock();
         let seq = *self.last_seq.borrow() + 1;
@@ -122,7 +122,8 @@ impl FileStore {
         self.last_seq.send_replace(seq);
     }
 
-    /// Blocks.
+    /// Applies `change` if its condition is met: writes the file, then publishes the result to the
+    /// edge. Blocks.
     fn write_change(&self, change: RegisterChange) -> Result<Arc<Revision>, OperationError> {
         let _guard = self.write_lock.lock();
         let mut next = self.stored.lock().clone();
@@ -146,7 +147,7 @@ impl FileStore {
         self.write_error.lock().clone_from(&error);
         if let Some(error) = error {
             tracing::error!(error, "cannot store the state of certificate orders");
-            self.last_seq.send_modify(|_same| ()); // the status has changed
+            self.last_seq.send_modify(|_same| ()); // wake the status reporter
             return Err(OperationError::Unsupported("acme.state cannot be written"));
         }
         next.publish(&*self.edge);
@@ -158,7 +159,7 @@ impl FileStore {
 
 impl AcmeStore for Arc<FileStore> {
     fn is_leader(&self) -> bool {
-        true // it has the lock
+        true // this process holds the file lock
     }
 
     fn registers(&self, prefix: &str) -> Registers {
@@ -183,8 +184,8 @@ impl AcmeStore for Arc<FileStore> {
         Box::pin(async { true })
     }
 
-    /// This process has already applied it. With `--take-over`, the CA may reach another process,
-    /// which polls the file.
+    /// This process has already applied the change. But with `--take-over`, the CA may reach
+    /// another process, which needs time to poll the file.
     fn wait_applied(&self, _seq: u64, timeout: Duration) -> WaitFuture<'_> {
         self.sleep(timeout.min(2 * POLL_INTERVAL))
     }

@@ -1,9 +1,11 @@
-//! What to do next for the certificate of a site: a pure function of the registers and the time.
+//! Decides the next step for the certificate of a site: a pure function of the registers and the
+//! time.
 //!
 //! # Invariants
-//! - At most [`MAX_DUPLICATES`] certificates for the same names in a week, whatever the CA's window says.
-//! - An open order is finished before another one begins, unless its site has other names now, another CA, has
-//!   switched to or from DNS-01, or the order has failed for hours.
+//! - At most [`MAX_DUPLICATES`] certificates for the same names in a week, regardless of the CA's
+//!   renewal window.
+//! - An open order is finished before another one begins, unless its site has other names now,
+//!   another CA, has switched to or from DNS-01, or the order has failed for hours.
 
 use crate::certificates::records::{Order, Seconds, SiteState, hash_names};
 
@@ -25,10 +27,10 @@ const MAX_DUPLICATES: usize = 4;
 /// Max certificates per site and week, for a site whose names keep changing.
 pub(crate) const MAX_PER_SITE: usize = 30;
 
-/// A certificate that is valid for less is renewed after half of its lifetime, not two thirds.
+/// A certificate with a shorter lifetime than this is renewed after half of it, not two thirds.
 const SHORT_LIFETIME: Seconds = 10 * DAY;
 
-/// What to do next.
+/// The next action for the certificate of a site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Do nothing before this time.
@@ -50,7 +52,8 @@ pub(crate) enum Step {
 /// The next step for `site` at `now`. `other_issuances` is when other sites got certificates for the same names.
 pub(crate) fn next_step(site: &SiteState, other_issuances: &[Seconds], now: Seconds) -> Step {
     let rejected = site.order.rejected.as_ref().filter(|_| !site.rejected.is_empty());
-    // Other names would restart the backoff of a failing order.
+    // Do not retry rejected hosts while an order is open or failing: changing the names would reset
+    // its backoff.
     let is_settled = site.order.open.is_none() && site.order.failure.is_none();
     let rejected = rejected.filter(|_| is_settled || site.names.is_empty());
     let Some(rejected) = rejected else { return next_for_names(site, other_issuances, now) };
@@ -92,8 +95,8 @@ fn next_for_names(site: &SiteState, other_issuances: &[Seconds], now: Seconds) -
     }
 }
 
-/// Returns `until`, or 0 if it exceeds the max backoff: then the clock of an earlier leader was
-/// ahead, maybe by years, and waiting would let certificates expire.
+/// Returns `until`, or 0 if it is further ahead than the max backoff. In that case the clock of an
+/// earlier leader was ahead, maybe by years, and waiting would let certificates expire.
 fn plausible_deadline(until: Seconds, now: Seconds) -> Seconds {
     if until > now.saturating_add(DAY + HOUR) { 0 } else { until }
 }
@@ -106,6 +109,7 @@ pub(crate) fn renewal_time(site: &SiteState) -> Seconds {
         return 0;
     }
     let lifetime = certificate.expires.saturating_sub(certificate.valid_from);
+    // Renew at 90% of the lifetime at the latest, even if the CA suggests a later window.
     let latest = certificate.expires.saturating_sub(lifetime / 10);
     let window = site.order.window.as_ref();
     match window.filter(|window| Some(&window.of) == certificate.renewal_id.as_ref()) {
@@ -136,12 +140,13 @@ fn next_free_slot(mut times: Vec<Seconds>, max: usize, now: Seconds) -> Seconds 
     first.map_or(0, |at| at + WEEK)
 }
 
-/// A removed site may come back, so its certificate and its issuance count are retained for a week.
+/// The next step for a site that needs no certificate. A removed site may be added again, so its
+/// certificate and its issuance count are retained for a week.
 fn next_for_unwanted(site: &SiteState, now: Seconds) -> Step {
     if site.order == Order::default() && site.certificate.is_none() {
         return Step::Wait(Seconds::MAX);
     }
-    // A later time comes from a leader whose clock was ahead.
+    // Ignore a time in the future: it was written by a leader whose clock was ahead.
     match site.order.unwanted_since.filter(|since| *since <= now + HOUR) {
         None => Step::UpdateUnwanted,
         Some(since) if since + WEEK > now => Step::Wait(since + WEEK),

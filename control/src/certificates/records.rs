@@ -43,7 +43,7 @@ pub(crate) fn is_reserved_key(key: &str) -> bool {
     key == ACCOUNT || key.starts_with(ORDER) || is_for_edges(key)
 }
 
-/// The directory of the CA that replicas use, if they have an account there.
+/// The ACME directory URL of the stored account, if there is one.
 pub(crate) fn directory_in_use(keyring: &Keyring, tls: &Registers) -> Option<String> {
     let (key, revision) = tls.iter().find(|(key, _)| key == ACCOUNT)?;
     Some(decrypt_record::<Account>(keyring, key, revision).ok()?.directory)
@@ -58,7 +58,7 @@ const MAX_NAMES_IF_SMALL: usize = 25;
 /// The account at the CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
-    /// The CA that it belongs to.
+    /// The directory URL of the account's CA.
     pub(crate) directory: String,
     pub(crate) key: PrivateKeyPem,
 }
@@ -75,16 +75,16 @@ pub(crate) struct Order {
     pub(crate) open: Option<OpenOrder>,
     /// Consecutive failures.
     pub(crate) failures: u32,
-    /// No step before this time.
+    /// The end of the backoff: no step runs before this time.
     pub(crate) not_before: Seconds,
-    /// The last failure, until a certificate was issued.
+    /// The last failure. Cleared when a certificate is issued.
     pub(crate) failure: Option<OrderFailure>,
-    /// Certificates of the last week.
+    /// The certificates issued in the last week.
     pub(crate) issued: Vec<Issuance>,
     pub(crate) window: Option<RenewalWindow>,
     /// When to fetch the renewal window of the current certificate.
     pub(crate) ask_window: Seconds,
-    /// Since when the site needs no certificate.
+    /// When the site stopped needing a certificate.
     pub(crate) unwanted_since: Option<Seconds>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rejected: Option<RejectedHosts>,
@@ -94,7 +94,7 @@ pub(crate) struct Order {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RejectedHosts {
     pub(crate) names: Vec<String>,
-    /// The directory of that CA.
+    /// The directory URL of the CA that rejected them.
     pub(crate) directory: String,
     /// The time and reason of the last rejection.
     pub(crate) at: Seconds,
@@ -108,16 +108,16 @@ pub(crate) struct OpenOrder {
     pub(crate) key: PrivateKeyPem,
     /// The URL of the order, once the CA has created it.
     pub(crate) url: Option<String>,
-    /// The directory of that CA, if it is known.
+    /// The directory URL of the order's CA, if known.
     #[serde(default)]
     pub(crate) directory: Option<String>,
 }
 
-/// Why there is no certificate.
+/// A failed attempt to get a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OrderFailure {
     pub(crate) at: Seconds,
-    /// For operators.
+    /// The reason, for operators.
     pub(crate) why: String,
 }
 
@@ -140,18 +140,18 @@ pub(crate) struct RenewalWindow {
     pub(crate) at: Seconds,
 }
 
-/// Everything about the certificate of one site.
+/// The certificate settings of one site, with its stored order and certificate.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct SiteState {
     /// The sorted names to order a certificate for. Empty: the site needs none.
     pub(crate) names: Vec<String>,
-    /// `None`: `acme.challenge`.
+    /// The site's challenge type. `None`: use `acme.challenge`.
     pub(crate) challenge: Option<Challenge>,
     /// The hosts for which no certificate can be ordered.
     pub(crate) excluded: Vec<String>,
     /// The excluded hosts that the CA has rejected.
     pub(crate) rejected: Vec<String>,
-    /// The directory of the current CA.
+    /// The directory URL of the current CA.
     pub(crate) directory: String,
     pub(crate) order: Order,
     /// The revision of the order.
@@ -171,17 +171,19 @@ impl SiteState {
         self.order.names == self.names && self.order.is_dns == self.selects_dns()
     }
 
-    /// The certificate, unless another CA issued it: it is replaced then.
+    /// The certificate, if the current CA issued it. A certificate from another CA must be
+    /// replaced.
     pub(crate) fn current_certificate(&self) -> Option<&SiteCertificate> {
         self.certificate.as_ref().filter(|record| self.is_current_ca(record.directory.as_ref()))
     }
 
-    /// The open order, unless it is at another CA: it is replaced then.
+    /// The open order, if it is at the current CA. An order at another CA must be replaced.
     pub(crate) fn current_order(&self) -> Option<&OpenOrder> {
         self.order.open.as_ref().filter(|open| self.is_current_ca(open.directory.as_ref()))
     }
 
-    /// Leaves out the names that the CA has rejected, and those above the limit of `profile`.
+    /// Removes from `names` the hosts that the CA has rejected, and any beyond the limit of
+    /// `profile`.
     fn select_names(&mut self, profile: &str) {
         let rejected =
             self.order.rejected.as_ref().filter(|record| record.directory == self.directory);
@@ -288,12 +290,12 @@ fn partition_hosts(site: &Value, profile: &str) -> (Vec<String>, Vec<String>) {
     })
 }
 
-/// The register of a site that wants a certificate for `hosts`.
+/// Builds the register value of a site that needs a certificate for `hosts`.
 pub(crate) fn describe_site(hosts: &[String], challenge: Challenge) -> Value {
     json!({"certificate": "acme", "hosts": hosts, "challenge": challenge})
 }
 
-/// The hosts of a site that are never ordered.
+/// The hosts of a site for which no certificate can be ordered.
 pub(crate) fn list_ineligible(site: &Value, profile: &str) -> Vec<String> {
     partition_hosts(site, profile).1
 }
@@ -323,8 +325,8 @@ fn can_validate(host: &str, profile: &str) -> bool {
         && !last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// All sites that want a certificate, have one, or had one: the value of their registers, or why they
-/// cannot be used. `sites` are the registers below `site/`, `tls` those below `tls/`.
+/// The state of each site that needs, has or had a certificate, or the error from reading its
+/// registers. `sites` are the registers below `site/`, `tls` those below `tls/`.
 pub(crate) fn read_sites(
     keyring: &Keyring,
     directory: &str,

@@ -52,8 +52,8 @@ use crate::certificates::ticket_secrets;
 
 /// Max wait for edges to receive a challenge response before validation is requested.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long front doors lag behind edges. They can delay the CA's HTTP request until they catch up,
-/// but not its handshake.
+/// How far front doors lag behind edges. A front door can hold the CA's HTTP-01 request until it
+/// has the challenge, but not a TLS-ALPN-01 handshake.
 const FRONT_DOOR_DELAY: Duration = Duration::from_secs(1);
 /// Max concurrent orders.
 const MAX_CONCURRENT: usize = 4;
@@ -146,7 +146,8 @@ impl<B: AcmeStore> Renewer<B> {
             }
             let version = self.state_version();
             let now = self.store.now();
-            // No pass plans further ahead than that, unless the clock has gone back since.
+            // No pass schedules further ahead than `CHECK_INTERVAL`, so a later time means that the
+            // clock has gone back.
             let is_due = due <= now || due > now + CHECK_INTERVAL;
             if processed != Some(version) || is_due {
                 due = self.run_pass().await;
@@ -263,7 +264,7 @@ impl<B: AcmeStore> Renewer<B> {
         self.store.now() + MINUTE
     }
 
-    /// Handles an error of this replica, and returns when to retry.
+    /// Handles a local error, as opposed to one from the CA, and returns when to retry.
     fn handle_error(&self, site: &str, halt: &StepError) -> Seconds {
         if halt.is_conflict() {
             return self.store.now() + 1;
@@ -326,8 +327,8 @@ impl<B: AcmeStore> Renewer<B> {
         let url = match open.url.clone() {
             Some(url) => url,
             None => {
-                // Check for a quorum first: without one, the URL could not be stored, and each
-                // retry would create another order.
+                // This write checks for a quorum first: without one, the URL could not be stored,
+                // and each retry would create another order.
                 let revision = self.put_order(name, &site.order, site.order_revision).await?;
                 let url = self
                     .ca
@@ -369,7 +370,8 @@ impl<B: AcmeStore> Renewer<B> {
             if is_alpn {
                 self.store.sleep(FRONT_DOOR_DELAY).await;
             } else if let Some(dns) = self.ca.dns.as_ref().filter(|_| is_dns) {
-                // Front doors poll any replica, so the leader cannot see what they have.
+                // Front doors poll any replica, so the leader cannot tell when they have the TXT
+                // record.
                 self.store.sleep(dns.propagation_delay.get()).await;
             }
         }
@@ -387,7 +389,7 @@ impl<B: AcmeStore> Renewer<B> {
         let certificate = match parse_certificate(chain, key, &self.directory.load()) {
             Ok(certificate) => certificate,
             Err(why) => {
-                // It still counts towards the CA's rate limits.
+                // An unusable certificate still counts towards the CA's rate limits.
                 let SiteState { order, order_revision, .. } = self.load_site(name)?;
                 let order = Order { issued: self.recent_issuances(&order), open: None, ..order };
                 self.put_order(name, &order, order_revision).await?;
@@ -421,7 +423,7 @@ impl<B: AcmeStore> Renewer<B> {
 
     /// Stores a failure, and when to try again.
     async fn store_failure(&self, name: &str, error: &AcmeError) -> Result<(), StepError> {
-        self.cached_client().take(); // the CA may have other URLs now
+        self.cached_client().take(); // the CA's URLs may have changed
         let site = self.load_site(name)?;
         let ordered_at = site.order_revision;
         let order = record_failure(name, site, error, self.store.now());
@@ -463,7 +465,7 @@ impl<B: AcmeStore> Renewer<B> {
         self.put_order(name, &order, site.order_revision).await.map(drop)
     }
 
-    /// The account at the CA. Its key is stored before it is used.
+    /// Returns the client for the ACME account. A new account key is stored before it is used.
     async fn get_client(&self) -> Result<Client, StepError> {
         let cached = self.cached_client().clone();
         if let Some(client) = cached {
@@ -636,8 +638,8 @@ async fn join_next_site(tasks: &mut JoinSet<Seconds>) -> Option<Seconds> {
     }))
 }
 
-/// The ID of the certificate that an order replaces, if the CA provides renewal information.
-/// Omitted after a failure, which it may have caused.
+/// The ID of the certificate that an order replaces, if the CA provides renewal information. `None`
+/// after a failure, since sending the ID may have caused it.
 fn replaced_certificate_id(site: &SiteState) -> Option<&str> {
     let id = site.current_certificate()?.renewal_id.as_deref()?;
     let window = site.order.window.as_ref().filter(|window| window.of == id);

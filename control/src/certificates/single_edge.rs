@@ -36,7 +36,7 @@ use crate::certificates::renewal::Renewer;
 use crate::certificates::status::build_status;
 use crate::certificates::store::AcmeStore;
 
-/// The codes of problems, as replicas report them.
+/// Problem codes, the same as replicas report.
 const FAILED: &str = "certificate_order_failed";
 const INCOMPLETE: &str = "certificate_incomplete";
 /// The subject of problems that concern all sites.
@@ -52,8 +52,8 @@ pub struct EdgeAcmeClient {
 }
 
 impl EdgeAcmeClient {
-    /// Reads `acme.state`, and creates it at the first start. The edge needs its encryption key, so this comes
-    /// first. Blocks.
+    /// Reads `acme.state`, and creates it at the first start. Call before starting the edge, which
+    /// needs the encryption key in it. Blocks.
     ///
     /// # Errors
     /// If the state or a file of `acme` cannot be used.
@@ -64,7 +64,7 @@ impl EdgeAcmeClient {
         Ok(Self { state: acme.state.clone(), keyring: Arc::new(keyring), ca, stored })
     }
 
-    /// Reads what [`Self::open`] would, and writes nothing. Blocks.
+    /// Checks the files that [`Self::open`] reads, without writing anything. Blocks.
     ///
     /// # Errors
     /// As for [`Self::open`].
@@ -112,7 +112,7 @@ impl EdgeAcmeClient {
             }
             sleep(POLL_INTERVAL).await;
         };
-        // Without its sites, the first pass would mark every certificate as unwanted.
+        // Load the sites first, or the first pass would mark every certificate as unwanted.
         let mut hosts = edge.list_hosts().unwrap_or_default();
         let challenge = self.ca.challenge;
         store.set_sites(&hosts, challenge);
@@ -139,7 +139,7 @@ impl EdgeAcmeClient {
 /// Gives `edge` the stored state, and returns the store unless another process has locked it.
 /// Blocks.
 fn acquire_store(state: &Path, edge: Arc<dyn StandaloneEdge>) -> io::Result<FileStore> {
-    let lock = lock_state(state); // first, so that no write comes after the read
+    let lock = lock_state(state); // lock first, so that no write can follow the read
     let stored = StateFile::read(state)?;
     stored.publish(&*edge);
     Ok(FileStore::new(state, lock?, stored, edge))
@@ -170,7 +170,7 @@ fn create_state(acme: &EdgeAcme) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(&acme.state)?;
     let _lock = lock_state(&acme.state)?;
     if !is_new(acme) {
-        return Ok(()); // another process was faster
+        return Ok(()); // another process created it first
     }
     let mut key = [0; 32];
     aws_lc_rs::rand::fill(&mut key).map_err(|_unspecified| io::Error::other("no randomness"))?;

@@ -13,7 +13,7 @@ use crate::certificates::records::{RecordError, Seconds, SiteState, directory_in
 use crate::certificates::validation::Validation;
 use crate::context::Context;
 
-/// The certificates of all sites that have or want one from the CA.
+/// The certificate status of all sites that have or need a certificate from the CA.
 pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
     let (Some(keyring), Some(acme)) = (&context.keyring, &context.config.acme) else {
         return Vec::new();
@@ -31,7 +31,7 @@ pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
         .collect()
 }
 
-/// Removed sites are not reported.
+/// Whether to report this status. `false` for removed sites.
 fn is_wanted(view: &CertificateStatus) -> bool {
     view.failure.is_some() || !view.names.is_empty() || !view.left_out.is_empty()
 }

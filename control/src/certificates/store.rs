@@ -26,7 +26,7 @@ pub(crate) type BoolFuture<'b> = Pin<Box<dyn Future<Output = bool> + Send + 'b>>
 /// Max size of a replica's status, which lists all certificates.
 const MAX_STATUS_SIZE: usize = 16 << 20;
 
-/// The part of a replica's status that is needed here. Earlier versions omit it.
+/// The part of a replica's status that is needed here. Earlier versions omit the field.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct PeerAcmeStatus {
@@ -40,7 +40,7 @@ pub(crate) trait AcmeStore: Send + Sync + 'static {
     fn registers(&self, prefix: &str) -> Registers;
     /// Changes a register.
     fn change(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>>;
-    /// Is notified of every new log entry.
+    /// Returns a receiver that is notified of every new log entry.
     fn watch_log(&self) -> watch::Receiver<u64>;
     /// Whether a majority of the replicas, including this one, has this `acme.directory`.
     fn majority_uses<'b>(&'b self, directory: &'b str) -> BoolFuture<'b>;
@@ -88,7 +88,8 @@ impl AcmeStore for Arc<Context> {
     fn wait_applied(&self, seq: u64, timeout: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             if self.config.consistency.purges != Engine::Cp {
-                // Edges acknowledge positions of another log.
+                // Edges acknowledge positions in the purge log, which does not contain `seq` in
+                // this mode.
                 return tokio::time::sleep(timeout).await;
             }
             let position =

@@ -18,7 +18,7 @@ pub(crate) struct Throttled {
     pub(crate) problem: Option<Problem>,
 }
 
-/// Turns such responses of a client into [`Throttled`] errors.
+/// Wraps an HTTP client, and turns a 429 or 5xx with `Retry-After` into a [`Throttled`] error.
 pub(crate) struct ThrottleAware(pub(crate) Box<dyn HttpClient>);
 
 impl HttpClient for ThrottleAware {

@@ -13,7 +13,7 @@ use meridian_control_wire::replica_status::Cname;
 /// Max characters of a DNS name.
 const MAX_NAME_LEN: usize = 253;
 
-/// The validation of one site.
+/// The validation settings of one site.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Validation<'a> {
     pub(crate) challenge: Challenge,
@@ -21,14 +21,14 @@ pub(crate) struct Validation<'a> {
 }
 
 impl Validation<'_> {
-    /// With the challenge of a site, if it has its own.
+    /// Overrides the challenge type with the site's own, if it has one.
     pub(crate) fn with_challenge(self, site_challenge: Option<Challenge>) -> Self {
         Self { challenge: site_challenge.unwrap_or(self.challenge), ..self }
     }
 
     pub(crate) fn select_type(self, host: &str) -> ChallengeType {
         match self.challenge {
-            // An address has no name for a handshake or a TXT record.
+            // An IP address has no name for SNI or a TXT record.
             _ if host.parse::<IpAddr>().is_ok() => ChallengeType::Http01,
             Challenge::Http01 => ChallengeType::Http01,
             Challenge::TlsAlpn01 => ChallengeType::TlsAlpn01,
@@ -36,7 +36,8 @@ impl Validation<'_> {
         }
     }
 
-    /// Why an order for `hosts` cannot succeed. Leaving out the wildcards instead would end their HTTPS at a renewal.
+    /// Returns an error if an order for `hosts` cannot succeed. Omitting the wildcards instead
+    /// would make them lose HTTPS at the next renewal.
     pub(crate) fn check_hosts(self, hosts: &[String]) -> Result<(), String> {
         if self.challenge == Challenge::Dns01 && self.dns.is_none() {
             return Err(format!("dns-01 {NEEDS_DNS_ZONE}"));
@@ -49,7 +50,8 @@ impl Validation<'_> {
         })
     }
 
-    /// Where front doors serve the TXT record of `host`. `None`: it is not validated by DNS.
+    /// The DNS name at which front doors serve the TXT record of `host`. `None`: the host is not
+    /// validated by DNS.
     pub(crate) fn find_txt_name(self, host: &str) -> Option<String> {
         let zone = &self.dns.filter(|_| self.select_type(host) == ChallengeType::Dns01)?.zone;
         let queried = format_queried_name(host);
@@ -69,7 +71,7 @@ impl Validation<'_> {
         (name != target).then_some(Cname { name, target })
     }
 
-    /// What to check if the CA did not find the TXT record of `host`.
+    /// Advice for the operator if the CA did not find the TXT record of `host`.
     pub(crate) fn format_advice(self, host: &str) -> Option<String> {
         let zone = &self.dns.filter(|_| self.select_type(host) == ChallengeType::Dns01)?.zone;
         let cname =

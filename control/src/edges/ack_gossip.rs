@@ -47,7 +47,8 @@ impl AckGossip {
         Self { registry, broadcaster, log, pending: Mutex::default() }
     }
 
-    /// Records the position of an edge, if its registration is known.
+    /// Records the position of an edge, if its registration is known. Returns whether it was
+    /// recorded.
     fn try_apply(&self, broadcaster: &Broadcaster, ack: &EdgeAck, now: Instant) -> bool {
         let numbering = self.log.numbering();
         let has_secret = |member: &crate::edges::edge_table::Member| member.secret == ack.secret;
@@ -77,6 +78,7 @@ impl AckExchange for AckGossip {
                 acks.push(EdgeAck { edge, secret: member.secret, cursor: self.log.cursor(seq) });
             }
         }
+        // If the log was renumbered meanwhile, the cursors may name the wrong entries.
         if self.log.numbering() == numbering { acks } else { Vec::new() }
     }
 

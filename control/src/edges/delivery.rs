@@ -16,7 +16,7 @@ use meridian_control_wire::wait::PurgeWait;
 /// A registered edge.
 pub(crate) type Member = (NodeName, Region);
 
-/// Positions of the edges.
+/// Tracks the log position that each edge has applied, and the delivery latency of recent purges.
 #[derive(Debug)]
 pub(crate) struct DeliveryTracker {
     applied: BTreeMap<NodeName, u64>,
@@ -89,8 +89,8 @@ impl DeliveryTracker {
         caught_up.map(|(edge, _)| traced.to_event(edge, now)).collect()
     }
 
-    /// Records that `edge` has applied everything up to `seq`. Returns the traced changes among
-    /// them.
+    /// Records that `edge` has applied everything up to `seq`. Returns an event for each newly
+    /// applied change that is traced.
     pub(crate) fn record_ack(
         &mut self,
         edge: &NodeName,
@@ -135,7 +135,7 @@ impl DeliveryTracker {
         self.applied.get(edge).is_some_and(|applied| *applied >= seq)
     }
 
-    /// How far the purge of the entry `seq` was applied.
+    /// Counts the edges that have applied the purge at `seq`, and lists the pending ones.
     pub(crate) fn delivery(&self, seq: u64, members: &[Member]) -> Delivery {
         let pending: Vec<NodeName> = members
             .iter()

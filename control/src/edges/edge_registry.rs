@@ -39,12 +39,12 @@ pub(crate) struct EdgeRegistry {
     /// The replicas that observe the edges.
     pub(crate) replicas: watch::Sender<Vec<NodeName>>,
     position: AtomicU64,
-    /// Closes the stream of an edge that registers again or is removed, on any replica.
+    /// Used to close the stream of an edge that registers again or is removed, at any replica.
     broadcaster: OnceLock<Weak<Broadcaster>>,
 }
 
 impl EdgeRegistry {
-    /// Empty until the engine reports the edges.
+    /// Creates a registry that is empty until the engine reports the edges.
     pub(crate) fn new(config: &Control) -> Self {
         let rules = HealthRules {
             timeout: config.health.heartbeat_timeout.get(),
@@ -70,7 +70,7 @@ impl EdgeRegistry {
         }
     }
 
-    /// Connects the streams of `broadcaster`, so that each ends with its registration.
+    /// Connects `broadcaster`, so that an edge's stream is closed when its registration ends.
     pub(crate) fn set_broadcaster(&self, broadcaster: &Arc<Broadcaster>) {
         drop(self.broadcaster.set(Arc::downgrade(broadcaster)));
     }
@@ -128,7 +128,8 @@ impl EdgeRegistry {
         region: Region,
         intent: Intent,
     ) -> Result<RegionView, OperationError> {
-        // A region can thus be drained before its first edge gets clients.
+        // Accept a known place without edges, so that a region can be drained before its first edge
+        // gets clients.
         let ahead = find_place(region.as_str()).is_some();
         store.change_edges(EdgeChange::Intend { region: region.clone(), intent, ahead }).await?;
         let mut table = self.table();
@@ -136,8 +137,8 @@ impl EdgeRegistry {
         Ok(table.region(&region))
     }
 
-    /// Stores the states of edges, and removes those that were silent for too long. Returns the
-    /// changed and the removed ones.
+    /// Persists changed edge states, and removes edges that were silent for too long. Returns the
+    /// state changes and the names of the removed edges.
     pub(crate) async fn persist_states(
         &self,
         store: &dyn ControlStore,
@@ -199,7 +200,7 @@ impl EdgeWatcher for EdgeRegistry {
         for event in events {
             match event {
                 EdgeEvent::Enrolled { registration, secret } => {
-                    self.close_stream(&registration.name, ByeReason::Replaced); // its cache is empty
+                    self.close_stream(&registration.name, ByeReason::Replaced); // the restarted edge has an empty cache
                     let (member, _existed) = table.build_member(*registration, secret, now);
                     table.insert(member);
                 }

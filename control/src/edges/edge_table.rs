@@ -40,11 +40,11 @@ pub(crate) struct EdgeTable {
     max_edges: usize,
     /// Number of replicas that observe the edges, including this one.
     observers: usize,
-    /// Observations of the others.
+    /// The observations of the other replicas.
     reports: Reports,
 }
 
-/// One edge.
+/// A registered edge and its health state.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) registration: Registration,
@@ -56,18 +56,19 @@ pub(crate) struct Member {
     /// The effective state; `None` if it is not known yet.
     verdict: Option<EdgeState>,
     ping: Ping,
-    /// From its last heartbeat here. Pings have none.
+    /// The problems in the edge's last heartbeat to this replica. Pings carry none.
     problems: Vec<NodeProblem>,
-    /// Also from its last heartbeat. `None`: its version ignores rollouts.
+    /// The rollout reports in the edge's last heartbeat. `None`: the edge's version does not
+    /// support rollouts.
     rollouts: Option<Vec<RolloutReport>>,
-    /// Sequence number of its last ping here.
+    /// Sequence number of the edge's last ping to this replica.
     ping_seq: Option<u64>,
-    /// Sequence number of its last heartbeat here.
+    /// Sequence number of the edge's last heartbeat to this replica.
     heartbeat_seq: Option<u64>,
     silence: Silence,
-    /// It registered while catching up, and no heartbeat has reported the end of that.
+    /// The edge was still catching up when it registered, and has not yet reported that it is done.
     is_catching_up: bool,
-    /// It is shown as unhealthy for that reason, so that it gets no clients.
+    /// The edge is reported as unhealthy because it is catching up, so that it gets no clients.
     is_withheld: bool,
 }
 
@@ -78,16 +79,16 @@ pub(crate) enum EdgeSignal {
     Heartbeat,
     /// A ping to this replica, which needs a response.
     Ping,
-    /// A ping forwarded by another replica: only that one received it directly.
+    /// A ping forwarded by another replica. It does not show that the edge can reach this replica.
     ForwardedPing,
 }
 
 /// How long an edge has been silent, across a restart of this replica.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
-    /// Its last heartbeat, or the start of this replica.
+    /// The time of the edge's last heartbeat, or of this replica's start.
     since: Instant,
-    /// Minimum silence before `since`.
+    /// Lower bound of how long the edge was already silent at `since`.
     before: Duration,
 }
 
@@ -138,29 +139,29 @@ impl Member {
         self.verdict.filter(|_| !self.is_withheld).unwrap_or(EdgeState::Unhealthy)
     }
 
-    /// How many bytes it can cache, or pin; `None` if unknown.
+    /// The edge's cache capacity in bytes, or its pin capacity if `pinned`. `None` if unknown.
     pub(crate) fn capacity(&self, pinned: bool) -> Option<u64> {
         let Ping { store_capacity, pin_capacity, .. } = self.ping;
         (store_capacity > 0).then_some(if pinned { pin_capacity } else { store_capacity })
     }
 
-    /// The history of its disk, as of its last heartbeat.
+    /// The edge's disk history, as of its last heartbeat.
     pub(crate) fn disk(&self) -> Option<DiskHistory> {
         self.ping.disk
     }
 
-    /// Time since its last heartbeat.
+    /// Time since the edge's last heartbeat.
     pub(crate) fn silent_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.silence.since).saturating_add(self.silence.before)
     }
 }
 
-/// An edge as the rollout of one site sees it.
+/// The state of an edge with respect to the rollout of one site.
 #[derive(Debug, Clone)]
 pub(crate) struct RolloutEdge {
     pub(crate) name: NodeName,
     pub(crate) region: Region,
-    /// Its version ignores rollouts.
+    /// The edge's version does not support rollouts.
     pub(crate) is_old: bool,
     pub(crate) is_silent: bool,
     pub(crate) report: Option<RolloutReport>,
@@ -208,7 +209,7 @@ impl EdgeTable {
         self.members.contains_key(name) || self.members.len() < self.max_edges
     }
 
-    /// Adds an edge; also used after a restart.
+    /// Adds an edge, or replaces the one with the same name.
     pub(crate) fn insert(&mut self, member: Member) {
         self.members.insert(member.registration.name.clone(), member);
     }
@@ -245,7 +246,6 @@ impl EdgeTable {
         }
     }
 
-    /// Removes an edge.
     pub(crate) fn remove(&mut self, name: &NodeName) -> Option<Member> {
         self.members.remove(name)
     }
@@ -328,7 +328,7 @@ impl EdgeTable {
         all.map(|(name, problems)| (name.clone(), problems.clone())).collect()
     }
 
-    /// All edges, with what they last reported about the rollout of `site`.
+    /// All edges, each with its last report on the rollout of `site`.
     pub(crate) fn list_rollout_edges(&self, site: &str, now: Instant) -> Vec<RolloutEdge> {
         let edges = self.members.iter().map(|(name, member)| RolloutEdge {
             name: name.clone(),
@@ -340,7 +340,8 @@ impl EdgeTable {
         edges.collect()
     }
 
-    /// The edges that count as healthy although their heartbeats do not reach this replica.
+    /// The edges that a majority considers healthy although their heartbeats do not reach this
+    /// replica.
     pub(crate) fn list_unreachable(&mut self, now: Instant) -> Vec<NodeName> {
         self.advance_to(now);
         let unreachable = self.members.iter().filter(|(_, member)| {
@@ -394,7 +395,8 @@ impl EdgeTable {
             let others = self.reports.for_edge(name, timeout, now).map(|(state, _)| state);
             let states = member.liveness.observed_state(self.rules, now).into_iter().chain(others);
             member.verdict = majority_state(member.verdict, states, self.observers);
-            // Without its heartbeats this replica would never see it catch up: the others decide.
+            // If the edge's heartbeats do not reach this replica, it would never see the catch-up
+            // end, so the majority decides instead.
             member.is_withheld = member.is_catching_up && member.silent_for(now) <= timeout;
         }
     }
@@ -496,7 +498,8 @@ impl EdgeTable {
         labels.into_iter().map(|region| self.region(region)).collect()
     }
 
-    /// One region, known or not, with the states as last updated.
+    /// The view of one region, which need not have edges. Uses the edge states of the last
+    /// `advance_to`.
     pub(crate) fn region(&self, region: &Region) -> RegionView {
         let mut edges = EdgeCount::default();
         let mut first: Option<&Registration> = None;

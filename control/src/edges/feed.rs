@@ -48,7 +48,7 @@ use crate::metrics::ControlMetrics;
 /// Max entries per read from disk.
 const PAGE_SIZE: usize = 1_000;
 
-/// From this many changes in one batch on, edges get fewer but larger batches.
+/// A batch with at least this many changes is a burst, and doubles the batch delay.
 const BURST_THRESHOLD: u64 = 8;
 
 /// How soon an edge may reconnect after a `bye`.
@@ -58,7 +58,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Broadcaster {
     store: Arc<dyn ControlStore>,
-    /// Set if sites are in another store than `store`.
+    /// The store of the sites, if it differs from `store`.
     site_store: Option<Arc<ApStore>>,
     server: NodeName,
     limits: Limits,
@@ -73,7 +73,7 @@ pub(crate) struct Broadcaster {
 }
 
 impl Broadcaster {
-    /// Streams of `store`, and of another store for the sites if `site_store` is set.
+    /// Creates a broadcaster for the log of `store`. Sites come from `site_store` if it is set.
     pub(crate) fn new(
         store: Arc<dyn ControlStore>,
         site_store: Option<Arc<ApStore>>,
@@ -162,8 +162,9 @@ impl Broadcaster {
         now: Instant,
     ) -> bool {
         let delivered = {
-            let mut progress = self.progress(); // cleared after the numbering has changed
+            let mut progress = self.progress(); // lock first: it is cleared after a renumbering
             let numbering = self.store.numbering();
+            // An odd value means that a renumbering is in progress.
             if numbering != position.numbering || !numbering.is_multiple_of(2) {
                 return false;
             }
@@ -326,7 +327,7 @@ struct StreamWriter {
     batch_delay: Duration,
 }
 
-/// Why a stream ends; `None` if the edge has left.
+/// Why a stream ends; `None` if the edge has disconnected.
 type EndReason = Option<ByeReason>;
 
 impl StreamWriter {
@@ -386,14 +387,14 @@ impl StreamWriter {
 
     /// Writes the sites and the current position, for an empty edge.
     fn write_initial_state(&mut self, out: &mut Vec<u8>) {
-        // Its cursor stays at the beginning until the snapshot is complete.
+        // The edge's cursor stays at the beginning until all sites are sent.
         let beginning = self.broadcaster.store.cursor(0);
         self.write_sites(&beginning, out);
     }
 
     /// Writes a command to drop all cached responses, and the current state.
     fn write_reset(&mut self, edge_cursor: &Cursor, out: &mut Vec<u8>) {
-        self.write_sites(edge_cursor, out); // its cursor does not move until the snapshot is complete
+        self.write_sites(edge_cursor, out); // keeps the edge's cursor until the snapshot ends
         let cursor = self.broadcaster.store.cursor(self.sent_seq);
         Frame::SnapBegin { cursor: cursor.clone(), purge_all: true }.write(out);
         Frame::SnapEnd { cursor }.write(out);
@@ -407,16 +408,16 @@ impl StreamWriter {
         }
     }
 
-    /// Sends sites outside the log that have changed since.
+    /// If sites are not in the log, sends those that changed since the last call.
     async fn send_changed_sites(&mut self) -> Result<(), EndReason> {
         let Some(tracker) = &mut self.sites else { return Ok(()) };
         let mut out = Vec::new();
         let changes = tracker.take_changes();
-        write_site_frames(changes, &self.broadcaster.store.cursor(self.sent_seq), &mut out); // its cursor does not move
+        write_site_frames(changes, &self.broadcaster.store.cursor(self.sent_seq), &mut out); // does not advance the edge's cursor
         self.send(out).await
     }
 
-    /// Sends entries from disk, or a snapshot if they were removed.
+    /// Sends one page of entries from disk, or a snapshot if they were compacted.
     async fn send_page(&mut self) -> Result<(), EndReason> {
         let mut out = Vec::new();
         match self.broadcaster.store.entries(self.sent_seq, PAGE_SIZE).await {
@@ -495,7 +496,8 @@ impl StreamWriter {
         Ok(())
     }
 
-    /// A fault for negative controls: confirms everything up to `seq` before sending it.
+    /// An injected fault, which the simulation must detect: sends the bookmark for `seq` before the
+    /// entries that it covers.
     #[cfg(feature = "simulation")]
     async fn send_early_bookmark(&mut self, seq: u64) -> Result<(), EndReason> {
         if meridian_control_replication::fault_injection::is_active(

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use meridian_control_wire::replica_status::EdgeCount;
 use meridian_control_wire::{EdgeState, Intent, RegionState};
 
-/// When an edge counts as failed, and when as recovered.
+/// The thresholds for marking an edge as failed or recovered.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HealthRules {
     /// An edge without a heartbeat for longer than this is unhealthy.

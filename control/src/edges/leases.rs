@@ -40,14 +40,14 @@ struct Leadership {
     term: u64,
     /// Identifies this leadership to edges.
     id: u64,
-    /// The earliest known start.
+    /// When this replica first noticed that it is the leader.
     started_at: Instant,
 }
 
 /// The latest lease of an edge.
 #[derive(Debug, Clone, Copy)]
 struct LeaseGrant {
-    /// The earliest time at which its ping arrived.
+    /// When the edge's ping arrived, or later.
     received_at: Instant,
     /// Whether the edge reported to this leadership that all its routes are `fail_closed`.
     all_fail_closed: bool,
@@ -99,7 +99,7 @@ impl Leases {
     }
 
     /// When an edge that has not applied a purge stops serving purged content. `logged_at` is when
-    /// this leadership knew the purge to be in the log. `None` means never.
+    /// this leader saw the purge in the log. Returns `None` if the edge may never stop.
     pub(crate) fn expires_at(
         &self,
         edge: &NodeName,
@@ -112,7 +112,7 @@ impl Leases {
             .checked_add(self.duration + self.duration / DRIFT_DIVISOR)
     }
 
-    /// Whether that time has passed.
+    /// Whether the time from `expires_at` has passed.
     pub(crate) fn has_expired(
         &self,
         edge: &NodeName,

@@ -49,8 +49,8 @@ impl LimitRelay {
         Self { run_id, regions: BTreeMap::new() }
     }
 
-    /// Queues the report of an edge, and returns what the other edges have reported since its last
-    /// one.
+    /// Queues the report of an edge, and returns the batches that the other edges of its region
+    /// have reported since its cursor.
     pub(crate) fn exchange(
         &mut self,
         region: &Region,
@@ -75,6 +75,7 @@ impl LimitRelay {
         while queue.entries.len() > MAX_BATCHES || queue.entries.front().is_some_and(is_old) {
             queue.entries.pop_front();
         }
+        // A cursor from another relay process is meaningless here: start at the end of the queue.
         let cursor = report.heard.filter(|cursor| cursor.replica == self.run_id);
         let mut seq = cursor.map_or(queue.last_seq, |cursor| cursor.place);
         let mut relayed = Vec::new();

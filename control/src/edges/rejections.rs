@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use meridian_config::units::NodeName;
 
-/// A rejected edge retries about once a second.
+/// How long a rejection stays listed. A rejected edge retries about once a second.
 const RETENTION: Duration = Duration::from_secs(10);
 const MAX_ENTRIES: usize = 64;
 

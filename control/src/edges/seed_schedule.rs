@@ -44,7 +44,7 @@ pub(crate) struct SeedJob {
     /// The revision of its register.
     pub(crate) revision: u64,
     pub(crate) order: SeedOrder,
-    /// Name of the token.
+    /// Name of the token that created the seed.
     pub(crate) by: String,
     pub(crate) at: Timestamp,
 }
@@ -54,16 +54,16 @@ pub(crate) struct SeedJob {
 pub(crate) struct Worker {
     pub(crate) name: NodeName,
     pub(crate) region: Region,
-    /// Identifies its registration.
+    /// Identifies the edge's registration.
     pub(crate) secret: Fingerprint,
-    /// Silent for so long that seed orders no longer wait for it.
+    /// The edge has been silent for so long that seed orders no longer wait for it.
     pub(crate) is_lost: bool,
 }
 
 /// All running seed orders.
 #[derive(Debug, Default)]
 pub(crate) struct SeedScheduler {
-    /// The oldest first.
+    /// The jobs, oldest first.
     jobs: Vec<JobState>,
 }
 
@@ -84,15 +84,15 @@ struct EdgeTasks {
     region: Region,
     secret: Fingerprint,
     is_lost: bool,
-    /// URLs from this one on were never assigned.
+    /// Index of the first URL that was never assigned.
     next: u32,
-    /// Assigned and not reported yet.
+    /// URLs that are assigned but have no result yet.
     in_flight: BTreeSet<u32>,
-    /// To be assigned again.
+    /// URLs to assign again.
     retries: VecDeque<u32>,
     /// Number of temporary failures by URL.
     attempts: BTreeMap<u32, u32>,
-    /// The first URLs that were given up.
+    /// The first `MAX_REPORTED` URLs that failed permanently, with the reasons.
     failures: Vec<(u32, String)>,
     failed: u64,
     stored: u64,
@@ -166,6 +166,7 @@ impl EdgeTasks {
                 }
             }
         }
+        // Tasks that the edge did not report on were lost.
         self.retries.extend(std::mem::take(&mut self.in_flight));
         if has_success {
             self.backoff.reset();

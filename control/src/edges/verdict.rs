@@ -41,7 +41,8 @@ pub(crate) fn majority_state(
     }
 }
 
-/// The problems that a node has sent, within the limits of a summary.
+/// The problems that a node has sent, truncated to the limits of a summary. A node that omits the
+/// list runs an old version, which is reported as a problem.
 pub(crate) fn accept_problems(sent: Option<&[NodeProblem]>) -> Vec<NodeProblem> {
     sent.map_or_else(|| vec![NodeProblem::for_old_version()], summarize)
 }
@@ -53,7 +54,7 @@ pub(crate) struct Reports(BTreeMap<NodeName, Report>);
 /// The latest observations of one replica.
 #[derive(Debug)]
 struct Report {
-    /// When they were requested: they may be that old.
+    /// When the observations were requested: an upper bound for their age.
     requested_at: Instant,
     edges: BTreeMap<NodeName, Observation>,
     problems: Vec<NodeProblem>,

@@ -26,8 +26,8 @@ use meridian_control_wire::secret::Secret;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-/// Long enough that the renewal at half of the lifetime comes before the expiry warnings of the
-/// last 30 days.
+/// Lifetime of node certificates. Long enough that the renewal at half of the lifetime comes before
+/// the expiry warnings of the last 30 days.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 /// The secrets that edges share with replicas.
@@ -61,12 +61,12 @@ impl NodeDirectory {
         self.0.join("node.key")
     }
 
-    /// The secret that only this node knows.
+    /// The file with the node's own renewal secret.
     pub fn renewal_secret(&self) -> PathBuf {
         self.0.join("renewal-secret")
     }
 
-    /// A file that nodes share.
+    /// The file of the shared secret `name`.
     pub fn secret(&self, name: &str) -> PathBuf {
         self.0.join("secrets").join(name)
     }
@@ -120,7 +120,7 @@ impl NodeDirectory {
 /// Reads a small file.
 ///
 /// # Errors
-/// With the name of the file.
+/// If the file cannot be read. The error names the file.
 pub fn read_text(file: &Path) -> io::Result<String> {
     read_text_file(file, MAX_FILE_SIZE).map_err(|error| file_error(file, error))
 }
@@ -128,7 +128,7 @@ pub fn read_text(file: &Path) -> io::Result<String> {
 /// Replaces a file atomically, readable only by its owner.
 ///
 /// # Errors
-/// With the name of the file.
+/// If the file cannot be written. The error names the file.
 pub fn write_text(file: &Path, text: &str) -> io::Result<()> {
     write_secret(file, text).map_err(|error| file_error(file, error))
 }

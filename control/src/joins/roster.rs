@@ -41,7 +41,8 @@ pub(crate) enum JoinError {
 pub(crate) struct Roster {
     pub(crate) invitations: BTreeMap<NodeName, Invitation>,
     pub(crate) nodes: BTreeMap<NodeName, Node>,
-    /// The last number by name prefix. A removed node may still run, so its number is not reused.
+    /// The last number assigned for each name prefix. A removed node may still run, so its number
+    /// is not reused.
     numbers: BTreeMap<String, u32>,
 }
 
@@ -60,21 +61,22 @@ pub(crate) struct Node {
     credentials_hash: String,
     pub(crate) role: JoinRole,
     pub(crate) region: Region,
-    /// Only for replicas.
+    /// The node's address. Only set for replicas.
     pub(crate) address: Option<Address>,
     joined: u64,
-    /// The time of its last certificate.
+    /// When the node's last certificate was issued.
     pub(crate) issued: u64,
 }
 
 impl Node {
-    /// `None` for replicas, which issue their own certificates.
+    /// When the node's certificate expires. `None` for replicas, which issue their own
+    /// certificates.
     pub(crate) fn expires(&self) -> Option<u64> {
         (self.role != JoinRole::Control).then_some(self.issued + CERTIFICATE_LIFETIME.as_secs())
     }
 }
 
-/// The nodes of the cluster, joined or not.
+/// All nodes of the cluster, whether or not they were added by an invitation.
 #[derive(Debug, Default)]
 pub(crate) struct ExistingNodes {
     pub(crate) names: BTreeSet<NodeName>,
@@ -132,7 +134,8 @@ impl Roster {
         Ok(id)
     }
 
-    /// Uses an invitation. A node that has lost the response gets the same one again, for a day.
+    /// Redeems an invitation. For one day, a retry with the same credentials returns the same node,
+    /// in case the response was lost.
     pub(crate) fn join(
         &mut self,
         token: &str,

@@ -17,7 +17,8 @@ struct CostLabel {
     condition: &'static str,
 }
 
-/// By operation, level, engine and condition, all from fixed sets.
+/// Cost metrics, labelled by operation, level, engine and condition. All label values come from
+/// fixed sets.
 #[derive(Debug)]
 pub(crate) struct CostMetrics {
     latency: Family<CostLabel, Histogram, fn() -> Histogram>,

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 /// Limit for combinations of operation, level, engine and condition; more would be a defect.
 const MAX_ROWS: usize = 256;
 
-/// Samples after which a row halves them.
+/// A row's sample counts are halved when their total reaches this.
 const MAX_SAMPLES: u64 = 16_384;
 
 /// Upper limit of recorded times, in microseconds.
@@ -29,7 +29,7 @@ const MAX_MICROS: u64 = 600_000_000;
 /// The key of a row.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CostKey {
-    /// The operation: `purge`, `config-read` and so on.
+    /// The operation: `purge`, `read config` and so on.
     pub(crate) operation: &'static str,
     /// The level without its parameter: `bounded` for `bounded=250ms`.
     pub(crate) level: &'static str,
@@ -41,13 +41,13 @@ pub(crate) struct CostKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sample {
     pub(crate) latency: Duration,
-    /// Upper bound for the age of changes that it missed; `None` if unknown.
+    /// Upper bound for the age of changes that the response may have missed; `None` if unknown.
     pub(crate) staleness: Option<Duration>,
     /// The request failed because replicas were unavailable.
     pub(crate) failed: bool,
 }
 
-/// All levels.
+/// The names of all consistency levels.
 const LEVELS: [&str; 8] =
     ["linearizable", "lease", "bounded", "local", "committed", "one", "quorum", "all"];
 
@@ -67,7 +67,7 @@ pub(crate) fn parse_header(header: &str) -> Option<(&'static str, Option<Duratio
     Some((parse_level(value("level")?)?, staleness))
 }
 
-/// `0s`, `12.5ms`, `3s`; `None` for `unknown`.
+/// Parses a staleness such as `0s`, `12.5ms` or `3s`. `None` for `unknown`.
 fn parse_staleness(text: &str) -> Option<Duration> {
     let (number, unit) = match text.strip_suffix("ms") {
         Some(number) => (number, 1e-3),
@@ -76,7 +76,7 @@ fn parse_staleness(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit).ok()
 }
 
-/// The token of an engine.
+/// The metric label of an engine.
 pub(crate) const fn engine_label(engine: Engine) -> &'static str {
     match engine {
         Engine::Cp => "cp",
@@ -88,15 +88,15 @@ pub(crate) const fn engine_label(engine: Engine) -> &'static str {
 #[derive(Debug, Default)]
 pub(crate) struct Pacelc(Mutex<BTreeMap<CostKey, Row>>);
 
-/// Statistics of one case.
+/// The statistics for one `CostKey`.
 #[derive(Debug)]
 struct Row {
-    /// Microseconds.
+    /// In microseconds.
     latency: Histogram<u32>,
     /// In microseconds, for responses with a known staleness.
     staleness: Histogram<u32>,
     failed: u64,
-    /// Total since the start.
+    /// Total requests since startup. Never halved.
     requests: u64,
 }
 
@@ -169,7 +169,7 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Drops every other sample.
+/// Halves all counts of `histogram`.
 fn halve(histogram: &mut Histogram<u32>) {
     let halved: Vec<(u64, u32)> = histogram
         .iter_recorded()

@@ -11,20 +11,21 @@ use serde_json::{Value, json};
 /// The value of a history register.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Revisions {
-    /// The oldest first.
+    /// The revisions, oldest first.
     pub(crate) records: Vec<Record>,
-    /// The highest number so far. It outlives a site that is too large to record.
+    /// The highest revision number so far, even if that revision was too large to store.
     pub(crate) newest: u64,
 }
 
-/// One change.
+/// One revision of a site.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) revision: u64,
     pub(crate) at: Option<String>,
     pub(crate) by: Option<String>,
     pub(crate) restores: Option<u64>,
-    /// JSON text, which needs far less memory than its tree. `None`: the site was removed.
+    /// The site as JSON text, which needs far less memory than a parsed `Value`. `None`: the site
+    /// was removed.
     pub(crate) site: Option<String>,
 }
 
@@ -51,6 +52,7 @@ impl Revisions {
             merged.newest = merged.newest.max(history.newest);
         }
         merged.records.sort_by(|a, b| (a.revision, &a.at).cmp(&(b.revision, &b.at)));
+        // Concurrent writers may have used the same number: make the numbers strictly increasing.
         let mut last = 0_u64;
         for record in &mut merged.records {
             last = record.revision.max(last.saturating_add(1));
@@ -65,7 +67,8 @@ impl Revisions {
         self.records.push(Record { revision: self.newest, ..record });
     }
 
-    /// The revision that undoes the last change. A second rollback goes further back, never to what the first undid.
+    /// The revision to restore to undo the last change. A second rollback goes further back, never
+    /// to the revision that the first one undid.
     pub(crate) fn find_previous(&self) -> Option<u64> {
         let mut current = self.records.last()?.revision;
         for record in self.records.iter().rev() {
@@ -78,7 +81,8 @@ impl Revisions {
         None
     }
 
-    /// Drops the oldest records beyond the limits. One that is too large by itself does not displace the others.
+    /// Drops the oldest records beyond the limits. A record that exceeds `max_size` by itself is
+    /// dropped without evicting the others.
     pub(crate) fn trim(&mut self, max_count: u32, max_size: usize) {
         let mut count = 0;
         let mut total = 0;

@@ -24,7 +24,7 @@ impl ApiError {
         Self { problem: Box::new(Problem::new(code, detail)), headers: Vec::new() }
     }
 
-    /// The resource does not have this method (RFC 9110 §15.5.6).
+    /// The error for a method that the resource does not support (RFC 9110 §15.5.6).
     pub fn method_not_allowed(method: &Method, allowed: &'static str) -> Self {
         let detail = format!("{method} is not allowed here, only {allowed}");
         let error = Self::new(ErrorCode::MethodNotAllowed, detail);
@@ -43,7 +43,7 @@ impl ApiError {
         self
     }
 
-    /// Its code.
+    /// The error code.
     pub fn code(&self) -> ErrorCode {
         self.problem.code
     }

@@ -22,7 +22,7 @@ use crate::prefix_table::read_prefix_table;
 /// The location of a client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClientLocation {
-    /// Its place or region, used to look up measured round trips.
+    /// The client's place or region, used to look up measured round-trip times.
     pub label: Option<Region>,
     /// Latitude and longitude.
     pub location: Location,
@@ -76,7 +76,7 @@ pub struct PrefixMap {
     /// By prefix length, then by the leading bits.
     v4: BTreeMap<u32, HashMap<u32, ClientLocation>>,
     v6: BTreeMap<u32, HashMap<u128, ClientLocation>>,
-    /// For addresses without a prefix.
+    /// Fallback for addresses that match no prefix.
     database: Option<GeoDatabase>,
 }
 
@@ -90,7 +90,7 @@ impl PrefixMap {
         Ok(Self { database, ..Self::from_config(&all)? })
     }
 
-    /// Uses only `[[prefix]]`.
+    /// Builds the map from `[[prefix]]` alone, without reading files.
     pub fn from_config(configured: &[Prefix]) -> Result<Self, NodeError> {
         let mut table = Self::default();
         for prefix in configured {

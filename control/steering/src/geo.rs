@@ -17,7 +17,7 @@ use meridian_config::shared::Location;
 use meridian_config::text::decompress;
 use meridian_control_node::error::NodeError;
 
-/// Size limit of files; the largest databases on the market have a quarter of it.
+/// Max file size; the largest commercial databases are a quarter of this.
 pub(crate) const MAX_FILE_SIZE: u64 = 1 << 30;
 
 /// The offset and the magic bytes of a tar archive.

@@ -55,7 +55,7 @@ pub struct RegionEdges {
 pub struct Candidate {
     pub name: NodeName,
     pub url: BaseUrl,
-    /// For clients that use HTTPS.
+    /// The edge's URL for HTTPS clients.
     pub(crate) https: Option<BaseUrl>,
     availability: Availability,
 }
@@ -65,9 +65,9 @@ pub struct Candidate {
 enum Availability {
     Usable,
     Unhealthy,
-    /// It has reached its limit of active requests.
+    /// The edge has reached its limit of active requests.
     Full,
-    /// It refuses connections, but the control plane has not noticed yet.
+    /// The edge refuses connections, but the control plane has not noticed yet.
     Refusing,
     Drained,
 }
@@ -377,8 +377,8 @@ fn measure_distance(client: &ClientLocation, group: &RegionEdges) -> Distance {
     }
 }
 
-/// How much the URL `key` prefers `edge` (rendezvous hashing): FNV-1a over both, then the finalizer
-/// of splitmix64, because FNV-1a alone mixes its last bytes poorly.
+/// The rendezvous hash of `edge` for the URL `key`; the highest score wins. FNV-1a over both, then
+/// the finalizer of splitmix64, because FNV-1a alone mixes its last bytes poorly.
 ///
 /// This must never change: front doors and replicas of different versions must agree.
 pub fn rendezvous_score(edge: &str, key: &str) -> u64 {
@@ -430,8 +430,8 @@ impl EdgeLoads {
         self.recent.retain(|_, count| *count > 0);
     }
 
-    /// The highest load of one of `edges` edges after one more assignment than `total`: 1.25 times
-    /// the average, rounded up.
+    /// The max load per edge when `edges` edges share `total` assignments plus the next one: 1.25
+    /// times the average, rounded up, but at least `MIN_CAP`.
     fn cap(total: u64, edges: usize) -> u64 {
         let edges = u64::try_from(edges).unwrap_or(u64::MAX).max(1);
         let five_quarters = total.saturating_add(1).saturating_mul(5);

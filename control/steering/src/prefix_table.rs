@@ -90,7 +90,8 @@ fn is_network(cell: &str) -> bool {
     cell.split('/').next().is_some_and(|address| address.parse::<IpAddr>().is_ok())
 }
 
-/// Splits a row without separators, apart from one at its end, after its first word.
+/// Splits a row such as `192.0.2.0/24 fra;` at the whitespace after the network, if it has no other
+/// non-empty cell.
 fn split_at_space(mut row: Row) -> Row {
     if let Some((first, rest)) = row.cell(0).split_once([' ', '\t'])
         && is_network(first)
@@ -137,7 +138,7 @@ impl Columns {
         }
     }
 
-    /// The network in `row`; `None` if its place is unknown.
+    /// Parses one row. `None` if the table has a header and the row's location is empty.
     fn parse_row(&self, row: &Row) -> Result<Option<Prefix>, String> {
         let cell = |column: Option<usize>| column.map_or("", |column| row.cell(column));
         let net = row.cell(self.network);
@@ -158,7 +159,7 @@ impl Columns {
                 .flatten()
                 .filter(|column| !row.cell(*column).is_empty())
                 .collect();
-            given.dedup(); // without names, the place and the latitude have one column
+            given.dedup(); // without a header, place and latitude share a column
             if given.is_empty() {
                 return if self.has_header { Ok(None) } else { Err(describe_bad_row(row)) };
             }
@@ -183,7 +184,7 @@ impl Columns {
     }
 }
 
-/// Degrees with a decimal point or comma, and any minus sign.
+/// Parses degrees. Also accepts a decimal comma and the Unicode minus sign.
 fn parse_degrees(text: &str) -> Option<f64> {
     text.replace(',', ".").replace('\u{2212}', "-").parse().ok()
 }

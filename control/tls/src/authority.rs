@@ -35,9 +35,9 @@ pub enum Scope {
 /// A CA with its private key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its certificate in PEM, which others trust.
+    /// The CA certificate in PEM, which others trust.
     pub certificate: String,
-    /// Its private key in PEM.
+    /// The CA's private key in PEM.
     pub key: String,
 }
 
@@ -197,7 +197,7 @@ fn is_within_domain(host: &str, base: &str) -> bool {
 /// The name and expiry of a CA certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CaInfo {
-    /// Its name.
+    /// The CA's common name.
     pub name: String,
     /// When it expires, as Unix time.
     pub expires: Duration,
@@ -223,10 +223,10 @@ impl CaInfo {
     }
 }
 
-/// A private key of P-256: it signs fastest. `KeyPair::generate` makes one of P-384.
+/// Generates a P-256 private key, which signs fastest. `KeyPair::generate` would use P-384.
 ///
 /// # Errors
-/// If the system has no random numbers.
+/// If the system's random number generator fails.
 pub fn new_key() -> Result<KeyPair, TlsError> {
     Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }

@@ -22,7 +22,7 @@ use crate::certificate::Certificate;
 use crate::challenges::{ACME_TLS, AlpnChallenges};
 use crate::local_ca::LocalCa;
 
-/// The max time before its expiry at which a certificate is reported.
+/// A certificate is reported as expiring at most this long before its expiry.
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
 /// Certificates by name, shared by TCP and QUIC.
@@ -44,7 +44,8 @@ struct CertSources {
     now: Duration,
 }
 
-/// Each list has the best certificate of each key type, in order of preference.
+/// Certificates by SNI name. Each list has the best certificate of each key type, in order of
+/// preference.
 #[derive(Debug, Default)]
 struct SniTable {
     by_name: HashMap<String, Vec<Certificate>>,
@@ -52,7 +53,7 @@ struct SniTable {
     without_sni: Vec<Certificate>,
 }
 
-/// The keys whose signatures a client can verify.
+/// The key types whose signatures a client can verify.
 struct KeySupport<'a> {
     schemes: &'a [SignatureScheme],
     /// The curves that a certificate may have; `None`: `schemes` alone decides.
@@ -115,7 +116,8 @@ impl CertResolver {
         self.local.as_ref().map_or_else(Vec::new, |local| local.set_hosts(hosts))
     }
 
-    /// Sets the Unix time. Expired certificates give way to those of other sources.
+    /// Sets the current Unix time. Certificates that have expired by then lose their priority over
+    /// those of other sources.
     pub fn update_time(&self, now: Duration) {
         let mut sources = self.lock_sources();
         let before = mem::replace(&mut sources.now, now);
@@ -139,8 +141,8 @@ impl CertResolver {
         self.select(name, |_| true).is_some()
     }
 
-    /// The best certificate for `name` that `is_usable`. If none is, it is the best of all: the
-    /// handshake then fails for its signature, and is not counted as an unknown name.
+    /// The best certificate for `name` that passes `is_usable`. If none does, returns the best one
+    /// anyway: the handshake then fails on its signature, and is not counted as an unknown name.
     fn select(
         &self,
         name: Option<&str>,
@@ -195,7 +197,7 @@ impl CertResolver {
             || table.lookup(host).is_empty()
     }
 
-    /// Whether there is any certificate.
+    /// Whether there is neither a certificate nor a local CA.
     pub fn is_empty(&self) -> bool {
         self.table.load().without_sni.is_empty() && self.local.is_none()
     }
@@ -230,7 +232,7 @@ impl CertSources {
     }
 }
 
-/// The first certificate of each key type: no client would get a later one.
+/// Retains the first certificate of each key type: a later one would never be selected.
 fn keep_one_per_key_type<'c>(all: impl Iterator<Item = &'c Certificate>) -> Vec<Certificate> {
     let mut selected: Vec<Certificate> = Vec::new();
     for certificate in all {

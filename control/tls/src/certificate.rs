@@ -26,8 +26,8 @@ use crate::pem::{Block, find_certificates, find_key};
 const MAX_FILE_SIZE: u64 = 1 << 20;
 /// Permission bits that a key file must not have.
 const FORBIDDEN_MODE: u32 = 0o077;
-/// The forbidden bits if `root` owns the file. Its group may then read it, as services and
-/// containers without root need.
+/// The forbidden bits if `root` owns the file. Group read access is allowed then, since non-root
+/// services and containers need it.
 const FORBIDDEN_MODE_ROOT: u32 = 0o037;
 /// Where Docker and similar engines mount a container's secrets. Only its own processes see them
 /// there, but they keep the permissions and the owner that they have on the host.
@@ -47,7 +47,7 @@ pub struct Certificate {
     pub(crate) certified: Arc<CertifiedKey>,
     /// The algorithm and curve of its key, as one of [`KEY_TYPES`]; `None` for any other.
     pub(crate) key_type: Option<SignatureScheme>,
-    /// Host names in lower case, `*.` and a name, and IP addresses.
+    /// The subject alternative names: host names and wildcards in lower case, and IP addresses.
     pub names: Vec<String>,
     /// The start of its validity, as Unix time.
     pub valid_from: Duration,
@@ -106,10 +106,11 @@ impl Certificate {
         })
     }
 
-    /// Reads both from files. They may be the same file.
+    /// Reads a chain and a key from files, which may be the same file.
     ///
     /// # Errors
-    /// Also if other accounts can read the key. The error names the file.
+    /// If either is unreadable or invalid, or if other users can read the key. The error names the
+    /// file.
     pub fn from_files(chain: &Path, key: &Path) -> Result<Self, TlsError> {
         Self::from_file_contents(chain, &read_file(chain)?, key, &read_secret(key)?)
     }
@@ -159,7 +160,7 @@ impl Certificate {
         })
     }
 
-    /// The chain in DER, the certificate of the host first.
+    /// The chain in DER, leaf first.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.certified.cert
     }

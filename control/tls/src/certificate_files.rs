@@ -30,7 +30,7 @@ struct FilePair {
     last_error: Option<String>,
 }
 
-/// What has changed since the last check.
+/// The result of reloading one pair of certificate and key files.
 #[derive(Debug)]
 pub enum ReloadResult {
     /// A renewed certificate replaces the old one.

@@ -1,5 +1,5 @@
-//! TLS-ALPN-01 challenges (RFC 8737): the CA gets a certificate that contains only the challenge
-//! response. No other client gets one.
+//! TLS-ALPN-01 challenges (RFC 8737): the CA is served a certificate that contains only the
+//! challenge response. Other clients never get that certificate.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -76,16 +76,16 @@ impl ClientRoots {
 /// Why a client certificate is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClientCertError {
-    /// It sent no certificate.
+    /// The client sent no certificate.
     #[error("this site requires a client certificate")]
     Missing,
-    /// No root has signed its chain.
+    /// The chain does not lead to a trusted root.
     #[error("the client certificate is not from a CA that this site trusts")]
     UntrustedCa,
-    /// Its certificate, or an intermediate one, has expired.
+    /// The leaf or an intermediate certificate has expired.
     #[error("the client certificate has expired")]
     Expired,
-    /// Its certificate, or an intermediate one, is not valid yet.
+    /// The leaf or an intermediate certificate is not valid yet.
     #[error("the client certificate is not valid yet")]
     NotValidYet,
     /// Any other defect.
@@ -99,7 +99,7 @@ pub enum ClientCertError {
 /// The certificate chain that a client sent when a site requested one.
 #[derive(Debug)]
 pub struct ClientChain {
-    /// The name of that site.
+    /// The name of the site that requested the certificate.
     pub site: String,
     chain: Vec<CertificateDer<'static>>,
     last: Mutex<Option<Verdict>>,
@@ -108,7 +108,8 @@ pub struct ClientChain {
 #[derive(Debug)]
 struct Verdict {
     roots: Arc<ClientRoots>,
-    /// When a certificate of the chain next becomes valid or expires, since 1970.
+    /// The Unix time until which `result` stays valid: when a certificate of the chain next becomes
+    /// valid or expires.
     until: Duration,
     result: Result<(), ClientCertError>,
 }

@@ -46,7 +46,7 @@ pub struct ClientTls {
     min_version: MinTlsVersion,
     /// Locked while files are read, which may take long: the stream of purges must not wait for that.
     files: Mutex<WatchedCertificates>,
-    /// A copy of their errors, so that the status does not wait for that lock either.
+    /// A copy of the errors in `files`, so that the status does not wait for that lock.
     file_errors: Mutex<Vec<(PathBuf, String)>>,
     ticket_state: Mutex<TicketState>,
 }
@@ -103,7 +103,8 @@ impl ClientTls {
         })
     }
 
-    /// Replaces [`Self::config`] in a handshake that requests a certificate from `roots`.
+    /// Builds the configuration to use instead of [`Self::config`] for a handshake that requests a
+    /// client certificate issued by `roots`.
     ///
     /// # Errors
     /// If rustls does not support the TLS versions.
@@ -129,7 +130,8 @@ impl ClientTls {
         self.names.replace_from(FILES_SOURCE, current.certificates());
     }
 
-    /// Codes, subjects and messages for the status of the node. `now` is the Unix time.
+    /// Lists certificate problems for the node's status, as (code, subject, message). `now` is the
+    /// Unix time.
     pub fn list_problems(&self, now: Duration) -> Vec<(&'static str, String, String)> {
         let expiring = self.names.list_expiring(now).into_iter().map(|(name, expires)| {
             let message = match expires.checked_sub(now) {

@@ -65,7 +65,8 @@ pub fn for_clients(
     Ok(config)
 }
 
-/// For the clients of a site that requires a certificate from `roots`. Sessions do not resume.
+/// The server configuration for a site that requires a client certificate from `roots`. Sessions do
+/// not resume.
 pub(crate) fn for_mtls_clients(
     roots: &ClientRoots,
     base: &ServerConfig,
@@ -81,10 +82,11 @@ pub(crate) fn for_mtls_clients(
     Ok(config)
 }
 
-/// For connections to an origin. One of `roots` must have signed its certificate, or be its certificate.
+/// The client configuration for connections to an origin. The origin's certificate must be signed
+/// by one of `roots`, or be one of them.
 ///
 /// # Errors
-/// If no certificate can be checked with `roots`.
+/// If no verifier can be built from `roots`.
 pub fn for_origins(
     roots: Arc<RootCertStore>,
     identity: Option<&Certificate>,
@@ -143,7 +145,7 @@ pub fn api_server_config(
     Ok(config)
 }
 
-/// For connections to other nodes.
+/// The client configuration for connections to other nodes.
 ///
 /// # Errors
 /// If rustls does not support the version.

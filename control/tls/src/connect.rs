@@ -27,10 +27,11 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// For a peer whose certificate has `name`: a host name or an IP address, without a port.
+    /// Creates a connector for a peer whose certificate has `name`: a host name or an IP address,
+    /// without a port.
     ///
     /// # Errors
-    /// If no certificate can have this name.
+    /// If `name` is not a valid server name.
     pub fn new(config: ClientConfig, name: &str) -> Result<Self, TlsError> {
         let bare = name.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
         let bare = bare.unwrap_or(name).trim_end_matches('.').to_owned();

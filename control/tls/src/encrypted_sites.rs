@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::encryption::Keyring;
 use crate::error::EncryptionError;
 
-/// The name that a secret is encrypted under.
+/// The associated data that binds an encrypted secret to its site and path.
 fn secret_name(site: &str, path: &str) -> String {
     format!("site/{site} {path}")
 }

@@ -178,7 +178,7 @@ impl Key {
 
     fn derive_nonce(&self, name: &str, plain: &[u8]) -> [u8; NONCE_LEN] {
         let mut hash = hmac::Context::with_key(&self.nonce_key);
-        hash.update(&name.len().to_be_bytes()); // where the name ends
+        hash.update(&name.len().to_be_bytes()); // length prefix separates name and value
         hash.update(name.as_bytes());
         hash.update(plain);
         *hash.sign().as_ref().first_chunk().expect("a hash is longer")
@@ -198,7 +198,8 @@ fn split_fingerprint(encrypted: &str) -> Option<([u8; FINGERPRINT_LEN], Vec<u8>)
     Some((*id, rest.to_vec()))
 }
 
-/// Whether `encrypted` is an encrypted empty text, which its length shows without the key.
+/// Whether `encrypted` is the ciphertext of an empty string. Needs no key, since the length reveals
+/// it.
 pub fn is_encrypted_empty(encrypted: &str) -> bool {
     split_fingerprint(encrypted)
         .is_some_and(|(_, rest)| rest.len() == NONCE_LEN + AES_256_GCM.tag_len())

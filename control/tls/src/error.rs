@@ -59,15 +59,15 @@ pub enum TlsError {
     /// A PEM block is damaged.
     #[error("line {line}: {problem}")]
     Pem {
-        /// The number of its `BEGIN` line, from 1.
+        /// The line number of the block's `BEGIN` line, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// A description of the damage.
         problem: String,
     },
     /// A PEM file has only blocks of another type.
     #[error("no {wanted}: the file has `BEGIN {found}` instead")]
     WrongBlock {
-        /// What the file should have.
+        /// The expected kind of block.
         wanted: &'static str,
         /// The label of its first block.
         found: String,
@@ -81,7 +81,7 @@ pub enum TlsError {
     /// A certificate is damaged.
     #[error("certificate {number} of the chain is not readable: {reason}")]
     Certificate {
-        /// Its number, from 1.
+        /// The certificate's position in the chain, from 1.
         number: usize,
         /// The parser's message.
         reason: String,
@@ -164,7 +164,7 @@ pub enum EncryptionError {
         /// The site.
         site: String,
     },
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     #[error("no random numbers to encrypt {name}")]
     NoRandom {
         /// The name of the value.

@@ -59,7 +59,7 @@ fn rustls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// What is wrong with a certificate, after the words "its certificate".
+/// Describes a certificate error, as a phrase that follows the words "its certificate".
 fn describe_certificate_error(why: &CertificateError) -> String {
     match why {
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -98,7 +98,7 @@ fn describe_certificate_error(why: &CertificateError) -> String {
     }
 }
 
-/// The name in `DnsName("shop.example")`.
+/// Extracts the name from debug output such as `DnsName("shop.example")`.
 fn unwrap_name(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_kind, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')

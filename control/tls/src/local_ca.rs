@@ -21,7 +21,7 @@ use crate::error::TlsError;
 
 /// The file with the CA certificate, in the CA's directory.
 pub const CA_CERT_FILE: &str = "ca.pem";
-/// The file with its private key.
+/// The file with the CA's private key.
 pub const CA_KEY_FILE: &str = "ca.key";
 
 /// Max cached certificates, each for one name.
@@ -61,8 +61,8 @@ impl LocalCa {
         Ok(Self { authority, clock, issued, hosts, rejected })
     }
 
-    /// Sets the hosts of sites that use this CA. Returns those that its name constraints exclude,
-    /// each only the first time.
+    /// Sets the hosts of sites that use this CA. Returns the hosts that its name constraints
+    /// exclude, unless the previous call already rejected them.
     pub(crate) fn set_hosts(&self, requested: BTreeSet<String>) -> Vec<String> {
         let (hosts, others): (BTreeSet<_>, BTreeSet<_>) =
             requested.into_iter().partition(|host| self.authority.covers(host));

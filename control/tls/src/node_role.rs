@@ -24,7 +24,7 @@ impl NodeRole {
     /// All roles.
     pub const ALL: [Self; 4] = [Self::Control, Self::Edge, Self::Front, Self::Origin];
 
-    /// Its name on the command line.
+    /// The role's name on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Control => "control",
@@ -34,7 +34,8 @@ impl NodeRole {
         }
     }
 
-    /// Its name in certificates. No node has such a name: theirs have no dots.
+    /// The role's name in certificates. It cannot collide with a node name, since those have no
+    /// dots.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Control => "control.meridian.internal",

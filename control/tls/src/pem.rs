@@ -13,9 +13,10 @@ use crate::error::TlsError;
 
 const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
-/// PKCS #8, PKCS #1 and SEC 1.
+/// The labels of private keys: PKCS #8, PKCS #1 and SEC 1.
 const KEYS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
-/// Longer than any label, and shorter than any key.
+/// Max label length: longer than any real label, and shorter than any key, so that errors never
+/// quote a key.
 const MAX_LABEL: usize = 40;
 /// Base64 characters per line (RFC 7468 §2).
 const LINE_LENGTH: usize = 64;
@@ -25,7 +26,7 @@ const DER_SEQUENCE: u8 = 0x30;
 /// The text between a `BEGIN` line and its `END` line.
 pub(crate) struct Block {
     label: String,
-    /// Without whitespace.
+    /// The Base64 text, without whitespace.
     body: String,
     /// The number of its `BEGIN` line, from 1.
     line: usize,
@@ -83,12 +84,14 @@ pub(crate) fn find_key(file: &[u8]) -> Result<Block, TlsError> {
     }
 }
 
-/// Names what the file has instead, such as a certificate request or a PKCS #7 bundle.
+/// Builds an error that names the block found instead of `wanted`, such as a certificate request or
+/// a PKCS #7 bundle.
 fn explain_missing(wanted: &'static str, blocks: Vec<Block>) -> Option<TlsError> {
     blocks.into_iter().next().map(|block| TlsError::WrongBlock { wanted, found: block.label })
 }
 
-/// ASCII with line feeds and without comments. Line numbers stay the same.
+/// Converts a file to ASCII with LF line ends, and blanks its comment lines. Line numbers stay the
+/// same.
 fn clean_text(file: &[u8]) -> String {
     let text = extract_ascii(file).replace("\r\n", "\n");
     let lines = text.split(['\n', '\r']).map(str::trim);
@@ -107,7 +110,7 @@ fn split_blocks(file: &[u8]) -> Result<Vec<Block>, TlsError> {
         rest = after;
         let prefix = before.rsplit('\n').next().unwrap_or_default().trim_start();
         if !prefix.ends_with('-') && !after.starts_with(CERTIFICATE) {
-            continue; // a word in a note
+            continue; // just the word BEGIN in surrounding text
         }
         let is_label = |label: &str| label.len() <= MAX_LABEL && !label.contains('\n');
         let begin = after.split_once(DASHES).filter(|(label, _)| is_label(label));

@@ -56,7 +56,7 @@ pub struct SharedSecrets {
     encrypted: Mutex<BTreeMap<String, String>>,
     /// ACME challenges by token.
     proofs: ArcSwap<HashMap<String, AcmeChallenge>>,
-    /// The TLS-ALPN-01 challenges among them.
+    /// The TLS-ALPN-01 challenges among `proofs`.
     challenges: Arc<AlpnChallenges>,
     /// The certificates of the last update, by site.
     active: Mutex<BTreeMap<String, ActiveCertificate>>,
@@ -213,7 +213,7 @@ impl SharedSecrets {
 
     /// The response body for the HTTP-01 challenge at `path`.
     pub fn challenge_response(&self, path: &str) -> Option<Bytes> {
-        let token = path.strip_prefix(CHALLENGE_PATH)?; // first, since every request comes here
+        let token = path.strip_prefix(CHALLENGE_PATH)?; // checked first, since this runs for every request
         self.proofs.load().get(token).map(|proof| proof.answer.clone().into())
     }
 
@@ -270,7 +270,7 @@ impl SharedSecrets {
     /// Passes the certificates and ticket keys to `install`, if they have changed since the last
     /// call. Blocks.
     pub fn take_update(&self, install: impl FnOnce(TlsUpdate)) {
-        // An older state must not come after a newer one.
+        // Serializes updates, so that an older state is never installed after a newer one.
         let _guard = self.update_lock.lock();
         if self.has_update.swap(false, Ordering::Relaxed) {
             install(self.build_update());

@@ -15,11 +15,11 @@ use serde_json::Value;
 /// The key prefix of the control plane's secrets. Operators may store their own values there, which
 /// are not encrypted.
 pub const TLS_PREFIX: &str = "tls/";
-/// Followed by the name of a site. The value is a [`SiteCertificate`].
+/// Key prefix of certificates, followed by the site name. The value is a [`SiteCertificate`].
 pub const CERT_PREFIX: &str = "tls/cert/";
-/// Followed by the token of a challenge. The value is a [`AcmeChallenge`].
+/// Key prefix of challenges, followed by the token. The value is an [`AcmeChallenge`].
 pub const CHALLENGE_PREFIX: &str = "tls/proof/";
-/// The [`TicketSecrets`].
+/// Key of the register with the [`TicketSecrets`].
 pub const TICKETS_KEY: &str = "tls/tickets";
 
 /// Whether edges and front doors get the register `key`.
@@ -27,13 +27,13 @@ pub fn is_for_edges(key: &str) -> bool {
     key.starts_with(CERT_PREFIX) || key.starts_with(CHALLENGE_PREFIX) || key == TICKETS_KEY
 }
 
-/// An edge without a control plane, as the task that orders its certificates sees it.
+/// The interface that the ACME task needs from an edge without a control plane.
 pub trait StandaloneEdge: Send + Sync {
-    /// The hosts of its sites with `certificate = "acme"`, by site. `None`: it has stopped.
+    /// The hosts of the sites with `certificate = "acme"`, by site. `None`: the edge has stopped.
     fn list_hosts(&self) -> Option<BTreeMap<String, Vec<String>>>;
     /// Applies the values of all registers that are [for edges](is_for_edges). Blocks.
     fn replace_secrets(&self, encrypted: &BTreeMap<&str, &Value>);
-    /// Replaces the problems with this code in its status: messages by subject.
+    /// Replaces the problems with this `code` in the edge's status. `messages` is keyed by subject.
     fn replace_problems(&self, code: &'static str, messages: BTreeMap<String, String>);
 }
 
@@ -91,7 +91,7 @@ pub struct TicketSecrets {
     pub next: [u8; 32],
     /// Encrypts tickets now.
     pub present: [u8; 32],
-    /// Encrypted tickets before the last rotation.
+    /// The previous key, which now only decrypts.
     pub last: [u8; 32],
     /// When the current key took effect, in seconds since 1970.
     pub since: u64,

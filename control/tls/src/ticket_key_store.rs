@@ -76,6 +76,7 @@ impl TicketKeyStore {
         if due == 0 {
             return Ok(false);
         }
+        // Three rotations replace every key, so more would be pointless.
         for _ in 0..due.min(3) {
             self.secrets = self.secrets.rotated()?;
         }
@@ -97,7 +98,7 @@ impl TicketKeyStore {
     }
 }
 
-/// Replaces the file as a whole, readable only by its owner. Blocks.
+/// Replaces the file atomically, readable only by its owner. Blocks.
 ///
 /// # Errors
 /// If it cannot be written.

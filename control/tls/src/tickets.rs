@@ -32,7 +32,7 @@ pub struct TicketKeys {
     pub next: [u8; 32],
     /// Encrypts tickets now.
     pub current: [u8; 32],
-    /// Encrypted tickets before the last rotation.
+    /// The previous key, which now only decrypts.
     pub previous: [u8; 32],
 }
 
@@ -67,10 +67,10 @@ pub struct Ticketer {
 }
 
 impl Ticketer {
-    /// With the secrets of the cluster.
+    /// Creates a ticketer with these secrets and a random process ID.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// If the system's random number generator fails.
     pub fn new(secrets: TicketKeys) -> Result<Self, TlsError> {
         Ok(Self { process: random()?, keys: ArcSwap::from_pointee(RootKey::derive_all(secrets)?) })
     }
@@ -159,7 +159,7 @@ struct RootKey {
 }
 
 impl RootKey {
-    /// The current secret comes first: it encrypts.
+    /// Derives the root keys in the order current, next, previous. The first one encrypts.
     fn derive_all(secrets: TicketKeys) -> Result<[Self; 3], TlsError> {
         let derive = |secret| Self::derive(secret).map_err(|Unspecified| rng_error());
         Ok([derive(secrets.current)?, derive(secrets.next)?, derive(secrets.previous)?])

@@ -69,6 +69,7 @@ impl ServerCertVerifier for OriginVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // webpki reports a CA certificate that is used as a leaf as `CertificateError::Other`.
         match self.webpki.verify_server_cert(end_entity, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
                 if self.is_root(end_entity) =>

@@ -43,7 +43,7 @@ impl BaseUrl {
         after_host.rsplit_once(':')?.1.parse().ok()
     }
 
-    /// The address in place of a host name; `None` for a name.
+    /// The host as an IP address; `None` if it is a name.
     pub fn ip(&self) -> Option<IpAddr> {
         let authority = self.authority();
         let host = match authority.strip_prefix('[') {
@@ -70,7 +70,7 @@ impl BaseUrl {
 impl FromStr for BaseUrl {
     type Err = String;
 
-    /// Removes one slash at the end.
+    /// Parses a base URL, ignoring one trailing slash.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.strip_suffix('/').unwrap_or(text);
         let authority = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));

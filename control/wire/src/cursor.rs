@@ -16,7 +16,7 @@ use meridian_config::units::serde_as_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Length limit of a cursor, in bytes: a version vector for dozens of replicas.
+/// Max length of a cursor, in bytes: enough for a version vector of dozens of replicas.
 pub const MAX_CURSOR: usize = 8 << 10;
 
 /// Version of the content of a cursor.
@@ -33,7 +33,7 @@ impl Cursor {
         &self.0
     }
 
-    /// Its content; `None` if it has another format.
+    /// Decodes the cursor; `None` if it has an unknown format.
     pub fn decode(&self) -> Option<CursorData> {
         let bytes = URL_SAFE_NO_PAD.decode(&self.0).ok()?;
         let (encoded, rest) = postcard::take_from_bytes::<EncodedCursor>(&bytes).ok()?;
@@ -73,7 +73,8 @@ impl Cursor {
         self == other || (is_vector(other) && self.covers(other) == Some(true))
     }
 
-    /// The union of both vectors if they belong to one cluster; else `other`.
+    /// The element-wise max of both version vectors if they have the same cluster and incarnation;
+    /// otherwise `other`.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let (Some(mut ours), Some(theirs)) = (self.decode(), other.decode()) else {
@@ -121,7 +122,7 @@ impl CursorData {
 pub enum CursorPosition {
     /// Everything up to this sequence number.
     Seq(u64),
-    /// The number of operations from each replica.
+    /// A version vector: the number of operations from each replica.
     Vv(BTreeMap<String, u64>),
 }
 

@@ -10,9 +10,9 @@ pub struct Endpoint {
     pub method: &'static str,
     /// The path, with at most one parameter in braces. `{key}` and `{path}` may hold slashes.
     pub path: &'static str,
-    /// What it does, in one line.
+    /// A one-line description of the endpoint.
     pub summary: &'static str,
-    /// Any of these may call it; empty for everyone.
+    /// The callers that may use the endpoint; empty for everyone.
     pub access: &'static [Access],
     /// Query parameters and headers.
     pub parameters: &'static [Parameter],
@@ -20,7 +20,7 @@ pub struct Endpoint {
     pub request: Option<Content>,
     /// The success statuses, which share one kind of body.
     pub statuses: &'static [u16],
-    /// The body of a success.
+    /// The body of a successful response.
     pub response: Option<Content>,
 }
 
@@ -39,7 +39,7 @@ pub enum Access {
     Front,
     /// A new node, with the token of an invitation.
     Invitation,
-    /// Callers with the console's key, which is the end of its link.
+    /// Callers with the console's key, which is the last part of the console's URL.
     ConsoleKey,
     /// Everyone, if the node listens only on loopback.
     Loopback,
@@ -50,11 +50,11 @@ pub enum Access {
 pub struct Parameter {
     /// Its name.
     pub name: &'static str,
-    /// Where it is sent.
+    /// Whether it is a query parameter or a header.
     pub location: Location,
     /// Whether a request without it is rejected.
     pub required: bool,
-    /// What it means.
+    /// The description for the API documentation.
     pub description: &'static str,
 }
 
@@ -143,7 +143,7 @@ impl Endpoint {
         Self { request: Some(Content::json::<T>()), ..self }
     }
 
-    /// Adds another kind of request body.
+    /// Adds a request body that is not JSON.
     #[must_use]
     pub const fn takes_content(self, media_type: &'static str) -> Self {
         Self { request: Some(Content { media_type, schema: None }), ..self }
@@ -155,7 +155,7 @@ impl Endpoint {
         Self { response: Some(Content::json::<T>()), ..self }
     }
 
-    /// Adds another kind of response body.
+    /// Adds a response body that is not JSON.
     #[must_use]
     pub const fn returns_content(self, media_type: &'static str) -> Self {
         Self { response: Some(Content { media_type, schema: None }), ..self }
@@ -167,8 +167,9 @@ impl Endpoint {
         Self { statuses, ..self }
     }
 
-    /// The parameter in `path`, or an empty text if the endpoint has none; `None` if the path does
-    /// not match. Paths are compared unescaped, as no name in the API needs escaping.
+    /// Matches `path`, and returns the value of the path parameter, or an empty string if the
+    /// endpoint has none. `None` if the path does not match. Paths are not percent-decoded, as no
+    /// name in the API needs escaping.
     pub fn match_path<'p>(&self, path: &'p str) -> Option<&'p str> {
         let Some((before, rest)) = self.path.split_once('{') else {
             return (path == self.path).then_some("");

@@ -34,7 +34,7 @@ pub const VERSION: u32 = 1;
 pub enum Frame {
     /// The first frame: the replica and its version.
     Hello(Hello),
-    /// The following frames replace everything that the edge knows.
+    /// Starts a snapshot, whose frames replace the edge's state.
     SnapBegin {
         /// The cursor after the snapshot.
         cursor: Cursor,
@@ -50,21 +50,21 @@ pub enum Frame {
     },
     /// A purge.
     Op {
-        /// The cursor after it.
+        /// The cursor after this purge.
         cursor: Cursor,
         /// The purge.
         operation: Operation,
     },
     /// A new value of a configuration key.
     Config {
-        /// The cursor after it.
+        /// The cursor after this change.
         cursor: Cursor,
         /// The key: `site/<name>`.
         key: String,
         /// The value; `None` if the key was removed.
         value: Option<Value>,
     },
-    /// Everything up to here has been sent.
+    /// Confirms that everything up to `cursor` has been sent.
     Bookmark {
         /// The edge's cursor.
         cursor: Cursor,
@@ -73,7 +73,7 @@ pub enum Frame {
     Bye(Bye),
 }
 
-/// Describes the replica.
+/// The first frame of a stream, which describes the replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The replica.
@@ -92,16 +92,16 @@ pub struct Hello {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// In one common order.
+    /// Replicas commit all changes in one common order.
     Cp,
-    /// Each accepts changes, and they exchange them.
+    /// Each replica accepts changes, and exchanges them with the others asynchronously.
     Ap,
 }
 
 /// Purges of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapItem {
-    /// What was purged; at least one selector.
+    /// The purged selectors; at least one.
     #[serde(deserialize_with = "selectors")]
     pub selectors: Vec<Selector>,
     /// A soft purge.
@@ -114,7 +114,7 @@ pub struct SnapItem {
 pub struct Bye {
     /// The reason.
     pub reason: ByeReason,
-    /// When to reconnect.
+    /// How long to wait before reconnecting.
     pub retry_after_ms: u64,
     /// Other replicas, by name.
     #[serde(default)]
@@ -137,7 +137,7 @@ pub enum ByeReason {
     Broken,
     /// The replica reaches no majority, so its data may be outdated.
     NoQuorum,
-    /// A reason of a later version.
+    /// An unknown reason, sent by a later version.
     #[serde(other)]
     Other,
 }
@@ -180,7 +180,7 @@ struct Register<K, V> {
 struct EmptyData {}
 
 impl Frame {
-    /// The edge's cursor after it, if the stream can be resumed there.
+    /// The edge's cursor after this frame, if the stream can be resumed there.
     pub fn cursor(&self) -> Option<&Cursor> {
         match self {
             Self::SnapEnd { cursor }
@@ -191,7 +191,7 @@ impl Frame {
         }
     }
 
-    /// Appends it to `out`.
+    /// Appends the serialized frame to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Hello(hello) => {
@@ -239,13 +239,13 @@ pub enum WireError {
     /// A frame is too long.
     #[error("a frame of the stream exceeds {MAX_FRAME} bytes")]
     TooLong,
-    /// It is not text.
+    /// A frame is not UTF-8.
     #[error("a frame of the stream is not UTF-8")]
     NotText,
-    /// It has another version.
+    /// The stream has an unsupported version.
     #[error("the stream has version {found}, this node reads version {VERSION}")]
     Version {
-        /// That version.
+        /// The version that the replica sent.
         found: u32,
     },
     /// A frame is invalid.
@@ -271,7 +271,7 @@ impl FrameDecoder {
     /// If the stream is invalid and has to be opened again. Earlier frames in the same bytes are
     /// lost, too; the edge gets them again from its last cursor.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Frame>, WireError> {
-        // The end of a frame may begin with the previous byte.
+        // The two newlines that end a frame may span two calls, so rescan the last buffered byte.
         let mut from = self.unread.len().saturating_sub(1);
         self.unread.extend_from_slice(bytes);
         let mut frames = Vec::new();

@@ -154,13 +154,14 @@ impl DiskHistory {
     pub fn merge(self, later: Self) -> Self {
         let starts = self.starts.max(later.starts);
         let own_purges = self.own_purges.max(later.own_purges);
-        // Of two processes with the same start count, the second runs on a copy of the disk.
-        // Keeping the first one's id detects that again.
+        // If two processes have the same start count, the second runs on a copy of the disk.
+        // Keeping the first one's ID lets `is_older_than` detect the copy again.
         let run = if later.starts > self.starts { later.run } else { self.run };
         Self { starts, own_purges, run }
     }
 
-    /// The history after the edge has run without this disk: its next start with it lacks the purges of that time.
+    /// Returns the history after the edge has run without this disk. The next start with the disk
+    /// then detects that it has missed purges.
     #[must_use]
     pub fn mark_unused(self) -> Self {
         if self.is_unused() {
@@ -192,7 +193,7 @@ pub struct RegistrationResponse {
 }
 
 impl RegistrationResponse {
-    /// The interval at which the edge stays healthy with some margin.
+    /// The heartbeat interval that the replica requests. It leaves a margin for lost heartbeats.
     pub const fn heartbeat_interval(&self) -> Duration {
         Duration::from_millis(self.beat_ms)
     }
@@ -358,7 +359,7 @@ pub struct EdgeView {
 }
 
 impl EdgeView {
-    /// Whether it may get clients: it is healthy, and its region is not drained.
+    /// Whether the edge may get clients: it is healthy, and neither it nor its region is drained.
     pub fn is_usable(&self) -> bool {
         self.state == EdgeState::Healthy && self.intent == Intent::Active
     }

@@ -38,7 +38,7 @@ pub struct LimitBatch {
 }
 
 impl LimitBatch {
-    /// Its length as JSON, or a bit more.
+    /// An upper estimate of the batch's length as JSON.
     pub fn estimated_size(&self) -> usize {
         let counts = self.counts.values().flat_map(BTreeMap::keys).map(|key| key.len() + 16);
         let names = self.counts.keys().map(|name| name.len() + 8);

@@ -58,7 +58,7 @@ impl NodeProblem {
         Self { code: truncate_line(code, MAX_TEXT), subject, message, more: 0 }
     }
 
-    /// Replaces the problems of a node whose version reports none.
+    /// The problem to show for a node whose version is too old to report problems.
     pub fn for_old_version() -> Self {
         Self::new(STATUS_UNKNOWN, "", "this version does not report problems: upgrade it")
     }
@@ -111,7 +111,7 @@ pub fn summarize(problems: &[NodeProblem]) -> Vec<NodeProblem> {
             return summary;
         }
     }
-    summary.truncate(MAX_SUMMARY_BYTES / 40); // no entry is shorter
+    summary.truncate(MAX_SUMMARY_BYTES / 40); // no entry is shorter than 40 bytes
     while !fits(&summary) && summary.pop().is_some() {}
     summary
 }

@@ -1,4 +1,4 @@
-//! What single replicas observe about edges; the majority decides.
+//! The edge states that individual replicas observe. The majority decides the effective state.
 
 use std::collections::BTreeMap;
 

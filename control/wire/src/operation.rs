@@ -9,13 +9,13 @@ use crate::selector::{Selector, check_batch};
 /// Max length of an operation id, in bytes.
 pub const MAX_ID: usize = 64;
 
-/// A purge. It never changes: its id identifies all of it.
+/// A purge. It is immutable, so its ID identifies its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// Its id: 1 to [`MAX_ID`] URL-safe characters. Applying it again has no further effect.
     #[serde(deserialize_with = "id")]
     pub id: String,
-    /// What it selects; at least one.
+    /// The responses to purge; at least one selector.
     #[serde(deserialize_with = "selectors")]
     pub selectors: Vec<Selector>,
     /// A soft purge: cached responses become stale instead of being dropped.

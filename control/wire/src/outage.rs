@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 
 /// The max number of URLs in one [`OutageQuery`].
 pub const MAX_URLS: usize = 1_000;
-/// The name of the request header and of the cookie that carry a rehearsal mark.
+/// The name of the request header and of the cookie that carry the signed token of a rehearsal.
 pub const MARK: &str = "meridian-outage";
-/// A site's URL that starts a rehearsal in a browser if a mark follows, and ends it if [`STOP`] does.
+/// A path prefix on every site. Followed by a rehearsal token, it starts a rehearsal in a browser;
+/// followed by [`STOP`], it ends the rehearsal.
 pub const REHEARSAL_PATH: &str = "/.meridian/outage/";
 /// See [`REHEARSAL_PATH`].
 pub const STOP: &str = "stop";

@@ -6,13 +6,14 @@
 /// The common prefix of all URLs that match a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prefix {
-    /// Has no query. It may be empty.
+    /// The prefix. It has no query, and may be empty.
     pub text: String,
     /// Whether the pattern also matches every URL with this prefix.
     pub is_exact: bool,
 }
 
-/// The prefix of a URL with `*`, as a glob, or as a regular expression if it has `.*`. `None`: it has no star.
+/// The prefix of a URL pattern with `*`. The pattern is read as a regular expression if it contains
+/// `.*`, and as a glob otherwise. `None`: it has no `*`.
 pub fn wildcard_prefix(url: &str) -> Option<Prefix> {
     if url.contains(".*") {
         return Some(regex_prefix(url));
@@ -23,6 +24,7 @@ pub fn wildcard_prefix(url: &str) -> Option<Prefix> {
 
 /// The prefix of a regular expression that matches from the start of a URL.
 pub fn regex_prefix(regex: &str) -> Prefix {
+    // Alternatives may have different prefixes, so fall back to the empty one.
     if regex.contains('|') {
         return Prefix { text: String::new(), is_exact: false };
     }

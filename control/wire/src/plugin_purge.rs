@@ -20,7 +20,7 @@ const TAG_LIST_HEADERS: [&str; 5] =
     ["xkey", "xkey-purge", "xkey-softpurge", "surrogate-key", "cache-tag"];
 /// Request headers with a regular expression for `X-Cache-Tags`.
 const TAG_REGEX_HEADERS: [&str; 2] = ["x-cache-tags", "x-cache-tags-pattern"];
-/// Request headers that select by tags, which a site has only if `tag_headers` names them.
+/// Request headers that select by tags, but only work for a site whose `tag_headers` names them.
 const OPT_IN_TAG_HEADERS: [&str; 4] =
     ["cache-tags", "purge-cache-tags", "x-drupal-cache-tags", "x-magento-tags-pattern"];
 
@@ -40,7 +40,7 @@ pub struct PluginRequest<'r> {
     pub tag_headers: &'r [&'r str],
 }
 
-/// What a request purges.
+/// The purge that a plugin request translates to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Translation {
     /// The purge.
@@ -76,7 +76,8 @@ impl PluginRequest<'_> {
         names.filter(|name| Selector::host(name.clone()).is_ok()).collect()
     }
 
-    /// The tags of the request. An error says why the whole site has to be purged.
+    /// The tags that the request selects. `Err` has the reason why the entire site must be purged
+    /// instead.
     fn read_tags(&self) -> Result<Vec<Selector>, String> {
         let is_unknown = |name: &&&str| !self.tag_headers.contains(name);
         if let Some(name) = OPT_IN_TAG_HEADERS
@@ -98,10 +99,11 @@ impl PluginRequest<'_> {
         for line in
             TAG_LIST_HEADERS.iter().chain(self.tag_headers).flat_map(|name| (self.header)(name))
         {
-            // A tag may contain a separator, so the parts are added.
+            // `|` and `,` may be separators or part of a tag, so add both the parts and the entire
+            // line.
             tags.extend(line.split(['|', ',']).map(str::to_owned).chain([line.clone()]));
         }
-        // Responses are tagged by words.
+        // Tag headers of responses are split into words, so split these tags the same way.
         let words: Vec<_> = tags.iter().flat_map(|tag| tag.split([' ', '\t', ','])).collect();
         let cache_tags = (self.header)("cache-tag");
         let mut all = Vec::new();

@@ -57,14 +57,14 @@ impl Problem {
     }
 }
 
-/// Declares each code once: variant, token, status, title.
+/// Declares each error code once: variant, string token, HTTP status, title.
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $token:literal, $status:literal, $title:literal;)*) => {
         /// Machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum ErrorCode {
             $($(#[$doc])* #[serde(rename = $token)] $name,)*
-            /// A code of a later version; use the status.
+            /// An unknown code from a later version; rely on the status instead.
             #[serde(other, rename = "unknown")]
             Unknown,
         }
@@ -81,7 +81,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Its status.
+            /// The HTTP status for this code.
             pub const fn status(self) -> u16 {
                 match self {
                     $(Self::$name => $status,)*
@@ -89,7 +89,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Its title.
+            /// The `title` of a problem with this code.
             pub const fn title(self) -> &'static str {
                 match self {
                     $(Self::$name => $title,)*
@@ -132,11 +132,11 @@ error_codes! {
     HeadTooLarge = "head_too_large", 431, "Request Header Fields Too Large";
     /// An internal error.
     Internal = "internal", 500, "Internal Server Error";
-    /// This version does not implement it.
+    /// This version or configuration does not support the request.
     NotOffered = "not_offered", 501, "Not Offered";
     /// The message was meant for another node or cluster.
     Misdirected = "misdirected", 421, "Misdirected Request";
-    /// The request has been here before: nodes send it to each other in a circle.
+    /// The request has already passed this node: nodes forward it in a loop.
     LoopDetected = "loop_detected", 508, "Loop Detected";
     /// The next node could not be reached, or closed the connection.
     UpstreamUnreachable = "upstream_unreachable", 502, "Bad Gateway";
@@ -152,7 +152,7 @@ error_codes! {
     NoQuorum = "no_quorum", 503, "No Quorum";
     /// A limit is reached; try again later.
     Overloaded = "overloaded", 503, "Service Unavailable";
-    /// The disk has no room for the change; nothing was changed.
+    /// The disk is full; nothing was changed.
     DiskFull = "disk_full", 503, "Disk Full";
     /// The limit of registered edges is reached.
     RegisterFull = "register_full", 503, "Service Unavailable";
@@ -162,7 +162,7 @@ error_codes! {
     NotReady = "not_ready", 503, "Service Unavailable";
 }
 
-/// Any token, because edges and later versions have others.
+/// The schema allows any string, because edges and later versions have other codes.
 impl JsonSchema for ErrorCode {
     fn schema_name() -> Cow<'static, str> {
         "ErrorCode".into()

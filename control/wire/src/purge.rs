@@ -19,7 +19,7 @@ const FIELDS: [&str; 8] = ["all", "host", "url", "prefix", "tag", "selectors", "
 /// It serializes in the second form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PurgeSpec {
-    /// What to remove; at least one.
+    /// The responses to purge; at least one selector.
     pub selectors: Vec<Selector>,
     /// Only marks the responses as stale, so that they are revalidated.
     pub soft: bool,
@@ -29,7 +29,7 @@ pub struct PurgeSpec {
 }
 
 impl PurgeSpec {
-    /// A purge of all sites.
+    /// A purge that is not limited to one site.
     pub const fn new(selectors: Vec<Selector>, soft: bool) -> Self {
         Self { selectors, soft, site: None }
     }

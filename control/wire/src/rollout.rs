@@ -192,7 +192,7 @@ pub struct StoredRollout {
     pub base: Option<u64>,
     /// All edges get the new site, so they may use their shields again.
     pub uses_shields: bool,
-    /// The site is being written, so it is too late to abort.
+    /// The final write of `site/<name>` has begun, so it is too late to abort.
     pub is_finishing: bool,
 }
 

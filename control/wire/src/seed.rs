@@ -15,8 +15,8 @@ use meridian_config::units::{NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Length limit of a URL, in bytes: common to browsers and servers, and small enough for a batch in
-/// one response.
+/// Max length of a URL, in bytes: a limit that browsers and servers support, and small enough for a
+/// batch to fit into one response.
 pub const MAX_URL: usize = 2_048;
 
 /// Max URLs in one response to an edge.

@@ -27,8 +27,8 @@ pub const MAX_TARGET: usize = 8 << 10;
 /// Length limit of a host, in bytes: a name of 253, brackets and a port.
 pub const MAX_HOST: usize = 262;
 
-/// Limit for the text of all selectors in an operation, in bytes: escaped, half of the largest
-/// frame.
+/// Max bytes of text in all selectors of an operation. Even when escaped, it fills at most half of
+/// the largest frame.
 pub const MAX_TEXT: usize = 512 << 10;
 
 /// The fields that name a kind of selector.
@@ -37,7 +37,7 @@ pub(crate) const KINDS: [&str; 5] = ["all", "host", "url", "prefix", "tag"];
 /// Selects cached responses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Selector {
-    /// All of them.
+    /// All cached responses.
     All,
     /// All responses of the site with this host.
     Host(String),

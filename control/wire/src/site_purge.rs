@@ -28,8 +28,8 @@ pub fn pick_host(hosts: &[HostPattern]) -> String {
     best.map_or(DEFAULT_HOST.to_owned(), |host| host.as_str().replace('*', "wildcard"))
 }
 
-/// The host of `selector` as sites list it; empty for the default site. `None`: the selector means
-/// the same whatever the sites are.
+/// The host of `selector`, normalized like the `hosts` of sites; empty for the default site.
+/// `None`: the selector does not depend on how hosts map to sites.
 pub fn find_host(selector: &Selector) -> Option<String> {
     let normalize = |authority: &str| {
         let is_ipv6 = authority.starts_with('[');

@@ -4,8 +4,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The header that marks them. An edge requires its own mark as the value, because clients can
-/// reach it too; control replicas accept any value.
+/// The header that marks the console's requests. An edge requires the value from its
+/// `GET /v1/uncounted`, because clients can reach it too; control replicas accept any value.
 pub const UNCOUNTED: &str = "meridian-uncounted";
 
 /// `GET /v1/uncounted` of an edge.

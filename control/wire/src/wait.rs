@@ -1,4 +1,4 @@
-//! What the response to a purge request waits for.
+//! The `ack` option of a purge request: which edges its response waits for.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use meridian_config::units::Region;
 /// Which edges must have applied a purge before the response is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PurgeWait {
-    /// None: the purge is durable.
+    /// No edge: respond as soon as the purge is durable.
     None,
     /// A majority of the registered edges.
     Quorum,
@@ -19,7 +19,7 @@ pub enum PurgeWait {
 }
 
 impl PurgeWait {
-    /// The forms, and their meaning.
+    /// The accepted values, each with its help text.
     pub const HELP: [(&'static str, &'static str); 4] = [
         ("none", "the purge is durable; edges apply it within milliseconds"),
         ("quorum", "a majority of the edges has applied it"),

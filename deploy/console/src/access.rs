@@ -36,7 +36,8 @@ pub(crate) enum Caller {
 }
 
 impl AccessControl {
-    /// For a listener at `address` that also accepts the names in `hosts`.
+    /// Creates the access control for a listener at `address` that also accepts the names in
+    /// `hosts`.
     pub(crate) fn new(address: SocketAddr, hosts: &[Host], key: &str) -> Self {
         let guard = LoopbackGuard::new(address);
         let is_private = guard.is_loopback() && hosts.is_empty();
@@ -81,7 +82,7 @@ impl AccessControl {
 }
 
 impl Caller {
-    /// Rejects a change, or a read of private data, without the key.
+    /// Fails unless the client has sent the key. Call before a write, or a read of private data.
     pub(crate) fn require_key(self) -> Result<(), Problem> {
         match self {
             Self::Admin => Ok(()),

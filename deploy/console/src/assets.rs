@@ -55,7 +55,7 @@ const IMAGE: &str = "image/svg+xml";
 pub(crate) enum Assets {
     /// Embedded in the binary.
     Embedded,
-    /// A directory, so that a change needs no rebuild.
+    /// Read from a directory, so that a change needs no rebuild.
     Dir(PathBuf),
 }
 
@@ -85,6 +85,7 @@ impl Assets {
 /// The media type for the extension; `None` if the name is not valid for a static file.
 fn media_type(name: &str) -> Option<&'static str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    // No slashes and no leading dot, so the name cannot escape the directory.
     if !name.bytes().all(is_plain) || name.starts_with('.') {
         return None;
     }

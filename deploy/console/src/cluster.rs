@@ -11,11 +11,11 @@ pub const LAB_DIR_PREFIX: &str = "meridian-lab-";
 /// The topology and tokens of a cluster.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
-    /// `cp`, `ap`, or both by class of data.
+    /// The consistency mode: `cp`, `ap`, or a mode per class of data.
     pub consistency: String,
     /// The address that browsers open, if it is known.
     pub site: Option<String>,
-    /// The API of the links between nodes; `None`: they cannot be cut.
+    /// The URL of the API that partitions the links between nodes; `None` if there is no such API.
     pub net: Option<String>,
     /// The token for control replicas, origins and links.
     pub token: Option<String>,
@@ -28,7 +28,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
 }
 
-/// Describes the cluster as it is now; `None` while it is not known.
+/// Returns the current topology of the cluster; `None` while it is unknown.
 pub type DescribeCluster = Arc<dyn Fn() -> Option<Cluster> + Send + Sync>;
 
 /// Describes the cluster that `meridian up --dir` runs in a directory; `None` until it is ready.
@@ -41,7 +41,7 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// A node.
+/// The name, role and addresses of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     /// Its name.
@@ -52,7 +52,7 @@ pub struct Node {
     pub region: Option<String>,
     /// The URL for clients: `http://host:port`.
     pub url: String,
-    /// The URL of its API; `None`: it has none.
+    /// The URL of its admin API, if it has one.
     pub api: Option<String>,
 }
 

@@ -25,7 +25,7 @@ const MAX_RESPONSE: usize = 8 << 20;
 
 const NO_LISTENER: &str = "it has no admin listener";
 
-/// The admin listener of one edge.
+/// A client for the admin listener of one edge.
 #[derive(Clone)]
 pub(crate) struct EdgeAdmin {
     client: Arc<NodeClient>,
@@ -34,7 +34,7 @@ pub(crate) struct EdgeAdmin {
     timeout: Duration,
 }
 
-/// All edges, with a `timeout` for each call.
+/// Lists all edges, each with an admin client whose calls time out after `timeout`.
 pub(crate) fn list_edges(nodes: &Nodes, timeout: Duration) -> Vec<Edge<EdgeAdmin>> {
     let cluster = nodes.cluster();
     let token = cluster.edge_token.as_deref().and_then(format_bearer);
@@ -79,7 +79,7 @@ impl EdgeAdmin {
         self.call(Request::get(target), Bytes::new()).await
     }
 
-    /// Needs at most the read token.
+    /// Fetches `/v1/status`, which needs at most the read token.
     pub(crate) async fn get_status(&self) -> Result<EdgeStatus, String> {
         let url = self.url.as_ref().ok_or(NO_LISTENER)?;
         let status = self

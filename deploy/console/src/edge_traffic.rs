@@ -21,7 +21,7 @@ use crate::outage::report::build_report;
 use crate::outage::{self, Options, QUERY_TIMEOUT};
 use crate::traffic::{Report, Unreachable, merge};
 
-/// Well below the five seconds after which an edge stops recording its tail.
+/// Timeout for one edge. Well below the five seconds after which an edge stops recording its tail.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Max lines in one response of the tail. Older lines are reported as lost.
@@ -50,14 +50,15 @@ struct EdgeLine {
     line: TailLine,
 }
 
-/// The report for the site in `query`. Without one, for the only site with traffic, or else for all.
+/// Fetches the traffic report for the site in `query`. Defaults to the only site with traffic, or
+/// else to all sites.
 pub(crate) async fn fetch_report(nodes: &Nodes, query: &str) -> Result<Report, Problem> {
     let mut parameters = parse_query(query, &["site", "top", "minutes"])?;
     for (name, value) in parameters.iter().filter(|(name, _)| **name != "site") {
         value.parse::<u16>().map_err(|error| bad_query(format!("{name}={value}: {error}")))?;
     }
     let mut responses = query_edges(nodes, |_| build_target("/v1/traffic", &parameters)).await;
-    // Edges report the evidence that advice needs only for a named site.
+    // Edges include the data that the advice is based on only if the query names a site.
     if !parameters.contains_key("site")
         && let Some(site) = find_only_site(&responses)
     {
@@ -79,7 +80,7 @@ pub(crate) async fn poll_tail(nodes: &Nodes, query: &str) -> Result<Tail, Proble
     Ok(merge_tails(responses.await, &positions))
 }
 
-/// What the edges would serve during an origin outage, for the URLs in their top lists.
+/// Reports which URLs in their top lists the edges would still serve during an origin outage.
 pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::Report, Problem> {
     let mut parameters = parse_query(query, &["site", "after"])?;
     let after = parameters.get("after").map(|text| humantime::parse_duration(text)).transpose();
@@ -93,7 +94,8 @@ pub(crate) async fn fetch_outage(nodes: &Nodes, query: &str) -> Result<outage::R
     Ok(build_report(&list_edges(nodes, QUERY_TIMEOUT), options).await)
 }
 
-/// Unknown names are rejected, as a misspelt filter would silently match everything.
+/// Parses a query string. Rejects unknown names, as a misspelt filter would silently match
+/// everything.
 pub(crate) fn parse_query<'n>(
     query: &str,
     names: &[&'n str],
@@ -112,7 +114,7 @@ pub(crate) fn parse_query<'n>(
     Ok(parameters)
 }
 
-/// Reads `fra-1:12,iad-1:40`.
+/// Parses the tail position of each edge, such as `fra-1:12,iad-1:40`.
 fn parse_positions(from: &str) -> Result<BTreeMap<String, u64>, Problem> {
     let parse = |pair: &str| {
         let (edge, position) = pair.rsplit_once(':')?;
@@ -164,7 +166,7 @@ fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>
                 tail.lines.extend(lines.map(|line| EdgeLine { edge: edge.clone(), line }));
             }
             Err(error) => {
-                // With its old position, one timeout loses no lines.
+                // Keep the edge's old position, so that a single timeout loses no lines.
                 next.extend(positions.get(&edge).map(|position| format!("{edge}:{position}")));
                 tail.unreachable.push(Unreachable { edge, error });
             }

@@ -1,4 +1,4 @@
-//! Why the console cannot start.
+//! Startup errors of the console.
 
 use std::io;
 use std::net::SocketAddr;

@@ -49,7 +49,7 @@ const CHUNK_SIZE: usize = 256 << 10;
 /// The event with the state of the cluster.
 pub(crate) const CLUSTER_EVENT: &str = "cluster";
 
-/// The event with a response of the API: its key is the [`Topic`].
+/// The event that carries an API response. Its key is the [`Topic`].
 pub(crate) const RESPONSE_EVENT: &str = "answer";
 
 /// The event for a state change.
@@ -112,7 +112,7 @@ pub(crate) struct Subscriber {
 /// The event stream of one browser.
 struct EventStream {
     feed: Arc<EventFeed>,
-    /// Everything up to this event was sent.
+    /// The number of the last event that was sent or skipped.
     sent: u64,
     subscriber: Subscriber,
     chunks: mpsc::Sender<Bytes>,
@@ -133,7 +133,7 @@ impl Subscriber {
 }
 
 impl EventFeed {
-    /// An empty history; streams end with `stop`.
+    /// Creates a feed with an empty history. Its streams end when `stop` is cancelled.
     pub(crate) fn new(stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
             boot_id: format!("{:x}", sys::random_u64()),
@@ -152,7 +152,7 @@ impl EventFeed {
         (at * 1_000.0).round() / 1_000.0
     }
 
-    /// Waits for the streams, which end with `stop`.
+    /// Waits for all streams to end, which happens once `stop` is cancelled.
     pub(crate) async fn join(&self) {
         self.tasks.close();
         self.tasks.wait().await;
@@ -224,7 +224,7 @@ impl EventFeed {
     }
 
     /// The first events of a stream: the state of the cluster, the last minutes of statistics
-    /// unless the browser has them, and the responses that it watches.
+    /// unless the browser has them, and the API responses that it subscribes to.
     fn initial_events(&self, after: Option<u64>, subscriber: &Subscriber) -> Option<(u64, String)> {
         let history = self.history();
         let after = after.filter(|number| *number >= history.dropped_up_to);
@@ -241,7 +241,7 @@ impl EventFeed {
             .iter()
             .filter(|event| event.name == RESPONSE_EVENT && subscriber.should_receive(event));
         let responses = responses.filter(|event| event.number <= number).cloned();
-        let responses: Vec<Event> = responses.collect(); // later ones follow anyway
+        let responses: Vec<Event> = responses.collect(); // later ones are sent by `events_after`
         drop(history);
         let mut text = String::new();
         let state = format!("{{{seconds}{}", self.format_cluster(subscriber.has_key, &cluster));

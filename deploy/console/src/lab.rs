@@ -64,7 +64,7 @@ const CLEANUP_EVERY: u32 = 10;
 /// Attempts to undo a fault: a busy node responds late, and a killed one restarts.
 const MAX_TRIES: u32 = 5;
 
-/// An experiment, its variants, and the row labels of its findings table.
+/// The name of an experiment, its variants, and the row labels of its findings table.
 struct Spec {
     name: &'static str,
     variants: &'static [&'static str],
@@ -124,7 +124,7 @@ pub(crate) struct Lab {
 struct State {
     /// The record of the last experiment; it stays after the experiment ends.
     record: Option<Arc<Record>>,
-    /// Taken out while a step runs.
+    /// The running experiment. Taken out while a step runs, so that the lock is not held meanwhile.
     running: Option<Running>,
     /// A [`Command`] is running.
     is_busy: bool,
@@ -148,7 +148,7 @@ impl std::fmt::Debug for Lab {
     }
 }
 
-/// Clears `is_busy` when a command ends, also by a panic.
+/// Clears `is_busy` when a command ends, even if it panics.
 struct BusyGuard<'l>(&'l Lab);
 
 impl Drop for BusyGuard<'_> {
@@ -186,8 +186,8 @@ impl Lab {
         self.state().faults.clone()
     }
 
-    /// Call after all links were healed outside the lab, so that an experiment learns that its cut
-    /// is gone.
+    /// Call after all links were healed outside the lab, so that the experiment learns that its
+    /// partition has ended.
     pub(crate) async fn on_links_healed(self: &Arc<Self>) {
         for _ in 0..MAX_TRIES {
             if !self.active_faults().iter().any(|fault| fault.what == partition::CUT) {
@@ -225,7 +225,7 @@ impl Lab {
         self.view().filter(|view| view.id == id).ok_or_else(unknown)
     }
 
-    /// Ends the running experiment first.
+    /// Starts an experiment, after ending the running one.
     pub(crate) async fn start(self: &Arc<Self>, request: StartRequest) -> Result<LabView, Problem> {
         self.run_exclusive(Command::Start(request)).await
     }
@@ -245,7 +245,8 @@ impl Lab {
         self.run_exclusive(Command::End).await
     }
 
-    /// Rejects concurrent commands. Runs in a task, so that it completes even if the client leaves.
+    /// Runs `command`, or fails if another one is running. Uses a task, so that the command
+    /// completes even if the client disconnects.
     async fn run_exclusive(self: &Arc<Self>, command: Command) -> Result<LabView, Problem> {
         if std::mem::replace(&mut self.state().is_busy, true) {
             return Err(Problem::new(Code::Conflict, "the previous step is still running"));
@@ -318,7 +319,7 @@ impl Lab {
                 main.consistency == variant && main.net.is_some() && count_role(Role::Control) >= 3
             }
             "orders" => count_role(Role::Origin) > 0 && count_role(Role::Edge) > 0,
-            _ => false, // real visitors would get stale pages and errors
+            _ => false, // on the main cluster, real clients would get stale pages and errors
         };
         if is_suitable {
             return Ok(LabCluster::attach(Arc::clone(&self.nodes)));

@@ -108,15 +108,16 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// Accepted host names, besides IP addresses and `localhost`.
     pub hosts: Vec<Host>,
-    /// The key that changes require. Beyond loopback, reads require it too.
+    /// The console key, required for writes. On a non-loopback listener, reads require it too.
     pub key: String,
     /// Describes the cluster; `None` while it is not known. Called once a second.
     pub describe: DescribeCluster,
     /// A directory that replaces the embedded static files, for development.
     pub web_dir: Option<PathBuf>,
-    /// Describes the clusters that experiments start, with the same program as load tests.
+    /// Describes the private clusters of experiments, which are started with the same program as
+    /// load tests.
     pub describe_at: DescribeClusterAt,
-    /// A file that records injected faults, so that a killed console can heal them after its
+    /// A file that records injected faults, so that a killed console can undo them after its
     /// restart.
     pub recovery_file: Option<PathBuf>,
     /// How to run a load test.

@@ -59,7 +59,7 @@ pub struct LoadCommand {
     pub arguments: Vec<OsString>,
 }
 
-/// The load tests since the console started.
+/// Runs load tests, and stores the most recent ones.
 #[derive(Debug)]
 pub(crate) struct LoadTests {
     command: LoadCommand,
@@ -151,7 +151,7 @@ impl LoadTests {
         self.runs.lock()
     }
 
-    /// Waits until no process is left.
+    /// Waits until all load test processes have exited.
     pub(crate) async fn join(&self) {
         self.tasks.close();
         self.tasks.wait().await;

@@ -1,7 +1,8 @@
-//! Requests to nodes, on connections that are kept: a new one for each would cost an edge more than the answer.
+//! Sends requests to nodes over pooled connections: a new connection per request would cost an edge
+//! more than the response does.
 //!
 //! # Invariants
-//! - A request that may have changed something is sent once, on a connection of its own.
+//! - A request that may have side effects is sent once, on a connection of its own.
 //! - At most one idle connection is kept for each listener.
 
 use std::collections::BTreeSet;
@@ -22,10 +23,10 @@ use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, Role};
 
-/// Max URLs that are remembered to require a token.
+/// Max entries in `ReadTokens::challengers`.
 const MAX_CHALLENGERS: usize = 1_024;
 
-/// Max size of a response with the state of a node: a registry of thousands of edges.
+/// Max size of a response with the state of a node. Enough for a registry of thousands of edges.
 const MAX_STATE_SIZE: usize = 16 << 20;
 
 /// The `User-Agent`, which appears in the logs of nodes.
@@ -100,7 +101,7 @@ impl NodeClient {
         }
     }
 
-    /// Like [`Self::send`] for a read at an API, with a token if the node requires one.
+    /// Like [`Self::send`], for a read from an admin API. Adds a token if the node requires one.
     pub(crate) async fn send_read(
         &self,
         role: Role,

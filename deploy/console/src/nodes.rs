@@ -84,7 +84,7 @@ const MAX_RESPONSE_SIZE: usize = 8 << 20;
 /// Timeout of a proxied request: a purge may wait for edges.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for fetching the `uncounted` mark of an edge.
+/// Timeout for fetching an edge's value for the `UNCOUNTED` header.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The current nodes and leader.
@@ -198,8 +198,8 @@ impl Nodes {
         let cluster = self.cluster();
         let mut token = token_for(&cluster, node.role, request.method());
         if node.role == Role::Edge && token.is_none() {
-            // Setups of earlier releases switch breakers with one token for all nodes. A retry is
-            // safe: a 401 has changed nothing.
+            // Clusters set up by earlier releases use one token for all nodes, also to change
+            // breakers. A retry is safe: a request that got a 401 had no effect.
             let response = self.send_without_token(node, request.clone(), timeout).await?;
             if response.status() != StatusCode::UNAUTHORIZED {
                 return Ok(response);
@@ -269,8 +269,8 @@ impl Nodes {
     }
 }
 
-/// The token for a request to a node. The status of edges is public, and they report their own
-/// addresses, so they never get a token with more rights than they need.
+/// The token for a request to a node. Edges report their own addresses, so they never get a token
+/// with more rights than they need. Reads from them need none, as their status is public.
 fn token_for<'c>(cluster: &'c Cluster, role: Role, method: &Method) -> Option<&'c str> {
     match role {
         Role::Edge if method.is_safe() => None,

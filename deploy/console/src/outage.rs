@@ -53,18 +53,19 @@ pub struct Edge<A> {
     pub api: A,
 }
 
-/// What to report on.
+/// Options of an outage report.
 #[derive(Debug, Default)]
 pub struct Options {
     /// The site of all URLs. Default: the site of each URL's host.
     pub site: Option<String>,
-    /// The URLs for every region. Default: the top list of each.
+    /// The URLs to check in every region. Default: the top list of each edge.
     pub urls: Option<UrlList>,
     /// Request headers, each as `Name: value`.
     pub headers: Vec<String>,
-    /// For how many seconds a URL must be served to survive.
+    /// The length of the outage in seconds. A URL survives if it is still served at the end.
     pub after_seconds: u64,
-    /// The words of the command that seeds these edges, without URLs. Empty if there is none.
+    /// The command line that seeds these edges, as separate arguments and without URLs. Empty if
+    /// there is none.
     pub seed_command: Vec<String>,
     /// The sitemap that `urls` are from.
     pub sitemap: Option<String>,
@@ -75,7 +76,7 @@ pub struct Options {
 /// URLs with their weights.
 #[derive(Debug, Default)]
 pub struct UrlList {
-    /// Heaviest first.
+    /// The URLs, most requested first.
     pub urls: Vec<WeightedUrl>,
     /// All requests, including those for other URLs.
     pub requests: u64,
@@ -86,9 +87,9 @@ pub struct UrlList {
 pub struct WeightedUrl {
     /// The URL.
     pub url: String,
-    /// Its requests.
+    /// The number of requests for the URL.
     pub requests: u64,
-    /// How many of them missed the cache, if it is from a top list.
+    /// The number of those requests that missed the cache, if the URL is from a top list.
     pub misses: u64,
 }
 

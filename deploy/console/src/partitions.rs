@@ -1,5 +1,5 @@
-//! Network partitions: `POST /v1/cuts` cuts a region off, and `DELETE /v1/cuts` heals all links,
-//! like `meridian net cut` and `heal_links`.
+//! Network partitions: `POST /v1/cuts` isolates a region, and `DELETE /v1/cuts` heals all links,
+//! like `meridian net cut` and `meridian net heal`.
 
 use std::time::Duration;
 

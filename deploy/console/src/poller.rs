@@ -41,7 +41,7 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) cluster: Arc<Cluster>,
     /// The replicas that responded, by name.
     pub(crate) replicas: BTreeMap<String, ReplicaStatus>,
-    /// What the control plane knows of the edges, by name.
+    /// The control plane's view of the edges, by name.
     pub(crate) edges: BTreeMap<String, EdgeView>,
     /// The edges that were polled directly.
     pub(crate) probed: BTreeMap<String, EdgeProbe>,
@@ -82,13 +82,13 @@ pub(crate) struct ClusterPoller {
     client: Arc<NodeClient>,
     describe: DescribeCluster,
     described: Cluster,
-    /// The name and region that each replica has reported, by URL: the description may have only
-    /// the URL.
+    /// The name and region that each replica has reported, by URL. `described` may have only the
+    /// URL.
     names: BTreeMap<String, (String, String)>,
     pub(crate) snapshot: ClusterSnapshot,
     /// Edges to poll directly in the next round.
     direct: BTreeSet<String>,
-    /// Edges of an earlier version, which have no status.
+    /// Edges of an earlier version, which have no status endpoint.
     legacy: BTreeSet<String>,
 }
 
@@ -193,8 +193,8 @@ impl ClusterPoller {
         tasks
     }
 
-    /// The described cluster, plus the names that replicas have reported and the edges that only
-    /// they know.
+    /// The cluster from `describe`, completed with the names that replicas have reported and the
+    /// edges that are only in their registries.
     fn resolve_cluster(&self) -> Cluster {
         let mut cluster = self.described.clone();
         for node in cluster.nodes.iter_mut().filter(|node| node.role == Role::Control) {

@@ -63,6 +63,7 @@ impl RateMeter {
                 last.insert(edge, now); // the first sample is only the baseline
                 continue;
             };
+            // A small decrease is taken as a delayed sample, and a drop below half as a restart.
             let is_stale = now.requests < before.requests && now.requests >= before.requests / 2;
             if is_stale {
                 last.insert(edge, before);

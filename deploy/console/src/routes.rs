@@ -85,7 +85,7 @@ const fn change(method: &'static str, path: &'static str, summary: &'static str)
     Endpoint::change(method, path, KEY, summary)
 }
 
-/// All endpoints. Those of one path are adjacent, `GET` first.
+/// All endpoints. Endpoints with the same path are adjacent, `GET` first.
 pub(crate) static ROUTES: &[Route] = &[
     Route {
         endpoint: get(

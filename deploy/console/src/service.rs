@@ -147,7 +147,8 @@ impl Console {
             Operation::RunStep => json(ok, &lab.step(name, parse_json(&body)?).await?),
             Operation::ShowOrigins => json(ok, &edges::fetch_origins(&self.nodes).await),
             Operation::ShowCaches => json(ok, &edges::cache_usage(&self.nodes)),
-            // These check the key again because `watch=` gets here without the check of the route.
+            // These check the key again, because `watch=` polls bypass the access check in
+            // `route_request`.
             Operation::ShowTraffic => {
                 caller.require_key()?;
                 json(ok, &edge_traffic::fetch_report(&self.nodes, query).await?)

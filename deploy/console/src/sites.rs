@@ -118,7 +118,8 @@ pub(crate) fn parse_name(name: &str) -> Result<SiteName, Problem> {
         .map_err(|rule| Problem::new(Code::BadRequest, format!("the name of a site {rule}")))
 }
 
-/// Parsing compiles regular expressions, so it runs outside the console's only thread.
+/// Runs `work` on the parsed form of `stored`. Parsing compiles regular expressions, so it runs on
+/// the blocking pool instead of the console's only thread.
 async fn with_original<T: Send + 'static>(
     stored: &StoredSite,
     work: impl FnOnce(OriginalSite) -> T + Send + 'static,
@@ -212,7 +213,8 @@ async fn save_comments(nodes: &Nodes, mut stored: StoredSite, draft: &Draft) -> 
     }
 }
 
-/// Trials check no credentials, so the stored secrets stay dummies.
+/// Starts a trial of an edit at all edges. Trials check no credentials, so the edges get dummies in
+/// place of the stored secrets.
 pub(crate) async fn start_trial(
     nodes: &Nodes,
     name: SiteName,

@@ -54,7 +54,7 @@ struct Subscription {
 #[derive(Debug)]
 pub(crate) struct Subscriptions {
     feed: Arc<EventFeed>,
-    /// By [`topic_key`].
+    /// The subscriptions, by [`topic_key`].
     by_key: Mutex<BTreeMap<String, Subscription>>,
     /// Incremented when a response may have changed, or must be sent again.
     generation: watch::Sender<u64>,
@@ -62,7 +62,8 @@ pub(crate) struct Subscriptions {
     stop: CancellationToken,
 }
 
-/// Includes the caller, because callers with the key may get other responses.
+/// The key of a subscription. Includes the caller, because callers with the console key may get
+/// different responses.
 fn topic_key(path: &str, caller: Caller) -> String {
     format!("{caller:?} {path}")
 }

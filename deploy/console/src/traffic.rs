@@ -110,7 +110,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     }
 }
 
-/// `part` as a fraction of `total`; 0 if that is 0.
+/// `part` as a fraction of `total`; 0 if `total` is 0.
 pub fn compute_share(part: u64, total: u64) -> f64 {
     if total == 0 { 0.0 } else { part as f64 / total as f64 }
 }

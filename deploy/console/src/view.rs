@@ -20,7 +20,7 @@ pub struct ClusterView {
     pub direct: bool,
     /// The origin is an external server, so faults cannot be injected.
     pub foreign_origin: bool,
-    /// `cp`, `ap`, or both by class of data.
+    /// The consistency mode: `cp`, `ap`, or a mode per class of data.
     pub consistency: String,
     /// The address that browsers open.
     pub site: Option<String>,
@@ -41,9 +41,9 @@ pub struct ClusterView {
 pub struct GeoLocation {
     /// The city; empty if it is not known.
     pub city: String,
-    /// In degrees.
+    /// Latitude in degrees.
     pub latitude: Option<f64>,
-    /// In degrees.
+    /// Longitude in degrees.
     pub longitude: Option<f64>,
 }
 
@@ -55,7 +55,7 @@ pub struct RegionView {
     /// Its location.
     #[serde(flatten)]
     pub spot: GeoLocation,
-    /// `healthy`, `degraded` or `down`, by its edges.
+    /// `healthy`, `degraded` or `down`, depending on how many of its edges are up.
     pub state: &'static str,
     /// `active` or `drained`.
     pub intent: &'static str,
@@ -117,13 +117,13 @@ pub struct ReplicaView {
     pub name: String,
     /// Its region.
     pub region: Option<String>,
-    /// Such as `leader`.
+    /// Its replication role, such as `leader`.
     pub role: String,
-    /// Grows with each election.
+    /// Its Raft term, which increases with each election.
     pub term: u64,
     /// The last entry of the log that it has applied.
     pub applied: u64,
-    /// Log entries that it is behind; `null` if unknown.
+    /// Its replication lag in log entries; `null` if unknown.
     pub lag: Option<u64>,
     /// The replica responds, and the other replicas reach it.
     pub reachable: bool,
@@ -143,7 +143,7 @@ pub struct OriginView {
     pub breakers: Breakers,
 }
 
-/// Breakers by state.
+/// The number of circuit breakers in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Breakers {
     /// Breakers that pass all requests.

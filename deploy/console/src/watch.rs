@@ -38,8 +38,8 @@ pub struct ClusterWatcher {
     ticker: Interval,
     view: ClusterView,
     edges: Arc<BTreeMap<String, EdgeView>>,
-    /// The last reported log position, and the replica that owns the log, unless all replicas share
-    /// one.
+    /// The replica whose log is followed (`None` if all replicas share one log), and the last
+    /// position that was reported.
     cursor: Option<(Option<String>, Position)>,
     /// Hashes of the registers that have no positions of their own, by key.
     registers: Option<BTreeMap<String, u64>>,
@@ -162,7 +162,8 @@ impl ClusterWatcher {
         new.map(|entry| Change::new("config", &entry.key, "changed")).collect()
     }
 
-    /// Finds changed registers by their values, where registers have no log positions.
+    /// Finds changed registers by comparing their values, for modes in which registers have no log
+    /// positions.
     async fn compare_registers(&mut self, url: &str, token: &str) -> Vec<Change> {
         let consistency = ReadConsistency::Consistent(Some(token));
         let all = self.client.get_json::<Registers>(

@@ -20,7 +20,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Dropping it kills `up` if that still runs, and removes the directory.
+/// A running `meridian up`. Dropping it kills the process if that still runs, and removes the
+/// directory.
 #[derive(Debug)]
 pub struct PrivateCluster {
     up: Child,

@@ -12,7 +12,7 @@ use tempfile::{Builder, TempDir};
 
 const LOG_FILE: &str = "up.log";
 
-/// Removed on drop.
+/// A temporary directory with a locked log file. Removed on drop.
 #[derive(Debug)]
 pub struct Workdir {
     dir: TempDir,
@@ -29,11 +29,11 @@ impl Workdir {
         let new = dir.path().join("new.log");
         let log = File::options().append(true).create(true).open(&new)?;
         log.lock()?;
-        fs::rename(new, dir.path().join(LOG_FILE))?; // under this name it is always locked
+        fs::rename(new, dir.path().join(LOG_FILE))?; // locked before the rename, so that `remove_abandoned` never sees it unlocked
         Ok(Self { dir, log })
     }
 
-    /// The owner may put its own files here.
+    /// The path of the directory. The owner may put its own files there.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -43,12 +43,12 @@ impl Workdir {
         self.path().join("cluster")
     }
 
-    /// A process that inherits this handle also holds the lock.
+    /// Duplicates the log's handle. A process that inherits it also holds the lock.
     pub(crate) fn clone_log(&self) -> io::Result<File> {
         self.log.try_clone()
     }
 
-    /// Empty if the log cannot be read.
+    /// The contents of the log; empty if it cannot be read.
     pub fn read_log(&self) -> String {
         fs::read_to_string(self.path().join(LOG_FILE)).unwrap_or_default()
     }

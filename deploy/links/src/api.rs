@@ -47,7 +47,6 @@ const MAX_HEADERS: usize = 100;
 /// Per HTTP/2 connection; RFC 9113 §6.5.2 advises no less than 100.
 const MAX_STREAMS: u32 = 100;
 
-/// State of the API.
 #[derive(Debug)]
 pub(crate) struct Api {
     pub(crate) table: Arc<LinkTable>,
@@ -55,7 +54,7 @@ pub(crate) struct Api {
     pub(crate) guard: LoopbackGuard,
 }
 
-/// Serves `listener` until it is dropped.
+/// Serves the API on `listener` until the future is dropped.
 pub(crate) async fn serve(api: Arc<Api>, listener: TcpListener) {
     let limits = Limits {
         connections: MAX_CONNECTIONS,

@@ -1,4 +1,4 @@
-//! Changes of links, as in `POST /v1/links`.
+//! Requests to change links: the body of `POST /v1/links`.
 //!
 //! ```json
 //! {"action":"cut","a":"fra","b":"control","one_way":true}
@@ -56,13 +56,13 @@ pub struct LinkChange {
     /// The other side, in the same format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub b: Option<String>,
-    /// Only bytes from A to B, regardless of which node connected.
+    /// Affects only bytes sent from A to B, regardless of which node connected.
     #[serde(default)]
     pub one_way: bool,
-    /// For `delay`.
+    /// For `delay`: the fixed delay of each byte.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay: Option<HumanDuration>,
-    /// For `delay`: random additional delay up to this.
+    /// For `delay`: max random additional delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<HumanDuration>,
     /// For `loss`: 0 to 99.
@@ -77,7 +77,7 @@ pub struct LinkChange {
 }
 
 impl LinkChange {
-    /// Applies `action` to all links between `a` and `b`.
+    /// A request to apply `action` to all links between `a` and `b`.
     pub fn between(action: Action, a: &str, b: &str) -> Self {
         let a = Some(a.to_owned());
         let b = Some(b.to_owned());
@@ -94,7 +94,7 @@ impl LinkChange {
         }
     }
 
-    /// Restores the initial state of all links.
+    /// A request to restore the initial state of all links.
     pub fn heal_all() -> Self {
         Self::between(Action::Heal, ALL, ALL)
     }
@@ -167,7 +167,7 @@ pub(crate) struct Change<'o> {
     pub(crate) effect: Effect,
 }
 
-/// Effect on one direction.
+/// The effect of a change on one direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Cut,

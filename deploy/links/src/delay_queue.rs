@@ -23,13 +23,13 @@ pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 /// Max queued bytes: 1 MiB is enough for 80 Mbit/s with 100 ms of delay.
 pub(crate) const MAX_QUEUED: usize = 1 << 20;
 
-/// With a rate limit, this much time's worth of data is read in advance.
+/// With a rate limit, how far to read ahead, as transfer time at that rate.
 const READ_AHEAD: Duration = Duration::from_millis(100);
 
 /// Pause between two slices, long enough that a reader sees them separately.
 const SLICE_GAP: Duration = Duration::from_millis(1);
 
-/// The first retransmission timeout of Linux, which doubles with each loss up to the max.
+/// Linux's minimum retransmission timeout. Doubles with each loss, up to `MAX_RETRANSMISSION`.
 const MIN_RETRANSMISSION: Duration = Duration::from_millis(200);
 const MAX_RETRANSMISSION: Duration = Duration::from_secs(120);
 
@@ -149,6 +149,7 @@ impl DelayQueue {
             max => self.rng.random_range(Duration::ZERO..=max),
         };
         let due = sent + self.draw_retransmissions() + self.shape.delay + jitter;
+        // Jitter and loss must not reorder the stream.
         let due = self.queue.back().map_or(due, |previous| previous.due.max(due));
         self.queue.push_back(QueuedItem { arrived, due, item });
     }
@@ -157,6 +158,7 @@ impl DelayQueue {
     fn draw_retransmissions(&mut self) -> Duration {
         let mut total = Duration::ZERO;
         let mut backoff = Backoff::new(MIN_RETRANSMISSION, MAX_RETRANSMISSION);
+        // At 100% the loop would never end.
         let percent = self.shape.loss_percent.min(99);
         while percent > 0 && self.rng.random_range(0..100) < percent {
             total += backoff.next_delay();
@@ -182,7 +184,8 @@ impl DelayQueue {
         }
     }
 
-    /// Removes `count` delivered bytes of the next item at `now`, or the item if it is an end.
+    /// Removes `count` delivered bytes from the front item, or the item itself if it marks the end
+    /// of the stream.
     pub(crate) fn consume(&mut self, count: usize, now: Instant) {
         let Some(front) = self.queue.front_mut() else { return };
         let is_done = match &mut front.item {

@@ -26,21 +26,21 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LinkState {
     pub(crate) shapes: PerDirection<Shape>,
-    /// Number of half-closes: a connection that has seen fewer closes its direction.
+    /// Number of half-closes requested. When it grows, each open connection closes that direction.
     pub(crate) half_closes: PerDirection<u64>,
-    /// Number of resets: connections with a lower number are reset.
+    /// Number of resets requested. When it grows, all open connections are reset.
     pub(crate) resets: u64,
     /// Number of changes so far.
     version: u64,
 }
 
 impl LinkState {
-    /// Whether a direction is cut: then no connection can be made.
+    /// Whether either direction is cut, which prevents new connections.
     pub(crate) fn is_cut(&self) -> bool {
         self.shapes.forward.cut || self.shapes.reverse.cut
     }
 
-    /// Round trip of a packet.
+    /// The round-trip delay, without jitter.
     pub(crate) fn round_trip(&self) -> Duration {
         self.shapes.forward.delay.saturating_add(self.shapes.reverse.delay)
     }
@@ -70,7 +70,7 @@ pub(crate) struct Link {
     pub(crate) open: AtomicU64,
     pub(crate) accepted: AtomicU64,
     pub(crate) reset: AtomicU64,
-    /// Determines the jitter of its connections.
+    /// Random seed for the jitter and loss of the link's connections.
     pub(crate) seed: u64,
 }
 
@@ -129,6 +129,7 @@ impl Link {
                     Effect::Reset => {}
                     Effect::HalfClose => *state.half_closes.get_mut(*direction) += 1,
                 }
+                // Bytes were dropped while the link was cut, so open streams cannot resume.
                 needs_reset |= was_cut && effect == Effect::Heal;
                 self.traffic.get(*direction).limiter.clear();
             }
@@ -146,7 +147,7 @@ impl Link {
         drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= version)).await);
     }
 
-    /// Its reported state.
+    /// The link's state as the API reports it.
     pub(crate) fn view(&self) -> LinkView {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let state = *self.state.borrow();

@@ -38,7 +38,7 @@ const MAX_FILLERS: usize = 8;
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves a link until it is dropped.
+/// Accepts and relays the connections of `link` until the future is dropped.
 pub(crate) async fn serve(link: Arc<Link>, listener: TcpListener, pool: Arc<MemoryBudget>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();

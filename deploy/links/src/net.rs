@@ -44,11 +44,11 @@ pub struct NetSpec {
     pub api: StdListener,
     /// Tokens for changes, with the scope `operate`.
     pub tokens: Vec<Token>,
-    /// Determines the jitter.
+    /// Random seed for jitter and loss.
     pub seed: u64,
 }
 
-/// One link.
+/// A link to create.
 #[derive(Debug)]
 pub struct LinkSpec {
     /// The connecting node.

@@ -9,12 +9,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// When the next bytes may pass.
+/// Paces transfers. Stores the end time of the last reservation.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter(Mutex<Option<Instant>>);
 
 impl RateLimiter {
-    /// Reserves time for `bytes` at `rate` per second, and returns its end.
+    /// Reserves transfer time for `bytes` at `rate` bytes per second. Returns when the transfer
+    /// ends.
     pub(crate) fn reserve(&self, now: Instant, bytes: usize, rate: NonZeroU64) -> Instant {
         let mut free_at = self.0.lock();
         let begin = free_at.map_or(now, |free_at| free_at.max(now));

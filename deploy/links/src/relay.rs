@@ -44,7 +44,7 @@ impl MemoryBudget {
     }
 }
 
-/// The connection must be reset at both ends.
+/// Error: the connection must be reset at both ends.
 #[derive(Debug)]
 struct Aborted;
 
@@ -89,7 +89,7 @@ pub(crate) async fn relay(
     link.open.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Connects to the target, one round trip after the request.
+/// Connects to the target after one round-trip delay, which simulates the TCP handshake.
 async fn dial(link: &Link, states: &mut watch::Receiver<LinkState>) -> Result<TcpStream, Aborted> {
     let started_at = Instant::now();
     loop {
@@ -241,7 +241,8 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Writes the first `count` bytes of the buffer. If a change interrupts it, the rest is queued.
+    /// Writes the first `count` bytes of the buffer. Returns `Some` if interrupted by a write error
+    /// or a state change; a state change queues the rest.
     async fn write_through(&mut self, count: usize) -> Result<Option<()>, Aborted> {
         let mut written = 0;
         while let Some(rest @ [_, ..]) = self.buffer.get(written..count) {
@@ -272,7 +273,8 @@ impl Forwarder<'_> {
         Ok(None)
     }
 
-    /// On a modified link: writes due data, reads if there is room, or waits.
+    /// One step on a shaped link: writes data that is due, reads if the queue has capacity, or
+    /// waits.
     async fn copy_shaped(&mut self) -> Result<(), Aborted> {
         let now = Instant::now();
         let due = self.queue.next_due();
@@ -349,7 +351,8 @@ impl Forwarder<'_> {
         }
     }
 
-    /// The receiver is gone. The sender is informed, unless the link is cut.
+    /// Handles a failed write: resets the connection, unless the link is cut and the sender must
+    /// not notice.
     fn on_write_error(&mut self) -> Result<(), Aborted> {
         if !self.states.borrow().is_cut() {
             return Err(Aborted);
@@ -389,6 +392,6 @@ async fn read(from: &mut ReadHalf<'_>, buffer: &mut [u8]) -> io::Result<usize> {
 
 /// Makes the stream close with a reset.
 pub(crate) fn abort(stream: &impl AsFd) {
-    // Both fail only if the other end has reset the connection.
+    // Fails only if the peer has already reset the connection.
     drop(SockRef::from(stream).set_linger(Some(Duration::ZERO)));
 }

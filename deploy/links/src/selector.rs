@@ -38,7 +38,7 @@ pub enum SelectorError {
         /// The valid selectors.
         known: String,
     },
-    /// `complement` was used for both sides.
+    /// `rest` was used for both sides.
     #[error("{REST} means all nodes except those of the other name: it cannot be used twice")]
     RestTwice,
 }

@@ -10,7 +10,7 @@ pub struct Shape {
     pub cut: bool,
     /// Delay of each byte.
     pub delay: Duration,
-    /// Random additional delay up to this; the order of bytes is kept.
+    /// Max random additional delay. Bytes stay in order.
     pub jitter: Duration,
     /// Percentage of packets that are dropped, and arrive after a retransmission.
     pub loss_percent: u8,

@@ -35,7 +35,8 @@ pub struct LinkView {
     pub back: DirectionView,
 }
 
-/// `GET /v1/cuts`: what is cut, in a few bytes, however many links there are.
+/// The response to `GET /v1/cuts`: a summary of the cut links that stays small however many links
+/// there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cuts {
     /// Regions whose links to other regions are all cut.
@@ -79,14 +80,14 @@ pub struct DirectionView {
     pub cut: bool,
     /// Delay of each byte.
     pub delay: HumanDuration,
-    /// Random additional delay up to this.
+    /// Max random additional delay.
     pub jitter: HumanDuration,
     /// Percentage of packets that are dropped and retransmitted.
     #[serde(default)]
     pub loss_percent: u8,
-    /// Bytes per second.
+    /// Rate limit in bytes per second.
     pub rate: Option<ByteSize>,
-    /// Largest write.
+    /// Max size of a write.
     pub slice: Option<ByteSize>,
     /// Bytes delivered.
     pub bytes: u64,

@@ -72,7 +72,7 @@ fn unique_path(path: &PathAndQuery, seed: u64, number: u64) -> Result<PathAndQue
     PathAndQuery::try_from(text).map_err(|error| options_error(error.to_string()))
 }
 
-/// Sends requests until `stop`, then waits for the running ones.
+/// Sends requests until `stop` is cancelled, then waits for those in flight.
 pub async fn run_open_loop(
     options: &ArrivalOptions,
     stats: &Arc<SharedStats>,
@@ -148,8 +148,8 @@ pub struct ClientResult {
     pub elapsed: Duration,
 }
 
-/// Sends a request from each of many clients, spread evenly over `duration`, each on its own
-/// connection. Client `n` uses server `n` and path `n`, modulo their numbers.
+/// Sends one request from each of `clients` clients, spread evenly over `duration`, each on its own
+/// connection. Servers and paths are assigned round-robin.
 pub async fn run_burst(
     endpoints: &[Endpoint],
     paths: &[PathAndQuery],

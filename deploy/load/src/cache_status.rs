@@ -62,7 +62,7 @@ impl ForwardReason {
     }
 }
 
-/// What the headers of a response report about its source.
+/// The source of a response, according to its headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CacheStatus {
     pub(crate) claim: CacheClaim,

@@ -79,7 +79,7 @@ pub fn write_trace_objects(trace: &Path, file: &Path) -> Result<u64, LoadError> 
     Ok(written)
 }
 
-/// Object size for traces without sizes: the median of the web.
+/// Object size for traces without sizes: the median size of a web object.
 const DEFAULT_SIZE: u64 = 13 << 10;
 
 /// A row of the trace file that an origin serves.

@@ -89,7 +89,7 @@ struct Http1Client {
 pub(crate) struct SharedHttp2(Arc<Mutex<Option<SendRequest<Bytes>>>>);
 
 impl Client {
-    /// A client that sends `host` in its requests; it connects on demand.
+    /// An HTTP/1.1 client that sends `host` as the `Host` header and connects on demand.
     pub(crate) fn new(server: &Endpoint, host: &HeaderValue, timeout: Duration) -> Self {
         let transport = Transport::Http1(Http1Client::new(host));
         Self { server: server.clone(), timeout, timer: None, transport }
@@ -114,7 +114,7 @@ impl Client {
         self.get_since(path, Instant::now()).await
     }
 
-    /// Like `get`, for a caller that has just read the clock.
+    /// Like `get`, but counts the timeout from `now`, which saves the caller a second clock read.
     pub(crate) async fn get_since(
         &mut self,
         path: &PathAndQuery,
@@ -199,7 +199,7 @@ impl Http1Client {
     ) -> Result<(ResponseHead, bool), RequestError> {
         self.encode_request(path);
         let mut retried = false;
-        // The connection is put back only after a complete response.
+        // The connection is stored for reuse only after a complete response.
         if let Some(mut reused) = self.connection.take()
             && reused.is_idle()
         {
@@ -240,7 +240,7 @@ impl ResponseSummary {
 impl SharedHttp2 {
     /// The open connection, or a new one.
     async fn sender(&self, server: &Endpoint) -> Result<SendRequest<Bytes>, RequestError> {
-        let mut slot = self.0.lock().await; // others wait for the same connection
+        let mut slot = self.0.lock().await; // other clients wait here, so only one connection is opened
         if let Some(sender) = slot.clone()
             && let Ok(sender) = sender.ready().await
         {
@@ -253,7 +253,8 @@ impl SharedHttp2 {
         // Assume the usual stream limit until the server's `SETTINGS` arrive.
         builder.enable_push(false).initial_max_send_streams(100);
         let (sender, driver) = builder.handshake(stream).await.map_err(from_h2_error)?;
-        // Ends when the last sender is dropped; requests see its errors.
+        // The connection task ends when the last sender is dropped. Its errors surface through the
+        // requests.
         TokioExecutor::new().execute(async move { drop(driver.await) });
         *slot = Some(sender.clone());
         Ok(sender)
@@ -295,7 +296,6 @@ fn from_h2_error(error: h2::Error) -> RequestError {
     RequestError::Io(io::Error::other(error))
 }
 
-/// The version of HTTP for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HttpVersion {
     Http1,
@@ -358,7 +358,7 @@ async fn fetch_once(
     };
     let mut client = Http1Client::new(&host);
     if let Some(credentials) = credentials {
-        client.header_bytes.truncate(client.header_bytes.len().saturating_sub(2)); // the empty line
+        client.header_bytes.truncate(client.header_bytes.len().saturating_sub(2)); // drops the empty line that ends the headers
         client
             .header_bytes
             .extend([b"Authorization: ", credentials.as_bytes(), b"\r\n\r\n"].concat());

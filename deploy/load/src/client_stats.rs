@@ -58,7 +58,8 @@ impl Default for RequestStats {
     }
 }
 
-/// Microseconds up to an hour, with three significant digits; longer times are clamped.
+/// A histogram of microseconds up to an hour, with three significant digits. Longer times are
+/// clamped.
 fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, MAX_MICROS, 3).expect("the bounds are constants that fit")
 }
@@ -119,12 +120,12 @@ impl RequestStats {
         self.error_latency.add(&other.error_latency).expect(message);
     }
 
-    /// The latency at this quantile.
+    /// The latency at the quantile `share`.
     pub fn latency(&self, share: f64) -> Option<Duration> {
         quantile(&self.latency, share)
     }
 
-    /// The latency of failed requests at this quantile.
+    /// The latency of failed requests at the quantile `share`.
     pub fn failure_latency(&self, share: f64) -> Option<Duration> {
         quantile(&self.error_latency, share)
     }
@@ -174,7 +175,7 @@ impl ClientStats {
 pub struct SharedStats(Mutex<ClientStats>);
 
 impl SharedStats {
-    /// The results since the last call.
+    /// Returns the results since the last call, and resets them.
     pub fn take(&self) -> ClientStats {
         std::mem::take(&mut *self.lock())
     }

@@ -1,6 +1,6 @@
 //! Aligns rows of text in columns, for all tables that commands print.
 
-/// The side of a column at which its cells line up.
+/// Alignment of the cells in a column.
 #[derive(Debug, Clone, Copy)]
 pub enum Align {
     /// For words.

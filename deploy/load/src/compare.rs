@@ -20,7 +20,7 @@ pub struct Comparison {
 /// One metric in both reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Its name.
+    /// Name of the metric.
     pub figure: String,
     /// Its unit.
     pub unit: Unit,
@@ -28,7 +28,7 @@ pub struct Row {
     pub before: Option<f64>,
     /// Value in the second report.
     pub after: Option<f64>,
-    /// The difference for ratios; else the relative change.
+    /// The absolute difference for ratios, otherwise the relative change.
     pub change: Option<f64>,
 }
 

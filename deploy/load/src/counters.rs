@@ -23,11 +23,11 @@ pub(crate) struct EdgeCounters {
     pub(crate) requests: u64,
     /// Complete responses without an error.
     pub(crate) served: u64,
-    /// Their body bytes.
+    /// Body bytes of the `served` responses.
     pub(crate) bytes: u64,
     /// Complete responses of any status and size, to compare with the origin's count.
     pub(crate) responses: u64,
-    /// Their body bytes.
+    /// Body bytes of `responses`.
     pub(crate) response_bytes: u64,
     /// Responses with an error status, which are neither hits nor misses.
     pub(crate) error_responses: ResponseCount,
@@ -35,7 +35,7 @@ pub(crate) struct EdgeCounters {
     pub(crate) relayed: ResponseCount,
     /// Requests retried because an idle connection had closed.
     pub(crate) retried: u64,
-    /// Distinct paths.
+    /// Hashes of the distinct paths.
     pub(crate) paths: HashSet<u64, RandomState>,
     pub(crate) hits: u64,
     pub(crate) collapsed: u64,
@@ -48,9 +48,10 @@ pub(crate) struct EdgeCounters {
     pub(crate) errors: BTreeMap<ErrorKind, u64>,
     /// The first path for each kind of error.
     pub(crate) examples: BTreeMap<ErrorKind, String>,
-    /// Microseconds to the last byte of successful responses, by their claimed outcome.
+    /// Time to last byte of successful responses in microseconds, by the outcome that the cache
+    /// reported.
     pub(crate) latency: [Histogram<u64>; 4],
-    /// Microseconds by which requests were sent too late.
+    /// Send delay of requests, in microseconds.
     pub(crate) lag: Histogram<u64>,
     /// Requests that were due while no connection was free.
     pub(crate) queued: u64,
@@ -76,7 +77,8 @@ impl ResponseCount {
     }
 }
 
-/// Claimed outcomes, in the order of [`EdgeCounters::latency`].
+/// Outcomes that a cache reports in its response headers, in the order of
+/// [`EdgeCounters::latency`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Hit,
@@ -92,9 +94,9 @@ pub(crate) struct WindowCounters {
     pub(crate) failed: u64,
     /// Errors that came from upstream.
     pub(crate) relayed: u64,
-    /// Responses that claim to have needed no upstream request of their own.
+    /// Responses reported as hits or as collapsed.
     pub(crate) hits: u64,
-    /// Responses with any claim.
+    /// Responses that report a cache status.
     pub(crate) claims: u64,
     pub(crate) bytes: u64,
     pub(crate) latency: Histogram<u64>,
@@ -107,7 +109,7 @@ impl WindowCounters {
         Self { requests: 0, failed: 0, relayed: 0, hits: 0, claims: 0, bytes: 0, latency }
     }
 
-    /// Moves the counts of `other` to this one.
+    /// Adds the counts of `other` to `self`, and resets `other`.
     pub(crate) fn drain_from(&mut self, other: &mut Self) {
         self.requests += std::mem::take(&mut other.requests);
         self.failed += std::mem::take(&mut other.failed);
@@ -129,15 +131,15 @@ impl Default for WindowCounters {
 /// The timing of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestTiming {
-    /// When it was sent.
+    /// When the request was sent.
     pub(crate) sent_at: Instant,
     /// Time from sending to the last byte.
     pub(crate) response_time: Duration,
     /// Time to the last byte from when the request was due, or else from sending.
     pub(crate) latency: Duration,
-    /// Delay between the time when it could have been sent and when it was.
+    /// Delay between the earliest possible send time and the actual one.
     pub(crate) lag: Duration,
-    /// It was due before a connection was free.
+    /// The request was due before a connection was free.
     pub(crate) queued: bool,
 }
 
@@ -150,7 +152,7 @@ pub(crate) enum ErrorKind {
     Broken,
     /// The request timed out.
     Timeout,
-    /// The size of the body differs from the workload.
+    /// The body size differs from the size that the workload expects.
     WrongSize,
     /// A status of 400 or above.
     Status(StatusCode),
@@ -312,8 +314,8 @@ impl EdgeCounters {
         self.errors.values().sum()
     }
 
-    /// Adds the counts of another edge. A path requested from both is counted twice, as there are
-    /// two caches.
+    /// Adds the counts of another edge. A path requested from both edges counts twice, because each
+    /// has its own cache.
     pub(crate) fn merge(&mut self, other: &Self) {
         self.requests += other.requests;
         self.served += other.served;

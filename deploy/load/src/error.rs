@@ -34,7 +34,7 @@ pub enum LoadError {
     /// An admin listener sent no usable response.
     #[error("cannot read {what} from {url}: {reason}")]
     Admin {
-        /// What was requested.
+        /// Description of the requested data.
         what: &'static str,
         /// The URL.
         url: Endpoint,
@@ -56,7 +56,7 @@ pub enum LoadError {
     Paths {
         /// The file.
         file: PathBuf,
-        /// Its line, counted from 1.
+        /// Line number, counted from 1.
         line: u64,
         /// The violated rule, with the value.
         rule: String,

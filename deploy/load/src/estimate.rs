@@ -18,8 +18,8 @@ pub struct Estimate {
     pub four_times: f64,
 }
 
-/// The averages of all edges for their memory and for their disks; `None` if one of them has no
-/// estimate.
+/// Fetches the estimates for memory and for disk, each averaged over all edges. `None` if any edge
+/// has no estimate.
 pub(crate) async fn fetch_estimates(options: &Options) -> [Option<Estimate>; 2] {
     let mut statuses = Vec::new();
     for edge in options.regions.iter().flat_map(|region| &region.edges) {

@@ -69,7 +69,7 @@ impl<'a> ExpiringCache<'a> {
         outcome
     }
 
-    /// Gives an object the age that it has at `shield`, as the `Age` header does.
+    /// Copies the object's age from `shield`, as the `Age` header would.
     pub(crate) fn copy_age(&mut self, shield: &Self, object: u32) {
         let index = object as usize;
         if let Some((own, theirs)) =

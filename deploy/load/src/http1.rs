@@ -70,6 +70,7 @@ impl Connection {
         request: &[u8],
         mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<ResponseHead, SendError> {
+        // Cleared first, so that a failed or cancelled call leaves the connection unusable.
         let is_reused = std::mem::take(&mut self.is_reusable);
         let mut parser = ResponseParser::default();
         let sent = async {
@@ -119,7 +120,7 @@ fn is_closed(error: &io::Error) -> bool {
 struct ResponseParser {
     /// Some bytes have arrived.
     has_data: bool,
-    /// Buffered bytes of an incomplete element.
+    /// Buffered bytes of an incomplete head or chunk framing.
     pending: Vec<u8>,
     /// The final head, and the state of its body.
     head: Option<(ResponseHead, BodyDecoder)>,
@@ -156,7 +157,8 @@ impl ResponseParser {
         head.map(|(head, _)| head).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// Processes the next element and returns its length; `None` if it is incomplete.
+    /// Parses the next head, body data or chunk framing, and returns its length; `None` if it is
+    /// incomplete.
     fn parse_next(
         &mut self,
         input: &[u8],

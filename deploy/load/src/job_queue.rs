@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 use crate::error::LoadError;
 use crate::workload::{Job, JobSource};
 
-/// How far the stream may be ahead of a region: enough for short delays, but regions stay at about
-/// the same position of a trace.
+/// Max queued requests per region: absorbs short delays, but keeps all regions at about the same
+/// position in a trace.
 const READ_AHEAD: usize = 1_024;
 
-/// The stream, shared by all connections.
+/// The request stream, shared by all connections.
 pub(crate) struct JobQueue {
     state: Mutex<QueueState>,
     /// Wakes waiting connections after a change.
@@ -43,7 +43,7 @@ enum StreamState {
 enum NextJob {
     Job(Job),
     Done,
-    /// Another region must take a request first.
+    /// Another region's queue is full and must drain first.
     Full,
 }
 
@@ -66,6 +66,7 @@ impl JobQueue {
     /// The next request of a region, or `None` at the end. Cancel safe.
     pub(crate) async fn next_job(&self, region: usize) -> Option<Job> {
         loop {
+            // Created before the queue is checked, so that no wakeup is missed.
             let changed = self.changed.notified();
             let (next, wake) = self.state().pop_job(region);
             if wake {

@@ -1,26 +1,30 @@
-//! The load generator behind `meridian load`. It requests objects with a Zipf distribution, or the
-//! requests of a trace, from the edges of several regions, in a closed or open loop. It reports
-//! which share reached the origin, what the edges claimed, and what a simulation predicts.
+//! The load generator behind `meridian load`. It requests objects with a Zipf distribution, or
+//! replays a trace, against the edges of several regions, in a closed or open loop. It reports the
+//! share of requests that reached the origin, the cache status that the edges reported ("claimed"),
+//! and what a simulation predicts.
 //!
 //! Modules in reading order:
 //! - [`options`] parameters of a run; [`endpoint`], [`sizes`], [`ttls`], [`region_shares`], [`mix`]
-//!   their values
+//!   their value types
 //! - [`catalogue`] the available objects: trace files for origins, and lists from running origins
-//! - `placement` assigns regions and edges; `schedule` sets the times;
-//!   `workload` creates the stream of requests; `job_queue` distributes it to connections
-//! - `client` a connection; [`cache_status`] interprets answers; `counters` counts them; [`timeline`] the course of a run
-//! - `workers` runs all connections; `upstream_counts` reads the origin's counters, `origin_series` follows them;
-//!   [`run`](mod@run) a complete run; `summary` computes its report
-//! - [`report`] the figures; [`table`] with [`columns`] prints them; [`compare`](mod@compare) compares two reports
-//! - [`plan`](mod@plan) simulates a trace with other stores, without a network: `requests` as
-//!   numbers, [`policies`] of eviction, `expiry` by TTL, `simulated_cache` over memory, `tiers` of stores; [`predict`] does
-//!   this for a run
+//! - `placement` assigns regions and edges; `schedule` sets send times; `workload` creates the
+//!   stream of requests; `job_queue` distributes it to connections
+//! - `client` a connection; [`cache_status`] interprets responses; `counters` counts them;
+//!   [`timeline`] statistics over time
+//! - `workers` runs all connections; `upstream_counts` reads the origin's counters; `origin_series`
+//!   polls them; [`run`](mod@run) a complete run; `summary` computes its report
+//! - [`report`] the results; [`table`] with [`columns`] formats them; [`compare`](mod@compare)
+//!   compares two reports
+//! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
+//!   [`policies`] eviction, `expiry` TTLs, `simulated_cache` one cache at each size, `tiers` edges
+//!   with a shield; [`predict`] does this for a run
 //! - [`estimate`] the edges' own estimates for other memory sizes
 //! - [`page`] HTML pages with plots; [`machine`] describes the machine
-//! - [`arrivals`] requests at a fixed rate or all at once, for the demos; [`client_stats`] their results
+//! - [`arrivals`] requests at a fixed rate or in a burst, for the demos; [`client_stats`] their
+//!   results
 //!
-//! Absent on purpose: the edge's own packages, because only what crosses the sockets is measured;
-//! and printing, which callers do.
+//! Absent on purpose: the edge's own crates, because only what crosses the sockets is measured; and
+//! printing, which callers do.
 //!
 //! [`run::run`] spreads its connections over the threads of the current tokio runtime. Use a
 //! multi-thread runtime with as many workers as the machine can spare, with time and I/O enabled.

@@ -1,7 +1,7 @@
 //! Special requests in a generated workload.
 //!
 //! # Invariants
-//! - Without them, the stream has only the Zipf distribution.
+//! - Without special requests, the stream is a pure Zipf distribution.
 
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
@@ -36,9 +36,9 @@ pub(crate) enum RequestChoice {
     Once(u64),
     /// The object with this number, counted from 0.
     Scan(u64),
-    /// This private path.
+    /// The private path with this number.
     Private(u64),
-    /// This missing path.
+    /// The missing path with this number.
     Missing(u64),
     /// The object of the flash crowd.
     FlashCrowd,

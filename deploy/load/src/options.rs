@@ -21,10 +21,10 @@ use crate::sizes::SizeDistribution;
 pub struct Options {
     /// The regions. At least one, each with at least one edge.
     pub regions: Vec<RegionTarget>,
-    /// Counters at the origins, read before and after the run. If empty, the edges' counters are
-    /// used, provided that all have an admin listener.
+    /// URLs of the origins' request counters, read before and after the run. If empty, the edges'
+    /// counters are used, provided that all have an admin listener.
     pub origins: Vec<OriginStatsUrl>,
-    /// The origins do not know the names of the edges, so only the total is counted.
+    /// The origins do not count requests per edge, so only the total is available.
     pub is_third_party: bool,
     /// The assumed cache of each edge, for the prediction. Default: as reported by their admin
     /// listeners.
@@ -45,7 +45,7 @@ pub struct Options {
     pub connections: NonZeroU32,
     /// The protocol.
     pub protocol: Protocol,
-    /// Shares of the regions, unless the trace has them.
+    /// Traffic shares of the regions, unless the trace assigns regions.
     pub shares: RegionShares,
     /// Determines all random choices.
     pub seed: u64,
@@ -56,13 +56,13 @@ pub struct Options {
 /// Size and policy of each edge's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheSettings {
-    /// Its eviction policy.
+    /// The eviction policy.
     pub policy: Policy,
-    /// Its memory. Default: unlimited.
+    /// Size of the memory tier. Default: unlimited.
     pub memory: Option<u64>,
     /// Memory that each object needs in addition to its body.
     pub overhead: u64,
-    /// The disk behind the memory. Default: none.
+    /// Size of the disk tier. Default: none.
     pub disk: Option<u64>,
 }
 
@@ -89,7 +89,8 @@ pub enum Pacing {
     Rate {
         /// The average rate.
         per_second: f64,
-        /// Duration of a simulated day, starting at midnight, over which the rate changes.
+        /// Length of a simulated day, which starts at midnight. The rate varies with the time of
+        /// day.
         day: Option<Duration>,
     },
     /// An open loop with the times of a trace, accelerated by `speed`.
@@ -150,9 +151,9 @@ pub const ZIPF_REQUESTS: u64 = 100_000;
 /// One region.
 #[derive(Debug, Clone)]
 pub struct RegionTarget {
-    /// Its label.
+    /// The region's name.
     pub name: Region,
-    /// Its edges. A path always uses the same one, as with the front door.
+    /// The region's edges. A path always goes to the same edge, as with the front door.
     pub edges: Vec<EdgeTarget>,
 }
 
@@ -188,7 +189,8 @@ pub enum Workload {
 /// Objects for a Zipf distribution.
 #[derive(Debug, Clone)]
 pub enum Objects {
-    /// `/o/1` to `/o/N`, served by an origin from a file of [`crate::catalogue::write_trace`].
+    /// `/o/1` to `/o/N`, served by an origin from a file written by
+    /// [`crate::catalogue::write_trace`].
     Numbered {
         /// Number of objects.
         count: NonZeroU64,

@@ -11,7 +11,7 @@ use crate::upstream_counts::{CounterSnapshot, CounterSource};
 /// Equal to one step of the timeline.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of requests at the origin over time; 16 bytes per second.
+/// Cumulative number of requests at the origin over time. Grows by 16 bytes per second.
 #[derive(Debug, Default)]
 pub(crate) struct OriginSeries {
     /// Seconds since the start, and the requests until then.
@@ -60,7 +60,7 @@ impl OriginSeries {
         series
     }
 
-    /// Adds the count since `before`.
+    /// Appends a point with the number of requests since `before`, or records a counter reset.
     pub(crate) fn push_snapshot(
         &mut self,
         seconds: f64,

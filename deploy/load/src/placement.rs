@@ -7,7 +7,7 @@ use crate::hash::hash;
 use crate::options::RegionTarget;
 use crate::region_shares::RegionShares;
 
-/// The regions and edges of a run by index, and the choice among them.
+/// Maps requests to the indexes of a region and an edge.
 #[derive(Debug)]
 pub(crate) struct Placement {
     regions: Vec<RegionShare>,

@@ -46,20 +46,20 @@ pub struct Options {
     pub memory: Vec<MemorySize>,
     /// The target hit ratio for which the memory is computed, from 0 to 1.
     pub goal: f64,
-    /// Shares of the regions, each with its own cache, unless the trace has them. Empty: one cache
-    /// for all.
+    /// Traffic shares of the regions, each with its own cache, unless the trace assigns regions.
+    /// Empty: one cache for all.
     pub shares: RegionShares,
-    /// Memory of a shield behind all caches.
+    /// Memory of a shield between all caches and the origin.
     pub shield: Option<MemorySize>,
-    /// Sizes of a disk behind each cache. Empty: no disk is simulated.
+    /// Sizes of each cache's disk tier. Empty: no disk is simulated.
     pub disk: Vec<MemorySize>,
-    /// Size of objects without one in the trace.
+    /// Default size for objects that have none in the trace.
     pub size: Option<u64>,
     /// Memory that each object needs in addition to its body.
     pub overhead: u64,
     /// Traces with more requests than this are sampled.
     pub max_requests: usize,
-    /// The TTL that the origin sends for objects without one in the trace.
+    /// Default origin TTL for objects that have none in the trace.
     pub ttl: Option<Duration>,
     /// Decides cache keys, TTLs and what is cacheable.
     pub site: Option<Arc<dyn SiteRules>>,
@@ -302,7 +302,7 @@ fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
         {
             Some(Some(time)) => dated.push((time, file)),
             Some(None) => return Ok(given),
-            None => dated.push((0.0, file)), // without requests
+            None => dated.push((0.0, file)), // an empty file
         }
     }
     dated.sort_by(|(one, _), (other, _)| one.total_cmp(other));
@@ -315,7 +315,7 @@ struct CacheAssigner {
     placement: Option<Placement>,
 }
 
-/// With more regions than this, the column must hold something else.
+/// More regions than this suggest that the trace's region column contains something else.
 const MAX_REGIONS: usize = 1_000;
 
 impl CacheAssigner {

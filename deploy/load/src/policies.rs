@@ -49,9 +49,9 @@ use crate::policies::tinylfu::{Segments, TinyLfu};
 pub enum Policy {
     /// Evicts the least recently used object, like Varnish and nginx.
     Lru,
-    /// A hand skips objects that were used since its last pass (Zhang et al., 2024).
+    /// SIEVE: a clock hand skips objects that were used since its last pass (Zhang et al., 2024).
     Sieve,
-    /// Three queues: objects requested only once leave early (Yang et al., 2023).
+    /// S3-FIFO: three queues, which evict objects requested only once early (Yang et al., 2023).
     S3Fifo,
     /// Admits an object only if it was requested more often than those that it would evict;
     /// otherwise LRU.
@@ -68,7 +68,7 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// All policies, in the order of tables.
+    /// All policies, in the column order of tables.
     pub const ALL: [Self; 8] = [
         Self::Lru,
         Self::Sieve,

@@ -36,7 +36,7 @@ pub struct Prediction {
     /// The predicted hit ratios, of memory and disk together.
     #[serde(flatten)]
     pub ratios: HitRatios,
-    /// The share of all requests that hit only on disk; absent without one.
+    /// The share of all requests that hit only on disk; absent without a disk.
     #[serde(default)]
     pub disk_hit_ratio: Option<f64>,
     /// Predictions for caches of other sizes.
@@ -48,7 +48,8 @@ pub struct Prediction {
 pub struct CauseCount {
     /// The cause.
     pub cause: Cause,
-    /// Their number; negative if there were fewer than the other causes explain.
+    /// Number of requests; negative if the other causes explain more requests than the origin
+    /// received.
     pub requests: i64,
 }
 
@@ -77,7 +78,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// A description.
+    /// A short label for reports.
     pub fn description(self) -> &'static str {
         match self {
             Self::First => "first requests",
@@ -96,7 +97,7 @@ impl Cause {
 /// Data for the prediction and the causes.
 pub(crate) struct SimulatedRun {
     pub(crate) prediction: Prediction,
-    /// Unavoidable misses, and all predicted ones.
+    /// Predicted compulsory misses. `missed` counts all predicted misses.
     first: f64,
     missed: f64,
     /// Misses of objects that were not admitted.
@@ -219,10 +220,10 @@ impl SimulatedRun {
         let varied = claimed(&[ForwardReason::VaryMiss]);
         let missed = claimed(&[ForwardReason::UriMiss, ForwardReason::Miss, ForwardReason::Other]);
         let origin = round_count(origin_requests as f64);
-        // Without claims, the origin's count is used.
+        // If no response reported a cache status, use the origin's count.
         let all = if counters.unclaimed == counters.responses { origin } else { missed };
         let by_edge = origin - (all + stale + varied + passed);
-        // In the simulation each private request is a first one.
+        // The simulation counts each private request as a first request.
         let first = round_count(self.first) - private;
         let admission = round_count(self.rejected);
         let capacity = round_count(self.missed - self.first) - admission;

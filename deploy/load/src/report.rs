@@ -61,7 +61,7 @@ pub struct Report {
     /// Misses during the run by the cause that the edges report, including those of other clients.
     #[serde(default)]
     pub misses_by_cause: Option<BTreeMap<String, u64>>,
-    /// The time in seconds from which the hit ratio, claimed or else measured, stayed at its final
+    /// Seconds from the start until the hit ratio (claimed, or else measured) settled at its final
     /// value.
     pub steady_since_seconds: Option<f64>,
     /// Statistics over time.
@@ -98,7 +98,7 @@ pub struct GeneratorLoad {
     pub threads: usize,
     /// CPU utilisation of the threads, from 0 to 1.
     pub busy: f64,
-    /// Share of their time in which they waited for a processor, if the system reports it.
+    /// Share of the threads' time spent waiting for a CPU, if the system reports it.
     #[serde(default)]
     pub waited: f64,
     /// 99th percentile of the delay before sending a request.
@@ -122,9 +122,9 @@ pub enum CountedBy {
 /// One region.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RegionStats {
-    /// Its label.
+    /// The region's name.
     pub region: Region,
-    /// Its edges together.
+    /// Statistics summed over the region's edges.
     #[serde(flatten)]
     pub figures: TrafficStats,
     /// Each edge.
@@ -148,11 +148,11 @@ pub struct TrafficStats {
     pub requests: u64,
     /// Complete responses without an error.
     pub served: u64,
-    /// Their body bytes.
+    /// Body bytes of the `served` responses.
     pub bytes: u64,
     /// Complete responses of any status and size: the basis of hit ratios.
     pub answered: u64,
-    /// Their body bytes.
+    /// Body bytes of the `answered` responses.
     pub answered_bytes: u64,
     /// Requests retried because the edge had closed an idle connection.
     pub retried: u64,
@@ -172,8 +172,8 @@ pub struct TrafficStats {
     pub hit_ratio: Option<f64>,
     /// The measured hit ratio by body bytes.
     pub byte_hit_ratio: Option<f64>,
-    /// Claimed: the share of responses without their own upstream request, among successful
-    /// responses with a claim.
+    /// Claimed: hits and collapsed responses, as a share of the successful responses that report a
+    /// cache status.
     pub claimed_hit_ratio: Option<f64>,
     /// The claimed outcomes.
     pub claimed: ClaimedCounts,
@@ -197,7 +197,7 @@ pub struct ClaimedCounts {
     pub collapsed: u64,
     /// `fwd`, by reason.
     pub forwarded: BTreeMap<ForwardReason, u64>,
-    /// No claim.
+    /// Responses without a usable cache status.
     pub nothing: u64,
 }
 
@@ -321,7 +321,7 @@ fn fraction(part: u64, total: u64) -> Option<f64> {
     (total > 0).then(|| part as f64 / total as f64)
 }
 
-/// `1 - part / whole`. Deliberately negative if there were more upstream requests than responses.
+/// `1 - part / total`. Deliberately negative if there were more upstream requests than responses.
 fn saved_fraction(part: u64, total: u64) -> Option<f64> {
     fraction(part, total).map(|share| 1.0 - share)
 }

@@ -20,7 +20,7 @@ use crate::expiry::{CacheOutcome, Freshness};
 pub(crate) struct CacheRequests {
     /// The requested objects in order, only those in the sample.
     pub(crate) objects: Vec<u32>,
-    /// The time of each, in seconds.
+    /// The time of each request, in seconds.
     pub(crate) times: Vec<f64>,
     /// Number of initial requests that only warm the cache.
     pub(crate) warm_up: usize,
@@ -85,9 +85,9 @@ pub(crate) struct SampledTrace {
     pub(crate) weights: Vec<u64>,
     /// The cacheability and TTL of each object.
     pub(crate) reuse: Vec<Freshness>,
-    /// The sizes are bytes.
+    /// `sizes` are in bytes; otherwise each object counts as 1.
     pub(crate) is_sized: bool,
-    /// The sample has one in 2^n objects, where n is this value.
+    /// The sample contains one in `2^sample_shift` objects.
     pub(crate) sample_shift: u32,
 }
 
@@ -169,8 +169,8 @@ impl TraceBuilder {
         }
     }
 
-    /// Orders the requests by time: logs of several servers overlap. Those without a time, which
-    /// have [`f64::NEG_INFINITY`], get the earliest one.
+    /// Sorts the requests by time, because logs of several servers overlap. Requests without a time
+    /// ([`f64::NEG_INFINITY`]) get the earliest time.
     pub(crate) fn sort_by_time(&mut self) {
         let times = self.requests.iter().map(|(.., time)| *time);
         let start = times.filter(|time| time.is_finite()).reduce(f64::min).unwrap_or(0.0);
@@ -284,7 +284,7 @@ impl SampledTrace {
         capacity >> self.sample_shift
     }
 
-    /// An amount of the sample, scaled to the entire stream.
+    /// Scales an amount from the sample up to the entire stream.
     pub(crate) fn upscaled(&self, sampled: u64) -> u64 {
         sampled.saturating_mul(1 << self.sample_shift.min(63))
     }

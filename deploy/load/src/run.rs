@@ -26,8 +26,8 @@ use crate::upstream_counts::{self, CounterSource, fetch_cache_settings};
 use crate::workers::{RunCounters, WorkerPool, run_workers};
 use crate::workload::{JobSource, scan_trace, zipf_requests};
 
-/// Runs the load and returns a report. After `stop` it sends no more requests and reports the
-/// results so far. Errors are those that make a run impossible; failed requests are counted.
+/// Runs the load and returns a report. Once `stop` is cancelled, sends no more requests and reports
+/// the results so far. Fails only if the run is impossible; failed requests are just counted.
 /// Dropping the future cancels everything immediately.
 pub async fn run(
     options: Options,

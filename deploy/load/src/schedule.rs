@@ -1,7 +1,7 @@
 //! The schedule of requests: immediate, random with a given rate, or from a trace.
 //!
 //! # Invariants
-//! - Times never go back: a row of a trace with an earlier time gets that of the row before.
+//! - Times never decrease: an out-of-order trace row gets the time of the previous row.
 
 use std::f64::consts::TAU;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::options::Pacing;
 /// Computes when each request of a stream is due.
 pub(crate) struct Schedule {
     pacing: Pacing,
-    /// Separate random numbers, so that the schedule does not affect the requested paths.
+    /// A separate generator, so that the schedule does not affect the requested paths.
     random: ChaCha8Rng,
     /// Time of the last request, in seconds since the start.
     last: f64,
@@ -22,8 +22,8 @@ pub(crate) struct Schedule {
     first: Option<f64>,
 }
 
-/// Relative difference between the average rate and that at noon and midnight: the peak of a web
-/// cache is 1.6 times the average.
+/// Amplitude of the daily rate cycle, relative to the average: the peak of a web cache is 1.6 times
+/// its average.
 const DAILY_AMPLITUDE: f64 = 0.6;
 
 impl Schedule {

@@ -42,7 +42,7 @@ pub(crate) struct SimulatedCache<'a> {
     has_limits: bool,
     /// Hits in the sample with unlimited memory.
     unlimited: OnceLock<Traffic>,
-    /// Size of the disk tier, which only applies when this policy is simulated.
+    /// A policy and a disk tier size. The disk applies only when that policy is simulated.
     disk: Option<(Policy, u64)>,
     /// Measured requests in the sample, without the warm-up.
     sampled: Traffic,

@@ -198,7 +198,7 @@ fn read_trace_sizes(file: &Path) -> Result<Vec<(f64, f64)>, String> {
     Ok((0..=steps).filter_map(point).collect())
 }
 
-/// Parameters `name=size,name=size`, each used once.
+/// Parameters in the form `name=size,name=size`. A name may appear only once.
 struct Parameters<'a>(Vec<(&'a str, ByteSize)>);
 
 impl<'a> Parameters<'a> {

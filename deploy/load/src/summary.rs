@@ -90,7 +90,7 @@ pub(crate) struct Measurements<'a> {
     pub(crate) threads: usize,
     /// The run was stopped early.
     pub(crate) stopped: bool,
-    /// Estimates of the edges for other sizes of their memory, and of their disks.
+    /// The edges' hit ratio estimates for other memory sizes, and for other disk sizes.
     pub(crate) estimated: [Option<Estimate>; 2],
     /// The caches were not empty at the start.
     pub(crate) was_warm: bool,

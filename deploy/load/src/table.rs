@@ -25,7 +25,7 @@ fn join_lines(lines: &[String]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-/// What was sent, and how hits were measured.
+/// The lines above the tables: the workload, and how hits were measured.
 pub(crate) fn headline(report: &Report) -> Vec<String> {
     let ended = if report.stopped { ", stopped early" } else { "" };
     let mut lines = vec![
@@ -199,7 +199,7 @@ pub(crate) fn format_ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(placeholder, |ratio| format!("{:.2} %", ratio * 100.0))
 }
 
-/// Three digits, in a suitable unit.
+/// Formats a duration with three digits, in a suitable unit.
 pub(crate) fn format_duration(seconds: f64) -> String {
     match seconds {
         short if short < 0.01 => format!("{:.2}ms", short * 1e3),

@@ -45,7 +45,7 @@ pub(crate) fn simulate_tiers(
     if trace.sample_shift == 0 {
         return hits;
     }
-    // As for one tier, the misses are scaled.
+    // Scale the misses rather than the hits, as in the single-tier simulation.
     let total = trace.total();
     let edge_misses = traffic.minus(hits.edges).scaled_by(trace.scale());
     let shield_misses = traffic.minus(hits.edges).minus(hits.shield).scaled_by(trace.scale());

@@ -14,7 +14,7 @@ const MAX_STEPS: usize = 600;
 /// Counts of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    /// Its end, in seconds since the start.
+    /// End of the step, in seconds since the start.
     pub seconds: f64,
     /// Finished requests.
     pub requests: u64,
@@ -24,7 +24,7 @@ pub struct Step {
     pub bytes: u64,
     /// Share of responses that needed no request to the origin.
     pub hit_ratio: Option<f64>,
-    /// Share of responses that claim to have needed no upstream request of their own.
+    /// Share of responses that the cache reported as hits or as collapsed.
     pub claimed_hit_ratio: Option<f64>,
     /// Median latency.
     pub p50_seconds: Option<f64>,
@@ -113,8 +113,8 @@ impl Timeline {
 /// Allowed distance from the final hit ratio.
 const STEADY_TOLERANCE: f64 = 0.02;
 
-/// The time from which the hit ratio stayed at its final value, that of the last quarter; `None` if
-/// it never settled, or the run was too short.
+/// The time at which the hit ratio settled at its final value (the mean of the last quarter);
+/// `None` if it never settled, or the run was too short.
 pub(crate) fn steady_since(steps: &[Step]) -> Option<f64> {
     // Uses the claimed ratio, which is exact for each step, or else the measured one.
     let ratio = |step: &Step| Some((step.seconds, step.claimed_hit_ratio.or(step.hit_ratio)?));

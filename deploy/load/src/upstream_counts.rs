@@ -202,8 +202,8 @@ async fn fetch_origin_counts(
     serde_json::from_slice(&body).map_err(|error| to_error(error.to_string()))
 }
 
-/// The number of requests in nginx's `parse_stub_status`: the third number in the line after `server
-/// accepts handled requests`.
+/// Parses the number of requests from nginx's `stub_status`: the third number in the line after
+/// `server accepts handled requests`.
 fn parse_stub_status(body: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(body).ok()?;
     let (_, counts) = text.split_once("accepts handled requests")?;
@@ -237,7 +237,7 @@ pub(crate) async fn fetch_cache_settings(options: &Options) -> Option<(CacheSett
     Some((settings, is_warm))
 }
 
-/// Number of purges that the edges have applied, if they report it.
+/// The highest number of purges that any edge reports as applied.
 pub(crate) async fn fetch_purge_count(options: &Options) -> u64 {
     let mut max = 0;
     for edge in options.regions.iter().flat_map(|region| &region.edges) {
@@ -268,7 +268,7 @@ pub(crate) async fn count_causes_since(
     subtract_causes(read_miss_causes(options).await?, &before?)
 }
 
-/// The causes that have grown; `None` if a restart has reset the counters.
+/// The increase per cause, omitting zeros; `None` if a restart has reset the counters.
 fn subtract_causes(
     mut after: BTreeMap<String, u64>,
     before: &BTreeMap<String, u64>,

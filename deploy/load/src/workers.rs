@@ -171,7 +171,7 @@ impl Worker {
         })
     }
 
-    /// Sends requests until the stream ends or `stop`.
+    /// Sends requests until the stream ends or `stop` is cancelled.
     async fn run(mut self, context: WorkerContext) -> Self {
         let WorkerContext { queue, counters, started_at, stop } = context;
         while let Some(Some(job)) = stop.run_until_cancelled(queue.next_job(self.region)).await {

@@ -36,9 +36,9 @@ pub(crate) struct Job {
     pub(crate) size: Option<u64>,
     /// A hash of the path, to count distinct ones.
     pub(crate) key: u64,
-    /// When it is due, counted from the start; `None` as soon as a connection is free.
+    /// When the request is due, counted from the start. `None` means as soon as a connection is
+    /// free.
     pub(crate) due: Option<Duration>,
-    /// Its kind.
     pub(crate) kind: ObjectKind,
 }
 

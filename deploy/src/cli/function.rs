@@ -189,7 +189,7 @@ pub(crate) struct FunctionLogsArgs {
     pub(crate) target: TargetArgs,
 }
 
-/// `5%` or `0.05`.
+/// Parses a share of clients, such as `5%` or `0.05`.
 fn parse_share(text: &str) -> Result<Ratio, String> {
     let (number, scale) = match text.trim().strip_suffix('%') {
         Some(percent) => (percent.trim_end(), 100.0),

@@ -8,7 +8,7 @@ use meridian_config::places::places;
 use crate::cli::Cli;
 use crate::cli::groups::{GROUPS, find_page};
 
-/// The beginning of the examples in the texts of the commands.
+/// The heading that starts the examples in a command's help.
 const EXAMPLES: &str = "Examples:\n";
 
 const PLACES_PER_LINE: usize = 5;
@@ -31,8 +31,8 @@ pub(crate) fn build_command() -> Command {
     root.help_template(template)
 }
 
-/// Rewrites `meridian config help get` to `meridian help config get`. clap can only turn off its own
-/// `help` subcommand at all levels at once.
+/// Rewrites `meridian config help get` to `meridian help config get`. Needed because clap's own
+/// `help` subcommand can only be turned off for all levels together.
 pub(crate) fn hoist_help(root: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     if let [_, name, word, ..] = arguments.as_mut_slice()
         && word == "help"
@@ -84,7 +84,7 @@ fn move_examples_first(command: Command) -> Command {
     }
 }
 
-/// The paragraph with the examples, and the other ones.
+/// Splits `help` into the paragraph with the examples and the remaining text.
 fn split_examples(help: &str) -> Option<(String, String)> {
     let (before, after) = help.split_once(EXAMPLES)?;
     let (examples, after) = after.split_once("\n\n").unwrap_or((after, ""));
@@ -92,7 +92,7 @@ fn split_examples(help: &str) -> Option<(String, String)> {
     Some((format!("{EXAMPLES}{examples}"), rest))
 }
 
-/// The places with their codes, a few in each line.
+/// Lists the region codes with their cities, several per line.
 fn list_places() -> String {
     let entries: Vec<String> =
         places().iter().map(|place| format!("{} {:<15}", place.code, place.city)).collect();

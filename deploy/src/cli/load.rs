@@ -340,7 +340,7 @@ pub(crate) struct LoadPlanArgs {
 }
 
 impl LoadPlanArgs {
-    /// Whether the text has a column for each policy.
+    /// Whether the text output has a column for each eviction policy.
     pub(crate) fn lists_policies(&self) -> bool {
         self.all_policies || !self.policy.is_empty()
     }
@@ -356,7 +356,7 @@ fn default_max_requests() -> NonZeroUsize {
     NonZeroUsize::new(MAX_REQUESTS).unwrap_or(NonZeroUsize::MIN)
 }
 
-/// `90%` or `0.9`.
+/// Parses a share such as `90%` or `0.9`.
 pub(super) fn parse_percentage(text: &str) -> Result<f64, String> {
     let (number, unit) = text.strip_suffix('%').map_or((text, 1.0), |number| (number, 100.0));
     let share = number.trim().parse::<f64>().ok().map(|number| number / unit);
@@ -364,7 +364,7 @@ pub(super) fn parse_percentage(text: &str) -> Result<f64, String> {
     share.ok_or_else(|| format!("{text:?} is not a share such as 90%"))
 }
 
-/// `fra,iad` or `fra=2,iad=1`: regions and their weights.
+/// Parses regions with optional weights: `fra,iad` or `fra=2,iad=1`.
 pub(crate) fn parse_region_shares(text: &str) -> Result<RegionShares, String> {
     let shares: Vec<String> = text
         .split(',')

@@ -104,7 +104,8 @@ pub(crate) struct PurgeRequestArgs {
     pub(crate) target: TargetArgs,
 }
 
-/// A word without a slash or a dot is more likely a mistyped command.
+/// Parses a positional path. Rejects a word without `/`, `.` or `*`, which is more likely a
+/// mistyped subcommand.
 fn parse_path(text: &str) -> Result<String, String> {
     if text.contains(['/', '.', '*']) {
         return Ok(text.to_owned());

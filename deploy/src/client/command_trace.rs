@@ -59,7 +59,7 @@ pub(crate) fn start_request_span(method: &Method, headers: &mut HeaderMap) -> Op
     traces::start_client_span(method, headers)
 }
 
-/// The name of a command that changes something.
+/// The span name of a command that changes something; `None` for commands that are not traced.
 fn mutating_name(command: &Command) -> Option<&'static str> {
     match command {
         Command::Publish(args) if !args.dry_run => Some("meridian publish"),

@@ -48,7 +48,7 @@ pub(crate) enum ClientError {
     Rejected {
         url: String,
         status: StatusCode,
-        /// The code of the problem (RFC 9457), if it is one.
+        /// The `code` of the body, if that is a problem document (RFC 9457).
         code: Option<String>,
         /// The human-readable message.
         detail: String,
@@ -114,7 +114,7 @@ fn with_code(detail: &str, code: Option<&str>) -> String {
     }
 }
 
-/// What to do if the token is missing or wrong.
+/// A hint for a missing or wrong token; empty for other statuses.
 fn auth_hint(status: StatusCode) -> &'static str {
     if status == StatusCode::UNAUTHORIZED {
         "; put a token of this cluster into the environment variable MERIDIAN_TOKEN"

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - A cluster takes precedence, unless the arguments name an edge.
-//! - A token is sent only to a listener that has answered like the admin listener of an edge, and only after a 401.
-//!   The client listener would pass it on to the origin.
+//! - A token is sent only to a listener that has responded like the admin listener of an edge, and
+//!   only after a 401. An edge's client listener would forward the token to the origin.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +31,8 @@ const FILE: &str = "edge.toml";
 /// The environment variable with the configuration file of the node in a container.
 const CONFIG_VARIABLE: &str = "MERIDIAN_CONFIG";
 
-/// The check whether `--control` names an edge must not hold up a command for a replica that hangs.
+/// Timeout for probing whether `--control` names an edge. Short, so that a hung replica does not
+/// delay the command.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An edge, known by its admin listener.
@@ -62,7 +63,7 @@ impl SingleEdge {
         }
     }
 
-    /// From an address, a file or a directory.
+    /// Parses `--edge`: an admin address, a configuration file, or a directory that contains one.
     fn parse(edge: &str) -> Result<Self, CommandError> {
         let path = Path::new(edge);
         if edge.contains("://") {
@@ -94,7 +95,8 @@ impl SingleEdge {
                     other.role()
                 )));
             }
-            // The edge keeps running after a failed reload, which is when its status matters most.
+            // Still try the admin address: the edge keeps running after a failed reload, which is
+            // when its status matters most.
             Err(violations) => {
                 let Some(admin) = scan_admin(file) else { return Err(violations.into()) };
                 let file = file.display();
@@ -116,7 +118,8 @@ impl SingleEdge {
         Ok(Self { config: Some(config), ..edge })
     }
 
-    /// A client with a token for `scope`, after a check that the listener is the right kind.
+    /// Checks that the listener is an edge's admin listener, and returns a client with a token for
+    /// `scope`.
     pub(crate) async fn connect(&self, scope: Scope) -> Result<Client, CommandError> {
         if !is_admin_listener(&self.client).await? {
             return Err(CommandError::Usage(format!(
@@ -128,7 +131,8 @@ impl SingleEdge {
         Ok(self.client.clone().with_challenge_token(self.find_token(scope)))
     }
 
-    /// From the environment, or else from a `[[token]]` of the edge whose file this user can read.
+    /// A token for `scope`: from the environment, or else from a `[[token]]` of the edge whose file
+    /// this user can read.
     fn find_token(&self, scope: Scope) -> Option<String> {
         let reader = env::var(READ_TOKEN_VARIABLE).ok().filter(|_| scope == Scope::Read);
         reader.or_else(|| env::var(TOKEN_VARIABLE).ok()).or_else(|| {
@@ -138,7 +142,8 @@ impl SingleEdge {
         })
     }
 
-    /// Fails if the edge that has answered, `name`, is not the one in the configuration file.
+    /// Fails if `name`, which the edge has reported, differs from the name in the configuration
+    /// file.
     pub(crate) fn check_name(&self, name: &str) -> Result<(), CommandError> {
         match self.config.as_ref().filter(|config| config.name.as_str() != name) {
             Some(config) => Err(CommandError::Failed(format!(
@@ -168,7 +173,8 @@ impl SingleEdge {
     }
 }
 
-/// Only an edge has this endpoint, and it reports the wrong method without a token.
+/// Whether `client` points to the admin listener of an edge. Only that has `/v1/sweeps`, and it
+/// answers a `GET` with 405 without requiring a token.
 async fn is_admin_listener(client: &Client) -> Result<bool, ClientError> {
     let (status, detail) = client.probe("/v1/sweeps").await?;
     Ok(status == StatusCode::METHOD_NOT_ALLOWED && detail.starts_with("/v1/sweeps allows"))

@@ -52,7 +52,7 @@ pub fn routed_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     list_roots(path).map(trim_end)
 }
 
-/// The shorter spellings of a path pattern in lower case.
+/// The shorter spellings of `pattern`, which must be in lower case.
 pub fn short_forms(pattern: &str) -> impl Iterator<Item = &str> {
     let without_slash = pattern.strip_suffix('/');
     let index = pattern.rsplit_once('/').filter(|(_, name)| name.starts_with(INDEX));
@@ -87,7 +87,7 @@ pub fn shorten_prefix(prefix: &str) -> &str {
     }
 }
 
-/// `/a` for the pattern `/a/*`.
+/// The directory of a wildcard pattern: `/a` for `/a/*`.
 pub fn directory(pattern: &str) -> Option<&str> {
     pattern.strip_suffix("/*")
 }

@@ -25,7 +25,7 @@ use meridian_config::site_rule::basic_auth::BasicAuth as Config;
 /// Max password length in bytes. Some hashes take time quadratic in the length.
 const MAX_PASSWORD_LEN: usize = 512;
 
-/// Some clients leave the padding out.
+/// Base64 with optional padding, which some clients omit.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -34,7 +34,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The user name and password that a client sends.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// The name of the user.
     pub user: String,
     /// The password, in UTF-8 or whichever encoding the client uses.
     pub password: Vec<u8>,
@@ -78,7 +77,7 @@ impl fmt::Debug for BasicAuthUsers {
 }
 
 impl BasicAuthUsers {
-    /// Builds it from a validated config. `None` cancels the basic auth of earlier rules.
+    /// Compiles a validated config. `None` cancels the basic auth of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let hashes: BTreeMap<Box<str>, Arc<str>> =
             config.list_users().map(|(name, hash)| (name.into(), hash.into())).collect();
@@ -100,7 +99,7 @@ impl BasicAuthUsers {
     }
 }
 
-/// Equal in every process, so that all edges treat a name alike.
+/// A hash that is the same in every process, so that all edges treat a user name alike.
 fn stable_hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

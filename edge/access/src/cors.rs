@@ -69,7 +69,7 @@ fn join_names<'t>(names: impl Iterator<Item = &'t str>) -> HeaderValue {
 pub type CorsHeaders = Vec<(HeaderName, Option<HeaderValue>)>;
 
 impl Cors {
-    /// Builds it from a validated config. `None` cancels the CORS settings of earlier rules.
+    /// Compiles a validated config. `None` cancels the CORS settings of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let methods = ["GET", "HEAD", "POST"].into_iter();
         let others = config.methods.iter().map(String::as_str);

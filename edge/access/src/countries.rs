@@ -93,6 +93,8 @@ impl GeoIpTable {
     }
 
     fn from_ranges(mut ranges: Vec<IpRange>) -> Self {
+        // Among ranges with the same start, the widest sorts first, so that nested ones override
+        // it.
         ranges.sort_by_key(|(first, last, _)| (*first, u128::MAX - last));
         let mut boundaries = Vec::<(u128, Option<Country>)>::new();
         let mut enclosing = Vec::<IpRange>::new();

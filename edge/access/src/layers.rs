@@ -16,7 +16,8 @@ use crate::respond::FixedResponse;
 use crate::rewrite::Rewrite;
 use crate::signature::SignaturePolicy;
 
-/// The layers that one rule sets. `Some(None)` cancels what an earlier rule has set.
+/// The access control features ("layers") that one rule sets. `Some(None)` cancels the setting of
+/// an earlier rule.
 #[derive(Debug, Default)]
 pub struct Layers {
     /// Allowed and denied networks and countries.
@@ -88,7 +89,7 @@ impl Layers {
         self.redirects.is_none() && self.has_only_redirect_table()
     }
 
-    /// Whether it has no layer other than a table of redirects.
+    /// Whether the rule has no layer other than a redirect table.
     pub fn has_only_redirect_table(&self) -> bool {
         let Self {
             networks,

@@ -24,8 +24,8 @@ mod laws;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Max number of bursts that other edges may use in advance. A counter then takes this many times
-/// as long to refill.
+/// Max number of bursts that requests reported by other edges can charge to a counter. It then
+/// takes this many times as long to refill.
 const MAX_DEBT: u64 = 4;
 
 /// A rate with a burst.
@@ -70,7 +70,8 @@ impl Quota {
         self.interval.saturating_mul(self.burst as u64)
     }
 
-    /// The idle time after which a counter equals a new one. `in_region`: other edges add to it.
+    /// The idle time after which a counter has fully refilled. `in_region` is true if other edges
+    /// also charge the counter.
     pub const fn idle_timeout(&self, in_region: bool) -> Duration {
         let factor = if in_region { MAX_DEBT } else { 1 };
         Duration::from_nanos(self.burst_nanos().saturating_mul(factor))

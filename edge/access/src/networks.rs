@@ -10,7 +10,7 @@ use crate::countries::Country;
 /// The networks and countries of a rule.
 #[derive(Debug)]
 pub struct Networks {
-    /// A stored rule with empty lists, which denies every client.
+    /// True for a stored rule with empty lists, which denies every client.
     is_blank: bool,
     allow: NetworkSet,
     deny: NetworkSet,
@@ -21,16 +21,16 @@ pub struct Networks {
 /// Why a client is denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial {
-    /// Its address or country is on a deny list.
+    /// The client's address or country is on a deny list.
     Listed,
-    /// It is on no allow list.
+    /// The client is on no allow list.
     NotListed,
     /// Only some countries are allowed, and the client's country is unknown.
     Unknown,
 }
 
 impl Networks {
-    /// Builds it from a validated config. `None` cancels the lists of earlier rules.
+    /// Compiles a validated config. `None` cancels the lists of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let countries =
             |codes: &[String]| codes.iter().filter_map(|code| Country::from_code(code)).collect();

@@ -9,13 +9,13 @@ use crate::target::{RequestUrl, Template};
 /// The redirect of a rule.
 #[derive(Debug)]
 pub struct Redirect {
-    /// Its status.
+    /// The HTTP status code.
     pub status: StatusCode,
     to: Template,
 }
 
 impl Redirect {
-    /// Builds it from a validated config and its rule's conditions. `None` cancels the redirect of
+    /// Compiles a validated config with its rule's conditions. `None` cancels the redirect of
     /// earlier rules.
     pub fn new(config: &Config, when: &When) -> Option<Self> {
         let status = StatusCode::from_u16(config.status).unwrap_or(StatusCode::FOUND);

@@ -23,7 +23,7 @@ struct Target {
 }
 
 impl RedirectTable {
-    /// `normalize` normalizes a path as in cache keys.
+    /// Compiles the table. `normalize` normalizes a path as in cache keys.
     pub fn new(config: &Config, normalize: impl Fn(&str) -> String) -> Self {
         let mut table = Self(HashMap::default());
         for entry in config.list_entries() {
@@ -42,7 +42,8 @@ impl RedirectTable {
         self.0.contains_key(path)
     }
 
-    /// The status and `Location` for a request, from the most specific row. Its query is appended, unless the row has one.
+    /// The status and `Location` for a request, from the most specific row. The request's query is
+    /// appended, unless the row has one.
     pub fn find_redirect(&self, url: &RequestUrl<'_>) -> Option<(StatusCode, HeaderValue)> {
         let sources = self.0.get(url.path)?;
         let host = url.host.rsplit_once(':').filter(|_| !url.host.ends_with(']'));

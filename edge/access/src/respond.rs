@@ -8,14 +8,14 @@ use meridian_config::site_rule::respond::Respond as Config;
 /// A response that a rule sends without contacting the cache or the origin.
 #[derive(Debug, Clone)]
 pub struct FixedResponse {
-    /// Its status.
+    /// The HTTP status code.
     pub status: StatusCode,
-    /// Its body and `Content-Type`, if it has one.
+    /// The body and its `Content-Type`, if any.
     pub content: Option<(Arc<[u8]>, HeaderValue)>,
 }
 
 impl FixedResponse {
-    /// Builds it from a validated config. `None` cancels the fixed response of earlier rules.
+    /// Compiles a validated config. `None` cancels the fixed response of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let status =
             StatusCode::from_u16(config.effective_status()?).unwrap_or(StatusCode::FORBIDDEN);

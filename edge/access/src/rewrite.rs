@@ -9,7 +9,7 @@ use crate::target::{RequestUrl, Template, join_query, split_query};
 pub struct Rewrite(Template);
 
 impl Rewrite {
-    /// Builds it from a validated config and its rule's conditions. `None` cancels the rewrite of
+    /// Compiles a validated config with its rule's conditions. `None` cancels the rewrite of
     /// earlier rules.
     pub fn new(config: &str, when: &When) -> Option<Self> {
         (!config.is_empty()).then(|| Self(Template::new(config, when)))
@@ -20,8 +20,8 @@ impl Rewrite {
         self.0.expand(url)
     }
 
-    /// Client targets that may lead to `target`, a link in the response to `url`; the best one
-    /// first. Other rules may apply to them, so the caller has to check each.
+    /// Client request targets that may be rewritten to `target`, a link in the response to `url`;
+    /// best guess first. Other rules may apply to them, so the caller must check each.
     pub fn guess_sources(&self, url: &RequestUrl<'_>, target: &str) -> Vec<String> {
         let rewritten = self.target(url);
         let (new_path, _) = split_query(&rewritten);

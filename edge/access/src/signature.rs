@@ -27,7 +27,7 @@ use percent_encoding::{percent_decode, percent_decode_str};
 
 use crate::interpretations::{Interpretations, decode_lowercase};
 
-/// The text before the MAC.
+/// Separates the claims from the MAC.
 const MAC_PREFIX: &str = "~mac=";
 /// Max signatures checked per request: browsers send one cookie for each matching cookie path.
 const MAX_SIGNATURES: usize = 8;
@@ -35,9 +35,9 @@ const MAX_SIGNATURES: usize = 8;
 /// Why a signature check rejects a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignatureError {
-    /// It has no signature.
+    /// The request has no signature.
     Unsigned,
-    /// The signature was not made with one of the keys, or for another path.
+    /// The signature was made with an unknown key, or for another path.
     Invalid,
     /// The path is outside the signed prefix.
     OtherPath,
@@ -80,7 +80,7 @@ impl fmt::Display for SignatureError {
 /// The parts of a request that a signature is checked against.
 #[derive(Debug, Clone, Copy)]
 pub struct SignedRequest<'a> {
-    /// Whether its method is safe (RFC 9110 §9.2.1).
+    /// Whether the request method is safe (RFC 9110 §9.2.1).
     pub is_safe: bool,
     /// The path as the client sent it.
     pub path: &'a str,
@@ -106,7 +106,7 @@ pub struct SignaturePolicy {
 }
 
 impl SignaturePolicy {
-    /// Builds it from a validated config. `None` cancels the settings of earlier rules.
+    /// Compiles a validated config. `None` cancels the settings of earlier rules.
     pub fn new(config: &Config) -> Option<Self> {
         let Config { keys, parameter, cookie, leeway, is_blank: _ } = config;
         let parameter = parameter.clone();
@@ -261,7 +261,7 @@ fn with_path(claims: &str, path: &str) -> String {
     format!("{claims}~path={path}")
 }
 
-/// What a signature allows.
+/// The access that a signature grants.
 #[derive(Debug, Clone)]
 pub struct Grant<'g> {
     /// The path or path prefix.

@@ -12,9 +12,9 @@ pub struct RequestUrl<'a> {
     pub scheme: &'a str,
     /// Host and port, as the client wrote them.
     pub host: &'a str,
-    /// Normalised as in cache keys.
+    /// The path, normalised as in cache keys.
     pub path: &'a str,
-    /// Without its question mark.
+    /// The query, without the `?`.
     pub query: Option<&'a str>,
 }
 
@@ -22,7 +22,7 @@ pub struct RequestUrl<'a> {
 #[derive(Debug)]
 pub struct Template {
     pieces: Vec<TemplatePart>,
-    /// In lower case if `ignore_case` is set.
+    /// The rule's path patterns, in lower case if `ignore_case` is set.
     paths: Box<[PathPattern]>,
     regexes: Box<[Regex]>,
     ignore_case: bool,
@@ -45,7 +45,7 @@ impl Template {
         Self { pieces, paths, regexes, ignore_case, has_query: text.contains('?') }
     }
 
-    /// What the stars or groups of the first matching pattern match in `path`.
+    /// The wildcard or regex group captures of the first pattern that matches `path`.
     fn find_captures<'p>(&self, path: &'p str) -> Option<Vec<&'p str>> {
         let part = |range| path.get(range).unwrap_or_default();
         if let Some(groups) = self.regexes.iter().find_map(|regex| regex.captures(path.as_bytes()))
@@ -96,8 +96,8 @@ impl Template {
         collapse_leading_slashes(text)
     }
 
-    /// Expands the template for `path`, split at the template's own stars. A star in `path` stays
-    /// literal.
+    /// Expands the template for `path`, and splits the result at the template's own `*`. A `*` in
+    /// `path` stays literal.
     pub fn expand_pattern(&self, path: &str) -> Vec<String> {
         let stars = self.find_captures(path).unwrap_or_default();
         let mut parts = Vec::new();
@@ -177,7 +177,7 @@ impl Template {
     }
 }
 
-/// The path, and the query if there is one.
+/// Splits a request target into path and optional query.
 pub fn split_query(target: &str) -> (&str, Option<&str>) {
     target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
 }

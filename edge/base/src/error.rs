@@ -51,13 +51,13 @@ pub enum FetchError {
         "{upstream} has no free slot: see origin.max_requests ({limit}), max_queue and upload_share"
     )]
     ConnectionLimitReached { upstream: String, limit: u32 },
-    /// Its breaker is open after too many failures.
+    /// The origin's circuit breaker is open after too many failures.
     #[error("{upstream} is unavailable: its breaker is open")]
     DestinationUnavailable { upstream: String, retry_after: Duration },
     /// The response is invalid for this request.
     #[error("{upstream} violated the protocol: {reason}")]
     HttpProtocolError { upstream: String, reason: &'static str },
-    /// A bucket rejects the edge's key or settings.
+    /// An S3 bucket rejects the edge's access key or settings.
     #[error("the bucket {upstream} answered {cause}")]
     BucketRejected { upstream: String, cause: String },
     /// The request body exceeded `accept.body_size` while it was forwarded.
@@ -197,7 +197,7 @@ impl FetchError {
         }
     }
 
-    /// The next hop that caused it.
+    /// The next hop that caused the error, if any.
     pub fn next_hop(&self) -> Option<&str> {
         match self {
             Self::ConnectionTimeout { upstream, .. }

@@ -64,7 +64,7 @@ use crate::store::lower_tier::LowerTier as _;
 
 /// Bytes of a large body that are verified before use. That covers most bodies completely.
 const MAX_PRECHECK: u64 = 8 << 20;
-/// Disk hits within which a second request admits a small response to a full memory cache.
+/// A small response enters a full memory cache if it is requested again within this many disk hits.
 const RECENT_READS: u64 = 4_096;
 /// How long startup waits for the disk.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,7 +91,7 @@ pub struct Disk {
     dir: DirManager,
     clock: SharedClock,
     epochs: Arc<Epochs>,
-    /// Empty while the directory cannot be used.
+    /// The on-disk store. Empty while the directory cannot be used.
     content: ArcSwapOption<DiskStore>,
     /// See [`Timestamp::clock_went_back`].
     clock_went_back: AtomicBool,
@@ -102,7 +102,7 @@ pub struct Disk {
     pending_reads: PendingReads,
     /// Keys recently served from disk without entering memory.
     pub recent_keys: RecentKeys,
-    /// Locked while `content` is being set.
+    /// Keys changed before `content` was opened. Locked while `content` is being set.
     missed: Mutex<MissedKeys>,
     pub open_bodies: Arc<OpenBodies>,
     /// Alive while the startup thread is still opening the directory, after startup has continued
@@ -130,8 +130,8 @@ struct OpenedDisk {
 impl OpenedDisk {
     /// Releases the directory, because the edge has started without it.
     fn release(self) {
-        // This process already holds the directory, so the call only marks its journal as missing
-        // purges of this edge.
+        // This process already holds the directory, so the call only creates the standby marker,
+        // which flags the journal as missing purges of this edge.
         drop(self.disk.dir.try_acquire());
         if let Some(content) = self.disk.content.swap(None) {
             content.close();
@@ -187,7 +187,7 @@ fn open_within(
     (journal, disk)
 }
 
-/// Blocks without a timeout.
+/// Opens the purge journal and the disk cache. Blocks without a timeout.
 fn open_blocking(
     dir: DirManager,
     has_control: bool,
@@ -260,7 +260,7 @@ impl Disk {
             !self.is_waiting()
         };
         if journal.take_over(&acquired.dir, acquired.handover.as_deref(), take) {
-            *self.missed() = MissedKeys::default(); // it would keep the bypass mark, which clears the disk at the next start
+            *self.missed() = MissedKeys::default(); // would keep the standby marker, which clears the disk at the next start
             self.dir.finish_handover(acquired);
         }
     }
@@ -400,7 +400,7 @@ impl Disk {
     }
 
     /// Reads all unpurged variants of `key`, if `validity` allows it. `reading` is the site's
-    /// setting.
+    /// language policy.
     pub async fn read(
         &self,
         key: &CacheKey,
@@ -492,8 +492,8 @@ impl Disk {
         self.missed.lock()
     }
 
-    /// The cached content. If it is not open yet, the other process's record for `key` is marked as
-    /// out of date.
+    /// The on-disk store. If it is not open yet, returns `None` and marks the other process's
+    /// record for `key` as out of date.
     fn content_for(&self, key: &str) -> Option<Arc<DiskStore>> {
         let content = self.content.load_full();
         if content.is_some() {
@@ -507,7 +507,7 @@ impl Disk {
         content
     }
 
-    /// `disk.capacity`.
+    /// The current value of `disk.capacity`.
     pub fn capacity(&self) -> u64 {
         self.dir.capacity()
     }

@@ -72,7 +72,7 @@ use crate::store::ticket::Tickets;
 #[derive(Debug, Clone)]
 enum VariantSet {
     One(CacheObject),
-    /// Never empty.
+    /// Several variants. Never empty.
     Many(Arc<Vec<CacheObject>>),
 }
 
@@ -118,8 +118,8 @@ impl VariantSet {
         }
     }
 
-    /// If variants were removed, the record on disk is out of date, so those that are `remaining`
-    /// are marked as not copied.
+    /// Marks the `remaining` variants as missing from disk if any were removed, because the record
+    /// there is then out of date.
     fn mark_dirty_if_shrunk(&self, remaining: &[CacheObject]) {
         if remaining.len() < self.variants().len() {
             remaining.iter().for_each(|stored| stored.set_copy_state(CopyState::Missing));
@@ -145,14 +145,14 @@ pub struct Store {
     lower_tier: Option<Arc<dyn LowerTier<CacheObject>>>,
     /// Number of uses after which a URL is written to the lower tier.
     min_uses: u8,
-    /// Purged responses that newer ones have replaced before a sweep.
+    /// Number of purged responses that were replaced by newer ones before a sweep.
     pub replaced: AtomicU64,
-    /// Why keys are no longer stored.
+    /// Records why recent keys left the cache.
     history: KeyHistory,
 }
 
 impl Store {
-    /// Pinned responses may take `pinned` bytes in addition.
+    /// Creates an empty store. Pinned responses may use `pinned` bytes beyond its capacity.
     pub fn new(config: &CacheConfig, pinned: u64, epochs: Arc<Epochs>) -> Self {
         let slots = Table::new(config.capacity.get()).limit_last_resort(config.last_resort.get());
         let pins = Pins::new(pinned);
@@ -165,7 +165,7 @@ impl Store {
         Self { slots, pins, max_variants, epochs, tickets, lower_tier, min_uses, replaced, history }
     }
 
-    /// Remembers for this many keys why they are no longer stored.
+    /// Enables the key history, which records for `count` keys why they left the cache.
     pub fn with_key_history(self, count: u32) -> Self {
         Self { history: KeyHistory::new(count), ..self }
     }
@@ -254,7 +254,7 @@ impl Store {
     /// Removes expired pins.
     pub fn expire_pins(&self, now: Instant) {
         for (key, slot) in self.pins.expire(now) {
-            // A running sweep may have passed its new position already.
+            // A running sweep may already have passed the entry's new position in the table.
             for stored in slot.variants() {
                 self.epochs.update_mark(stored.mark(), || key.resource());
             }
@@ -264,12 +264,13 @@ impl Store {
         }
     }
 
-    /// One response of each key.
+    /// Iterates over the first variant of each key.
     pub fn list(&self) -> impl Iterator<Item = CacheObject> {
         self.slots.values().filter_map(|slot| slot.first().cloned())
     }
 
-    /// `stored` as a request sees it. After a withdrawal it needs validation, and is absent if it has no validator.
+    /// Applies purges and withdrawal to `stored`. A withdrawn response needs validation, and yields
+    /// `None` if it has no validator.
     pub fn usable_view(&self, key: &str, stored: &CacheObject, now: Now) -> Option<CacheObject> {
         if !stored.is_withdrawn() {
             return self.apply_purges(key, stored, now);
@@ -278,13 +279,13 @@ impl Store {
         (!visible.head().validators.is_empty()).then(|| visible.for_validation_only())
     }
 
-    /// All variants under `key` as requests see them. It does not count as a use.
+    /// All variants under `key`, with purges and withdrawals applied. Does not count as a use.
     pub fn list_usable(&self, key: &CacheKey, now: Now) -> Vec<CacheObject> {
         let key = key.as_str();
         self.variants(key).iter().filter_map(|stored| self.usable_view(key, stored, now)).collect()
     }
 
-    /// `stored` is absent after a hard purge, and stale after a soft one.
+    /// Returns `None` after a hard purge, and a stale copy of `stored` after a soft one.
     #[inline]
     fn apply_purges(&self, key: &str, stored: &CacheObject, now: Now) -> Option<CacheObject> {
         if stored.body().is_unavailable() {
@@ -297,7 +298,7 @@ impl Store {
         }
     }
 
-    /// Which purges apply to a response that is or was stored under `key`.
+    /// The effect of purges on a response that is or was stored under `key`.
     pub fn purge_state(&self, key: &str, stored: &CacheObject) -> PurgeState {
         self.epochs.purge_state(stored.mark(), || key::resource(key))
     }

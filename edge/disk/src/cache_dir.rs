@@ -39,7 +39,7 @@ const MAX_ASIDE: u32 = 8;
 pub struct Options {
     /// The directory, which no other edge may use.
     pub dir: PathBuf,
-    /// Bytes for stored responses.
+    /// Max bytes of stored responses.
     pub capacity: u64,
     /// Bytes to leave free on the file system.
     pub keep_free: u64,
@@ -52,7 +52,7 @@ pub struct Options {
 /// Why a cache directory cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has locked it: try again later.
+    /// Another process has locked the directory: try again later.
     #[error("the folder {} is in use by another process", .0.display())]
     InUse(PathBuf),
     /// A file operation failed.
@@ -70,7 +70,7 @@ pub enum OpenError {
     TooManyAside(PathBuf),
 }
 
-/// For `map_err`: adds the operation and its path to an error.
+/// Returns a closure for `map_err` that adds the operation and its path to an I/O error.
 pub(crate) fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Io { what, path: path.to_owned(), source }
 }
@@ -143,6 +143,7 @@ impl CacheDir {
         let mut identity = existing.unwrap_or_else(|| DirIdentity::new(owner));
         identity.starts = identity.starts.saturating_add(1);
         identity.boot_id = boot_id;
+        // Stays `false` on disk until a clean shutdown, so that the next start detects a crash.
         identity.closed_cleanly = false;
         identity.write(&*files, &path).map_err(io_error("write the identity of", &path))?;
         identity.closed_cleanly = closed_cleanly;
@@ -153,8 +154,8 @@ impl CacheDir {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Opens a directory that another process of `owner` has locked, to read what it has written.
-    /// `None` if it belongs to another edge or to none.
+    /// Opens the directory for reading while another process of `owner` has locked it. `None` if it
+    /// belongs to another edge or has no valid identity file.
     pub(crate) fn open_unlocked(
         options: &Options,
         owner: &str,
@@ -240,13 +241,13 @@ impl CacheDir {
         self.0.lock_state().lock.is_some()
     }
 
-    /// Each component must call this before it writes.
+    /// Registers a writer. Each component must call this before it writes.
     pub(crate) fn begin_writing(&self) {
         self.0.lock_state().writers += 1;
     }
 
-    /// Each component must call this when it has finished writing. `is_synced`: all of its data is
-    /// on disk. The last call unlocks the directory, though reads may continue.
+    /// Unregisters a writer. `is_synced` means that all of its data is on disk. The last call
+    /// unlocks the directory, though reads may continue.
     pub(crate) fn end_writing(&self, is_synced: bool) {
         let mut lock_state = self.0.lock_state();
         lock_state.writers = lock_state.writers.saturating_sub(1);

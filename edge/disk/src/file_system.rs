@@ -37,12 +37,12 @@ pub trait FileSystem: Debug + Send + Sync {
         file.write_all_at(bytes, offset)
     }
 
-    /// Waits until all that was written to `file` survives a power failure.
+    /// Makes the data written to `file` durable (`fdatasync`).
     fn sync(&self, file: &File) -> io::Result<()> {
         file.sync_data()
     }
 
-    /// Waits until the entries of the directory survive a power failure.
+    /// Makes the directory's entries durable (`fsync`).
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
     }
@@ -135,6 +135,7 @@ pub(crate) fn replace_file(
     bytes: &[u8],
 ) -> io::Result<()> {
     let new = dir.join(format!("{name}.new"));
+    // A crash may have left the temporary file behind, and `create` fails if it exists.
     unlink(files, &new)?;
     let file = files.create(&new)?;
     files.write_at(&file, bytes, 0)?;

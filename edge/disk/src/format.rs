@@ -36,9 +36,9 @@ pub(crate) struct FileHeader {
 /// Why a file header cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderError {
-    /// A newer release wrote it.
+    /// Written by a newer release, in this format version.
     Newer(u32),
-    /// It is truncated, corrupt, or not a header of ours.
+    /// Truncated, corrupt, or not a Meridian header.
     Corrupt,
 }
 

@@ -49,7 +49,7 @@ impl Location {
         (self.0 >> 32) as u8
     }
 
-    /// An upper bound of the record's length, in units.
+    /// An upper bound of the record's length, in `UNIT`s of 64 bytes.
     pub(crate) const fn units(self) -> u64 {
         match self.size() {
             exact @ 0..16 => exact as u64,
@@ -61,7 +61,8 @@ impl Location {
         (self.0 & Self::USES_MASK) / Self::ONE_USE
     }
 
-    /// The number of the segment, if the newest one has the number `newest`.
+    /// The full segment number, reconstructed from its low 22 bits and the number of the newest
+    /// segment.
     pub(crate) const fn segment(self, newest: u32) -> u32 {
         let last = (self.0 >> Self::SEGMENT_SHIFT) as u32;
         newest.wrapping_sub(newest.wrapping_sub(last) % (1 << 22))
@@ -84,7 +85,8 @@ impl Location {
     }
 }
 
-/// A length in 8 bits: up to 15 as it is, larger ones rounded up to four significant bits.
+/// Encodes a length in 8 bits, like a tiny float: exact up to 15, larger values rounded up to four
+/// significant bits.
 #[expect(clippy::cast_possible_truncation, reason = "29 sizes of 8 steps are 248 values at most")]
 const fn encode_size(units: u32) -> u8 {
     if units < 16 {
@@ -92,7 +94,7 @@ const fn encode_size(units: u32) -> u8 {
     }
     let shift = 28 - units.leading_zeros();
     let top = units.div_ceil(1 << shift);
-    // From 8 to 16; 16 is the 8 of the next size.
+    // `top` is in 8..=16; a value of 16 carries into the next exponent.
     ((shift + 1) * 8 + top - 8) as u8
 }
 
@@ -149,7 +151,8 @@ impl Index {
         self.shard(hash).insert(hash, location, false)
     }
 
-    /// Moves a record, unless it was replaced or removed in the meantime.
+    /// Updates a key's location from `from` to `to`. Returns `false` if its record was replaced or
+    /// removed in the meantime.
     pub(crate) fn replace(&self, hash: u64, from: Location, to: Location) -> bool {
         let mut shard = self.shard(hash);
         let found = shard.find(hash).ok().filter(|&at| Location(shard.slots[at][1]).is_same(from));
@@ -191,7 +194,7 @@ impl Index {
         self.lock_each().map(|shard| shard.count as u64).sum()
     }
 
-    /// Bytes of memory.
+    /// Memory used by the index, in bytes.
     pub(crate) fn memory(&self) -> u64 {
         self.lock_each().map(|shard| size_of_val(&shard.slots[..]) as u64).sum()
     }
@@ -213,7 +216,7 @@ impl Shard {
         ((u128::from(hash << 8) * self.buckets as u128) >> 64) as usize
     }
 
-    /// The slot of a key, or else the slot to insert it at.
+    /// `Ok` with the key's slot, or `Err` with the slot at which to insert it.
     fn find(&self, hash: u64) -> Result<usize, usize> {
         let mut at = self.bucket(hash);
         while let Some(&[found, location]) = self.slots.get(at) {
@@ -236,6 +239,7 @@ impl Shard {
             }
             return false;
         }
+        // Grow at a load factor of 92 %.
         if (self.count + 1) * 25 > self.buckets * 23 {
             self.resize(self.buckets + self.buckets / 8 + 8);
         }
@@ -276,8 +280,8 @@ impl Shard {
         for at in 0..self.slots.len() {
             let slot = std::mem::replace(&mut self.slots[at], FREE);
             if slot[1] != 0 && keep(slot[0], Location(slot[1])) {
-                // Never after `at`, because the retained entries before it need no more slots than
-                // they had.
+                // `to` never exceeds `at`, because the retained entries before it need no more
+                // slots than they had.
                 let to = self.bucket(slot[0]).max(next);
                 self.slots[to] = slot;
                 next = to + 1;

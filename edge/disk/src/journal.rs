@@ -42,7 +42,7 @@ const FRAME_HEADER_LEN: usize = 20;
 const MAX_SIZE: u64 = 4 << 30;
 /// Max bytes of unwritten records. Beyond that the journal is treated as failed.
 const MAX_QUEUED_BYTES: usize = 8 << 20;
-/// The file is synced after this many bytes, even if no caller waits for that.
+/// The file is synced after this many bytes, even if no caller waits for a sync.
 const MAX_UNSYNCED: u64 = 4 << 20;
 /// The file is rotated after this many bytes, or the size of its snapshot if that is larger.
 const ROTATE_AFTER: u64 = 8 << 20;
@@ -97,8 +97,8 @@ pub trait JournalSource: Send + 'static {
 pub struct JournalContents {
     /// The snapshot and the records after it. Empty if there was no journal.
     pub records: Vec<Vec<u8>>,
-    /// The offset from which a power failure lost the rest. `None` if nothing is missing, except a
-    /// record that a killed process was writing.
+    /// The offset from which records were lost in a power failure. `None` if nothing is missing, or
+    /// only the record that a killed process was writing.
     pub truncated_at: Option<u64>,
 }
 
@@ -110,7 +110,7 @@ struct Queue {
     bytes: usize,
     callbacks: Vec<SyncCallback>,
     is_closing: bool,
-    /// Records are discarded; the next snapshot will cover them.
+    /// While set, new records are discarded; the next snapshot will cover them.
     is_off: bool,
 }
 
@@ -172,7 +172,8 @@ impl Journal {
     /// Reads the journal left by the previous process. Blocks.
     ///
     /// # Errors
-    /// If it cannot be read, or lacks something that no later record replaces.
+    /// If the file cannot be read, its snapshot is incomplete, or it is corrupt although the system
+    /// has not rebooted.
     pub fn read(dir: &CacheDir) -> Result<JournalContents, JournalError> {
         let Some(number) = list_numbers(dir)?.pop() else { return Ok(JournalContents::default()) };
         let path = journal_path(dir, number);
@@ -232,7 +233,7 @@ impl Journal {
     /// Blocks until the first snapshot is on disk or has failed.
     pub fn wait_for_snapshot(&self) {
         let started = self.started.lock();
-        started.recv().ok(); // the sender is dropped
+        started.recv().ok(); // returns when the sender is dropped
     }
 
     #[cfg(test)]
@@ -292,7 +293,7 @@ impl Journal {
 /// The file that records are appended to.
 struct ActiveFile {
     file: File,
-    /// Where the next record goes.
+    /// The offset of the next record.
     end: u64,
     /// The offset at which its snapshot ends.
     snapshot_end: u64,
@@ -387,7 +388,7 @@ impl<S: JournalSource> Writer<S> {
     fn restart(&mut self) {
         {
             let mut queue = self.shared.queue();
-            queue.is_off = false; // later records may be missing from the snapshot
+            queue.is_off = false; // accept records again first: those appended from now on may be missing from the snapshot
             queue.records.clear();
             queue.bytes = 0;
         }
@@ -489,7 +490,7 @@ fn remove_before(dir: &CacheDir, number: u64) -> bool {
     removed && files.sync_dir(dir.path()).is_ok()
 }
 
-/// Adds a record to `out`, whose first byte is at `start` in the file.
+/// Appends a framed record to `out`. `start` is the file offset of the first byte of `out`.
 fn encode_frame(record: &[u8], start: u64, out: &mut Vec<u8>, checksums: Checksums) {
     let at = out.len();
     let len = u32::try_from(record.len()).expect("the record is too large for the queue");

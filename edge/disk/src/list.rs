@@ -54,7 +54,7 @@ pub(crate) fn encode(entries: &[Entry], is_synced: bool, at: u64, checksums: Che
     let mut out = Vec::with_capacity(BATCH_HEADER_LEN + entries.len() * ENTRY_LEN);
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&at.to_le_bytes());
-    // The writer ends a batch long before that.
+    // The writer ends a batch long before its count could overflow.
     let count = u32::try_from(entries.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&count.to_le_bytes());
     out.extend_from_slice(&u32::from(is_synced).to_le_bytes());

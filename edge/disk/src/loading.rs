@@ -18,7 +18,7 @@ use crate::record::UNIT;
 use crate::segment::{Segment, segment_paths};
 use crate::segment_set::{SegmentSet, increment};
 
-/// Reads all lists.
+/// Loads the list files of all segments into the index.
 pub(crate) fn load_index(segments: &SegmentSet, queue: &WriteQueue) {
     let all = segments.list();
     for segment in all.iter().rev() {
@@ -30,11 +30,12 @@ pub(crate) fn load_index(segments: &SegmentSet, queue: &WriteQueue) {
             warn!(%error, segment = segment.number, "dropped a segment that cannot be read");
             segments.discard_corrupt(segment.number);
         } else if segment.is_discarded() {
-            // It was evicted while its records were being loaded.
+            // The segment was evicted while its records were being loaded.
             segments.index.retain(|_, location| !location.is_in(segment.number));
         }
     }
     queue.set_loaded();
+    // The index needs tombstones only to mask older records during loading.
     segments.index.retain(|_, location| !location.is_tombstone());
     info!(records = segments.index.len(), segments = all.len(), "disk cache index loaded");
 }
@@ -52,8 +53,8 @@ fn load_segment(segments: &SegmentSet, segment: &Segment) -> io::Result<()> {
     let decoded = list::decode(&bytes, dir.checksums());
     let mut list_end = bytes.len();
     if decoded.valid_len < bytes.len() {
-        // Repair it, so that later starts read the same entries: a stamp that this start missed
-        // must not reappear.
+        // Repair the list, so that later starts read the same entries: a stamp that this start
+        // missed must not reappear.
         warn!(
             segment = number,
             at = decoded.valid_len,

@@ -14,7 +14,8 @@ pub(crate) fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> io::Resul
     Ok(preadv2(file, &mut [io::IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT)?)
 }
 
-/// POSIX has no such read, so the reader threads do all of them, as on overlayfs.
+/// Always fails: POSIX has no non-blocking file read. The reader threads then do all reads, as on
+/// overlayfs.
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 pub(crate) fn read_cached(_file: &File, _buf: &mut [u8], _offset: u64) -> io::Result<usize> {
     Err(rustix::io::Errno::OPNOTSUPP.into())

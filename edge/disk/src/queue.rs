@@ -29,12 +29,12 @@ pub(crate) struct QueuedRecord {
     cost: u64,
 }
 
-/// Where a written record came from.
+/// The origin of a written record.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RecordSource {
-    /// The queue, with its ticket.
+    /// From the write queue, with the ticket (sequence number) of the write.
     Queued(u64),
-    /// An older segment.
+    /// Copied from this location in an older segment.
     Moved(Location),
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct WrittenRecord {
     pub(crate) source: RecordSource,
 }
 
-/// What the writer does next.
+/// A command for the writer thread.
 #[derive(Debug)]
 pub(crate) enum WriterCommand {
     Write(QueuedRecord),
@@ -67,7 +67,8 @@ pub(crate) struct WriteQueue {
     stop: Condvar,
 }
 
-/// A record that is not in the index yet. The index has no older one of its key.
+/// A queued or uncommitted record, which is not in the index yet. The index has no older record of
+/// its key.
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     ticket: u64,
@@ -78,12 +79,12 @@ struct Pending {
 #[derive(Debug, Default)]
 struct State {
     records: VecDeque<QueuedRecord>,
-    /// Bytes of these records.
+    /// Total bytes of `records`.
     cost: u64,
     /// The newest record of each key that is not in the index yet.
     pending: HashMap<u64, Pending>,
     last_ticket: u64,
-    /// The lowest stamp of all these records.
+    /// The lowest stamp of the queued and uncommitted records.
     min_stamp: Option<u64>,
     tombstones: Vec<u64>,
     clears: Vec<Option<Sender<io::Result<()>>>>,
@@ -98,13 +99,14 @@ struct State {
 }
 
 impl State {
-    /// Removes a key from the pending records and the index. Returns whether a list file may have
-    /// it.
+    /// Removes a key from the pending records and the index. Returns whether a list file may
+    /// contain the key, which then needs a tombstone.
     fn forget_key(&mut self, hash: u64, index: &Index) -> bool {
         let has_replaced = self.pending.remove(&hash).is_some_and(|pending| pending.replaces);
         if self.is_loaded {
             return index.remove(hash) || has_replaced;
         }
+        // The index is still loading: the tombstone keeps the loader from adding an older record.
         index.insert(hash, Location::TOMBSTONE);
         true
     }
@@ -204,7 +206,8 @@ impl WriteQueue {
         }
     }
 
-    /// Puts the records of a segment into the index, and returns those that belong in its list.
+    /// Inserts the written records of `segment` into the index, except those that were replaced or
+    /// removed in the meantime. Returns their entries for the list file.
     pub(crate) fn commit(
         &self,
         segment: u32,
@@ -231,7 +234,8 @@ impl WriteQueue {
         entries
     }
 
-    /// Waits for the writer's next command. `is_committed`: the writer has nothing to commit.
+    /// Waits for the writer's next command. `is_committed` means that the writer has nothing to
+    /// commit.
     pub(crate) fn next_command(&self, is_committed: bool) -> WriterCommand {
         let mut state = self.lock();
         loop {

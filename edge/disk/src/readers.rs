@@ -9,7 +9,8 @@ use std::sync::atomic::AtomicU32;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::error;
 
-/// A read. Called with `false` if it is cancelled, and must then report failure immediately.
+/// A read job. Its argument is `false` if it was cancelled; it must then report failure
+/// immediately.
 pub(crate) type Job = Box<dyn FnOnce(bool) + Send>;
 
 /// A job queue, served by any number of threads that call [`Self::run`].

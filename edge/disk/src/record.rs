@@ -21,11 +21,12 @@ pub(crate) const UNIT: u64 = 64;
 pub(crate) const CHUNK_SIZE: usize = 64 << 10;
 /// The OS page size.
 pub(crate) const PAGE: usize = 4096;
-/// Bodies of at least this size are page-aligned if possible, which wastes at most a 64th.
+/// Bodies of at least this size are page-aligned if possible, which wastes at most 1/64 of their
+/// size.
 const MIN_ALIGNED_LEN: u64 = 256 << 10;
 /// Bytes of a header before the first body length.
 pub(crate) const FIXED_HEADER_LEN: usize = 40;
-/// Max header length: the key, `meta` and the checksums of 30 GiB.
+/// Max header length: enough for the key, `meta` and the checksums of 30 GiB of bodies.
 const MAX_HEADER_LEN: u64 = 4 << 20;
 /// Approximate memory overhead of a record.
 const OVERHEAD: u64 = 256;
@@ -35,7 +36,7 @@ const OVERHEAD: u64 = 256;
 pub struct Record {
     /// The full key; records are found by its hash.
     pub key: Bytes,
-    /// The number of the newest purge when its fetch began.
+    /// The number of the newest purge when the response's fetch began.
     pub stamp: u64,
     /// Metadata that the caller needs before it reads a body.
     pub meta: Vec<u8>,
@@ -44,8 +45,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Pads `meta` with zeros, so that a large first body can be page-aligned. The kernel then
-    /// sends a 1 MiB slice at a third less cost.
+    /// Pads `meta` with zeros, so that a large first body can be page-aligned. Alignment cuts the
+    /// kernel's cost of sending a 1 MiB slice by a third.
     pub fn align(&mut self) {
         if self.bodies.first().is_some_and(|body| len(body) >= MIN_ALIGNED_LEN) {
             let header = FIXED_HEADER_LEN + self.key.len() + self.meta.len();
@@ -55,7 +56,7 @@ impl Record {
         }
     }
 
-    /// Its memory use while queued, or `None` if its header would be too long.
+    /// The record's memory use while queued, or `None` if its header would be too long.
     pub(crate) fn cost(&self) -> Option<u64> {
         let bodies = self.bodies.iter().map(|body| len(body)).sum::<u64>();
         let chunks = bodies / CHUNK_SIZE as u64 + self.bodies.len() as u64;
@@ -124,13 +125,13 @@ impl RecordHeader {
         }
     }
 
-    /// Bytes of the record.
+    /// Length of the header and all bodies, in bytes.
     pub(crate) fn record_len(&self) -> u64 {
         let header = self.len() as u64;
         self.lengths.iter().fold(header, |sum, len| sum.saturating_add(*len))
     }
 
-    /// The record's length in units.
+    /// The record's length in `UNIT`s of 64 bytes.
     pub(crate) fn units(&self) -> u64 {
         self.record_len().div_ceil(UNIT)
     }

@@ -26,15 +26,16 @@ use crate::platform::HAS_CACHED_READS;
 use crate::record::{CHUNK_SIZE, Chunk, FIXED_HEADER_LEN, RecordHeader, UNIT};
 
 const KIND: FileKind = *b"segm";
-/// Records up to the first size are read with one call; of larger ones, the second size is read
-/// first.
+/// Records up to `MAX_SINGLE_READ` bytes are read with one call. For larger ones, the first read
+/// covers `HEADER_READ_LEN` bytes.
 const MAX_SINGLE_READ: u64 = 2 * CHUNK_SIZE as u64;
 const HEADER_READ_LEN: usize = 8 << 10;
 /// Records up to this size are read on the caller's thread if they are in the page cache, which
 /// takes a few µs.
 const MAX_INLINE_READ: usize = 32 << 10;
 thread_local! {
-    /// What such a record is read into. Its parts are copied to the memory that they need.
+    /// Per-thread buffer for inline reads. The header and bodies are copied out into allocations of
+    /// their exact size.
     static ROOM: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 /// A segment is discarded after this many errors in a minute.
@@ -47,7 +48,7 @@ pub(crate) struct Segment {
     pub(crate) file: File,
     files: Arc<dyn FileSystem>,
     checksums: Checksums,
-    /// Bytes of its files.
+    /// Size of the segment file and its list file.
     bytes: AtomicU64,
     /// Bytes of all segments together.
     total_bytes: Arc<AtomicU64>,
@@ -67,7 +68,8 @@ fn corruption_error(message: &'static str) -> io::Error {
 }
 
 impl Segment {
-    /// `bytes` is the size of its files, which is added to `total_bytes` until it is dropped.
+    /// `bytes` is the size of the segment's files. It counts towards `total_bytes` until the
+    /// segment is dropped.
     pub(crate) fn new(
         dir: &CacheDir,
         number: u32,
@@ -115,7 +117,7 @@ impl Segment {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Marks it as discarded; its files will be unlinked soon.
+    /// Marks the segment as discarded; its files will be unlinked soon.
     pub(crate) fn mark_discarded(&self) {
         self.is_discarded.store(true, Ordering::Release);
     }
@@ -146,7 +148,7 @@ impl Segment {
         self.corrupt.lock().contains(&offset)
     }
 
-    /// Up to `len` bytes; fewer at the end of the file.
+    /// Reads up to `len` bytes at offset `at`; fewer at the end of the file.
     fn read(&self, at: u64, len: usize) -> io::Result<Bytes> {
         let mut bytes = vec![0; len];
         let read = read_full(&*self.files, &self.file, &mut bytes, at)?;

@@ -23,12 +23,12 @@ use crate::segment::{Segment, segment_paths};
 
 /// A cache of [`FileRange`](crate::FileRange)s for later requests.
 pub trait RangeHolder: Debug + Send + Sync {
-    /// Drops the ranges of discarded segments. Until then those use disk space, and the writer
-    /// evicts further segments.
+    /// Drops the ranges of discarded segments. Until then those segments still use disk space,
+    /// which makes the writer evict further segments.
     fn release_discarded(&self);
 }
 
-/// Segments with their records.
+/// All open segments, and the index of their records.
 #[derive(Debug)]
 pub(crate) struct SegmentSet {
     pub(crate) dir: CacheDir,
@@ -142,7 +142,7 @@ impl SegmentSet {
         self.stamps.lock()
     }
 
-    /// A number for a new segment, whose files may exist from now on.
+    /// Allocates the number for a new segment.
     pub(crate) fn next_number(&self) -> u32 {
         self.newest.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
@@ -171,7 +171,7 @@ impl SegmentSet {
         }
     }
 
-    /// Accounts for a new record with this stamp.
+    /// Lowers the segment's min stamp to include a new record with `stamp`.
     pub(crate) fn lower_stamp(&self, number: u32, stamp: u64) {
         if let Some(min) = self.stamps().get_mut(&number) {
             *min = stamp.min(*min);
@@ -209,7 +209,7 @@ impl SegmentSet {
         (live, self.total_bytes.load(Ordering::Relaxed).max(live))
     }
 
-    /// Discards a segment, with all records that have not been moved.
+    /// Discards a segment, with all records that have not been copied to a newer one.
     pub(crate) fn discard(&self, number: u32) {
         let mut by_number = self.by_number.write();
         let discarded = by_number.remove(&number);

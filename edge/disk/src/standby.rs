@@ -1,12 +1,12 @@
 //! Access to an edge's cache directory while another process holds its lock.
 //!
-//! The standby process reads what the other has written so far. Its own purges are in no journal,
-//! so it creates a marker file before the first one. While a marker exists, no start uses the
-//! cached data.
+//! The standby process reads what the lock holder has written so far. The standby's own purges are
+//! not journaled, so it creates a marker file before the first one. While a marker exists, a
+//! starting process does not use the cached data.
 //!
 //! # Invariants
 //! - A marker is locked by the process that owns it, so others can detect whether that process is
-//!   still running without the directory.
+//!   still running without the directory lock.
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher as _, RandomState};
@@ -58,7 +58,7 @@ impl StandbyDir {
         Ok(())
     }
 
-    /// What the other process has written to its journal so far.
+    /// Reads the journal that the other process has written so far.
     ///
     /// # Errors
     /// See [`Journal::read`].
@@ -119,14 +119,14 @@ fn list_markers(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl CacheDir {
-    /// Whether a process of the same edge had to run without the directory, so that its purges are
+    /// Whether a process of the same edge ran without the directory lock, so that its purges are
     /// missing from the journal.
     pub fn has_standby_marker(&self) -> bool {
         list_markers(self.path()).map_or(true, |markers| !markers.is_empty())
     }
 
-    /// Call this once no start can use the previously cached data. Markers of processes that are
-    /// still running remain.
+    /// Removes the markers of processes that have exited. Call this only once no later start can
+    /// use the previously cached data.
     pub fn remove_standby_markers(&self) {
         let Ok(markers) = list_markers(self.path()) else { return }; // the next start then discards the cache, too
         let is_abandoned = |marker: &PathBuf| {

@@ -44,7 +44,7 @@ pub struct DiskStore {
 /// Whether the disk cache serves and accepts records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DiskState {
-    /// The index of earlier runs is still loading.
+    /// The index of existing records is still loading.
     Loading,
     /// Reads and writes work.
     On,
@@ -59,9 +59,9 @@ pub struct DiskStats {
     pub objects: u64,
     /// Bytes of all segments and their lists.
     pub bytes: u64,
-    /// Bytes of memory that the index takes.
+    /// Memory used by the index, in bytes.
     pub memory: u64,
-    /// Bytes of records written since the process started, copies included.
+    /// Bytes of records written since the process started, including rewrites during eviction.
     pub written: u64,
     /// Bytes of records read since the process started, without large bodies.
     pub read: u64,
@@ -143,12 +143,13 @@ impl DiskStore {
         })
     }
 
-    /// Notifies `holder` after each eviction.
+    /// Registers `holder`, which is notified after each eviction. Only the first call has an
+    /// effect.
     pub fn set_holder(&self, holder: Arc<dyn RangeHolder>) {
         let _first = self.segments.holder.set(holder);
     }
 
-    /// Whether the index of earlier runs is fully loaded.
+    /// Whether the index of existing records is fully loaded.
     pub fn is_loaded(&self) -> bool {
         self.queue.is_loaded()
     }
@@ -217,8 +218,8 @@ impl DiskStore {
         is_accepted
     }
 
-    /// Queues a record whose older version is still valid: that version stays if this returns
-    /// `false`.
+    /// Like `write`, for a record whose older version is still valid: that version is kept if this
+    /// returns `false`.
     pub fn rewrite(&self, record: Record) -> bool {
         self.enqueue(self.hash(&record.key), record)
     }
@@ -232,11 +233,12 @@ impl DiskStore {
         is_accepted
     }
 
-    /// Whether a record would evict no other, and leave half of the write budget.
+    /// Whether the disk is not full yet, and at least half of the hourly write budget is left.
     pub fn has_spare_capacity(&self) -> bool {
         let capacity = self.segments.capacity.load(Ordering::Relaxed);
         let spent = self.segments.counters.spent.load(Ordering::Relaxed);
-        // A full disk frees one segment at a time, at most a 64th.
+        // A full disk evicts one segment (at most 1/64 of the capacity) at a time, so a margin of
+        // 1/32 tells it from one that is still filling.
         self.segments.total_bytes().load(Ordering::Relaxed) < capacity - capacity / 32
             && spent <= self.write_rate.saturating_mul(HOUR / 2)
     }
@@ -249,7 +251,7 @@ impl DiskStore {
         has_budget && !counters.is_off.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk is large enough for a record.
+    /// Whether the record is within the size limit, which is 1/16 of the capacity.
     pub fn fits(&self, record: &Record) -> bool {
         let capacity = self.segments.capacity.load(Ordering::Relaxed);
         record.cost().is_some_and(|cost| cost <= max_record_len(capacity))

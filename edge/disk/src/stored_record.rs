@@ -88,17 +88,17 @@ pub struct FileRange {
 #[derive(Debug)]
 struct Body {
     segment: Arc<Segment>,
-    /// The offset of its record, in units.
+    /// The offset of the body's record, in `UNIT`s of 64 bytes.
     offset: u32,
     len: u64,
-    /// Each with the second in which it was last read and verified.
+    /// Each chunk, with the `clock` value at which it was last read and verified.
     chunks: Vec<(Chunk, AtomicU32)>,
-    /// The current second; 0 until the clock has started.
+    /// A coarse clock in seconds; 0 until it has started.
     clock: Arc<AtomicU32>,
 }
 
 impl FileRange {
-    /// Bytes of the body.
+    /// Length of the body in bytes.
     #[expect(clippy::len_without_is_empty, reason = "it is never empty: those are in memory")]
     pub fn len(&self) -> u64 {
         self.body.len
@@ -186,8 +186,8 @@ impl Body {
             let now = self.clock.load(Ordering::Relaxed);
             let is_ready = |(chunk, verified): &(Chunk, AtomicU32)| {
                 let verified = verified.load(Ordering::Relaxed);
-                // If the OS cannot report it, assume that a chunk that was just read is in the page
-                // cache.
+                // If the OS cannot report page cache residency, assume that a chunk read within
+                // this second is cached.
                 let is_recent = now > 0 && verified == now;
                 verified != UNVERIFIED
                     && self.segment.is_in_page_cache(start + chunk.offset).unwrap_or(is_recent)

@@ -30,8 +30,8 @@ const MAX_BACKOFF: u64 = 64;
 /// Ticks after which the error counts of segments are reset.
 const ERROR_WINDOW: u64 = 60;
 
-/// The default segment size. A small cache uses less, and a large one more, because each segment is
-/// an open file.
+/// The default segment size. A small cache uses smaller segments. A large cache uses larger ones,
+/// because each segment is an open file.
 const SEGMENT_LEN: u64 = 256 << 20;
 const MIN_SEGMENT_LEN: u64 = 64 << 10;
 /// Offsets in a segment can address up to 256 GiB.
@@ -64,7 +64,7 @@ pub(crate) struct Writer {
     backoff: u64,
     /// Free bytes on the file system at the last check, minus the bytes written since.
     free: u64,
-    /// Less than `keep_free` is free.
+    /// The file system has less than `keep_free` bytes free.
     is_low_on_space: bool,
     /// The tick at which a segment was last evicted to respect `keep_free`.
     evicted_at: Option<u64>,
@@ -214,7 +214,8 @@ impl Writer {
         }
     }
 
-    /// Returns the number of unsynced bytes.
+    /// Flushes the active segment, and updates the index and the list file. Returns the number of
+    /// unsynced bytes.
     fn try_commit(&mut self) -> io::Result<u64> {
         self.open_segment()?.flush()?;
         let Some(active) = &mut self.active else { return Ok(0) };
@@ -289,7 +290,7 @@ impl Writer {
 
     fn tick(&mut self, now: u64) {
         self.now = now;
-        self.free = 0; // other processes write, too
+        self.free = 0; // forces a new free-space check: other processes write, too
         let counters = &self.segments.counters;
         if !self.is_paused() {
             counters.is_off.store(false, Ordering::Relaxed);

@@ -109,7 +109,7 @@ impl DnsHandler {
             let (length, route) = match socket.receive(&mut buffer).await {
                 Ok(received) => received,
                 Err(error) => {
-                    tracing::debug!(%error, "cannot receive a UDP query"); // also reports a rejected earlier response
+                    tracing::debug!(%error, "cannot receive a UDP query"); // may be an ICMP error for an earlier response
                     tokio::time::sleep(ERROR_BACKOFF).await;
                     continue;
                 }

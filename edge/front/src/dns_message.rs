@@ -171,6 +171,7 @@ impl<'q> Query<'q> {
     pub(crate) fn parse(header: &Header, bytes: &'q [u8]) -> Option<Self> {
         let [1, answers, authorities, additional] = header.counts else { return None };
         let mut reader = ByteReader(bytes.get(HEADER_LEN..)?);
+        // The question has the first name in the message, so it cannot use a compression pointer.
         let from = reader.0;
         reader.skip_name(false)?;
         let name = from.get(..from.len() - reader.0.len()).filter(|name| name.len() <= 255)?;
@@ -221,17 +222,18 @@ impl Question<'_> {
 }
 
 impl<'q> Edns<'q> {
-    /// The data of the first option with this number.
+    /// The data of the first option with this code.
     pub(crate) fn option(&self, code: u16) -> Option<&'q [u8]> {
         self.options().flatten().find(|(number, _)| *number == code).map(|(_, data)| data)
     }
 
-    /// Later EDNS versions may encode options differently.
+    /// Whether the options can be parsed. Always `true` for later EDNS versions, which may encode
+    /// them differently.
     fn is_well_formed(&self) -> bool {
         self.version > 0 || self.options().all(|option| option.is_some())
     }
 
-    /// Numbers and data; `None` for truncated options.
+    /// The code and data of each option; `None` for a truncated option.
     fn options(&self) -> impl Iterator<Item = Option<(u16, &'q [u8])>> {
         let mut reader = ByteReader(self.options);
         std::iter::from_fn(move || {
@@ -305,7 +307,7 @@ impl<'q> DnsResponse<'q> {
             let option = option.unwrap_or_default();
             let flags = if edns.is_dnssec_ok { DNSSEC_OK } else { 0 }; // RFC 3225 §3
             bytes.push(0);
-            let extended = (code >> 4) << 8; // and version 0
+            let extended = (code >> 4) << 8; // upper RCODE bits, then version 0
             let header = [kind::OPT, self.payload, extended, flags, saturate_u16(option.len())];
             bytes.extend(header.map(u16::to_be_bytes).as_flattened());
             bytes.extend(option);

@@ -56,9 +56,9 @@ pub(crate) struct AddressQuery {
 #[derive(Debug)]
 pub(crate) struct Zone {
     name: Vec<u8>,
-    /// The data of its SOA record.
+    /// The RDATA of the zone's SOA record.
     soa: Vec<u8>,
-    /// The data of its NS record.
+    /// The RDATA of the zone's NS record.
     ns: Vec<u8>,
     ttl: u32,
     max_answers: usize,
@@ -119,6 +119,7 @@ impl Zone {
                 response.option = option
                     .filter(|_| subnet.is_some())
                     .map(|option| (CLIENT_SUBNET, with_full_scope(option)));
+                // A prefix length of 0 means that the client withholds its address.
                 let client = subnet.filter(|subnet| subnet.bits > 0);
                 let client = client.map_or(from, |subnet| subnet.address);
                 self.add_records(&query, client, &mut response, find_txt, resolve)
@@ -127,7 +128,7 @@ impl Zone {
         let max_payload =
             edns.map_or(MIN_PAYLOAD, |edns| edns.payload.clamp(MIN_PAYLOAD, MAX_PAYLOAD));
         Some(response.encode(match transport {
-            Transport::Udp => max_payload.into(), // the resolver repeats the query over TCP
+            Transport::Udp => max_payload.into(), // if truncated, the resolver retries over TCP
             Transport::Tcp => usize::from(u16::MAX),
         }))
     }
@@ -159,7 +160,8 @@ impl Zone {
                 });
                 response.answers.extend(data.map(|data| record(0, kind::TXT, data)));
             }
-            // Resolvers query A on their way to a challenge (RFC 9156): that must work without edges.
+            // With QNAME minimisation (RFC 9156), resolvers query A for the parents of a challenge
+            // name. That must work even if no edge is usable.
             kind::A | kind::AAAA if !is_challenge => {
                 let v6 = question.kind == kind::AAAA;
                 let Some(addresses) = resolve(AddressQuery { from, v6 }) else {
@@ -190,7 +192,7 @@ impl Zone {
     }
 }
 
-/// The name in lower case, with dots. `None`: a label is not text, or has a dot itself.
+/// The queried name in lower case, with dots. `None`: a label is not UTF-8, or contains a dot.
 fn format_name(question: &Question<'_>) -> Option<String> {
     let labels = question.list_labels();
     let labels =

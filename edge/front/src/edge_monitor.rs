@@ -66,7 +66,8 @@ pub(crate) async fn monitor_edges(front: Arc<FrontState>, stop: CancellationToke
     stop.run_until_cancelled(forever).await;
 }
 
-/// The address in a URL, if it contains one: a name could resolve differently next time.
+/// The socket address of a URL whose host is an IP address. Host names are not monitored: they
+/// could resolve differently next time.
 fn literal_address(url: &BaseUrl) -> Option<Address> {
     let default_port = if url.is_https() { 443 } else { 80 };
     let socket_addr = SocketAddr::new(url.ip()?, url.port().unwrap_or(default_port));
@@ -94,8 +95,8 @@ async fn monitor_edge(front: Arc<FrontState>, name: NodeName, address: Address) 
                 let connected_at = sys::now();
                 drop(stream.read(&mut [0]).await);
                 if sys::now().saturating_duration_since(connected_at) < RETRY_DELAY {
-                    // It accepts and closes connections: while a process stops, its listeners close
-                    // one after the other.
+                    // The edge closed the connection immediately, so back off: while a process
+                    // stops, its listeners close one after the other.
                     sleep(backoff.next_delay()).await;
                 } else {
                     backoff.reset();

@@ -56,8 +56,8 @@ impl ProbeTarget {
         Self { name, address, is_https }
     }
 
-    /// Any response is a success. For an edge with an `https` URL, only a TCP connection is opened:
-    /// its certificate is for browsers.
+    /// Sends `OPTIONS *`; any response is a success. For an edge with an `https` URL, only opens a
+    /// TCP connection: its certificate is for browsers.
     async fn probe(&self, identity: &Identity) -> Result<(), CallError> {
         let deadline = sys::now() + PROBE_INTERVAL;
         if self.is_https {

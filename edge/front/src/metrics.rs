@@ -172,7 +172,8 @@ impl FrontMetrics {
         self.redirects.get_or_create(&RegionLabel { region: region.to_owned() }).inc();
     }
 
-    /// Updates the current regions and which of them take clients; `previous` are the previous ones.
+    /// Updates the gauges of usable regions: removes the `previous` regions, and sets those in
+    /// `now`.
     pub(crate) fn update_regions<'r>(
         &self,
         previous: impl Iterator<Item = &'r str>,
@@ -189,7 +190,7 @@ impl FrontMetrics {
     }
 
     /// Renders all metrics in the format that `request` accepts. `age_seconds` is the age of the
-    /// view, if there is one.
+    /// list of edges, if one was received.
     pub(crate) fn render(&self, age_seconds: Option<f64>, request: &HeaderMap) -> ApiResponse {
         self.view_age.set(age_seconds.unwrap_or(f64::INFINITY));
         render_metrics(&self.registry, request)

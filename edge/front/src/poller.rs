@@ -48,8 +48,8 @@ enum PollError {
     InvalidJson { address: Address, source: serde_json::Error },
 }
 
-/// Min timeout of a poll, which is otherwise two poll intervals. It grows after a round without any
-/// response, since all replicas may be slow.
+/// Min timeout of a poll, which is otherwise two poll intervals. The timeout doubles after a round
+/// without any response, since all replicas may be slow.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Min timeout until the first response: a new process has no connection yet, and no edges to fall
@@ -71,7 +71,7 @@ pub(crate) async fn poll_control_plane(front: Arc<FrontState>, stop: Cancellatio
         loop {
             if *front.replicas.borrow() != replicas {
                 replicas.clone_from(&front.replicas.borrow());
-                poller.pool.clear(); // it may lead to a removed replica
+                poller.pool.clear(); // it may hold a connection to a removed replica
             }
             poller.poll(&front, &replicas).await;
             front.identity.refresh();
@@ -91,7 +91,7 @@ fn is_authoritative(edges: &Edges) -> bool {
 struct Poller {
     index: usize,
     pool: Pool,
-    /// Consecutive rounds without a response. Only the first and the recovery are logged.
+    /// Consecutive rounds without a response. Only the first failure and the recovery are logged.
     failures: u32,
     /// How many times the timeout has been doubled.
     doublings: u32,
@@ -99,7 +99,7 @@ struct Poller {
     successes: u32,
     /// The `ETag` of the last response with certificates.
     tls_etag: Option<HeaderValue>,
-    /// The log position of that response.
+    /// The log position (incarnation, sequence number) of the last response with certificates.
     tls_position: (u64, u64),
     /// Whether the control plane's rejection of the certificate request has been logged.
     has_warned: bool,
@@ -219,6 +219,7 @@ impl Poller {
             }
         };
         self.has_warned = false;
+        // A lagging replica must not roll certificates back.
         if position < self.tls_position {
             return tracing::debug!(%address, "this replica has only older certificates");
         }

@@ -89,7 +89,7 @@ struct ProxyInner {
 }
 
 impl Proxy {
-    /// `secret` authenticates the nodes of this CDN to each other.
+    /// Creates the proxy service. `secret` authenticates the nodes of this CDN to each other.
     pub(crate) fn new(front: &Arc<FrontState>, secret: Option<&str>) -> Self {
         let config = &front.config;
         let max = usize::try_from(config.limits.max_connections.get()).unwrap_or(usize::MAX);
@@ -250,8 +250,8 @@ impl ProxyInner {
     }
 }
 
-/// Copies bytes in both directions until the tunnel closes. The edge closes one that is idle for
-/// too long.
+/// Copies bytes in both directions until the tunnel closes. Has no timeout, since the edge closes
+/// idle tunnels.
 async fn tunnel(
     downstream: OnUpgrade,
     mut upstream: EdgeConnection,

@@ -111,7 +111,8 @@ impl SteeringInput {
     }
 }
 
-/// The 307 for `request` from a client at `from`. Counts the client towards its edge.
+/// Builds the 307 for `request` from a client at `from`, and adds the client to the load of the
+/// chosen edge.
 pub(crate) fn redirect<B>(
     front: &FrontState,
     request: &Request<B>,
@@ -195,8 +196,8 @@ fn build_proxy_url(
     }
 }
 
-/// The URL of an edge. For a loopback edge it uses the client's name for this machine: `localhost`
-/// and `127.0.0.1` have different cookies.
+/// The URL of an edge. For a loopback edge, the host is the client's name for this machine:
+/// `localhost` and `127.0.0.1` have different cookies.
 fn with_client_host<'e>(edge: &'e BaseUrl, host: Option<&str>, is_https: bool) -> Cow<'e, str> {
     let is_loopback = edge.ip().is_some_and(|ip| ip.is_loopback());
     match (host.filter(|host| is_loopback && is_localhost(host)), edge.port()) {
@@ -216,10 +217,11 @@ fn add_cors_headers(request: &HeaderMap, response: &mut HeaderMap) {
     response.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
 }
 
-/// The addresses of the edges for clients at `from`, of one address family. Empty if
-/// there are none of this family; `None` if no edge is usable.
+/// The addresses of the edges for clients at `from`, of one address family. Empty if there are none
+/// of this family; `None` if no edge is usable.
 ///
-/// The order is random. One that depends on the query would send all clients of a large resolver to the same edges.
+/// The order is random. An order derived from the query would send all clients of a large resolver
+/// to the same edges.
 pub(crate) fn edge_addresses(front: &FrontState, from: IpAddr, v6: bool) -> Option<Vec<IpAddr>> {
     let view = front.view.load();
     if !view.map.is_usable() {
@@ -237,7 +239,7 @@ pub(crate) fn no_edge_error() -> ApiError {
     ApiError::new(ErrorCode::NoEdge, detail)
 }
 
-/// An HTTPS client is never redirected to plain HTTP.
+/// The error if no usable edge has HTTPS. An HTTPS client is never redirected to plain HTTP.
 fn no_https_error() -> ApiError {
     let detail = "no available edge has an HTTPS address: configure [tls] on an edge";
     ApiError::new(ErrorCode::NoEdge, detail)

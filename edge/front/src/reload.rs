@@ -38,12 +38,14 @@ impl BoundFront {
     }
 }
 
-/// `certificates` lists the certificate files that are currently in use.
+/// Applies the reloadable settings of `config`. `certificates` lists the certificate files that are
+/// currently in use.
 fn apply_config(
     front: &FrontState,
     config: &Front,
     certificates: &mut Vec<CertificateFiles>,
 ) -> Result<(), NodeError> {
+    // Read everything before applying anything, so that an error changes nothing.
     let tokens = Tokens::read_distinct(&config.token)?;
     let read_token = read_token(config)?;
     let steering = SteeringSettings::for_front(config)?;

@@ -43,7 +43,7 @@ use crate::state::{self, FrontState};
 use crate::tls::FrontTlsState;
 use crate::{edge_monitor, edge_probes, poller};
 
-/// Runs a front door until `stop`, then drains running requests and cuts those left after
+/// Runs a front door until `stop`, then drains running requests and aborts those left after
 /// `limits.drain_timeout`.
 ///
 /// # Errors
@@ -77,7 +77,7 @@ struct HttpsSockets {
 /// Checks tokens, prefixes and replicas, and binds the listeners. Port 0 selects a free port.
 ///
 /// # Errors
-/// Names the setting to change.
+/// If the front door cannot start. The error names the setting to change.
 pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
     require_token_or_loopback("admin", config.admin, config.token.is_empty())?;
     let replicas = config
@@ -362,8 +362,8 @@ impl RedirectService {
         connection: &Connection,
     ) -> impl Future<Output = ApiResponse> + Send + use<B> {
         let mut response = self.build_response(request, connection);
-        // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so it is not
-        // advertised here.
+        // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so redirects do
+        // not advertise HTTP/3.
         if self.0.site.is_none() {
             self.0.add_alt_svc(connection, &mut response);
         }
@@ -402,7 +402,7 @@ impl RedirectService {
     }
 }
 
-/// How often the files are checked for changes.
+/// How often certificate and key files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Refreshes certificates, session ticket keys and encryption keys until `stop`.
@@ -419,7 +419,7 @@ async fn run_renewal(front: Arc<FrontState>, stop: CancellationToken) {
     stop.run_until_cancelled(forever).await;
 }
 
-/// Blocks on file I/O.
+/// Reloads keys and renews certificates. Blocks on file I/O.
 fn renew(front: &FrontState) {
     if let Some(acme) = &front.acme {
         acme.reload_keys();

@@ -55,7 +55,7 @@ pub async fn hold_sockets(path: &Path) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Listens at `path`, and replaces a path left by an earlier holder.
+/// Listens at `path`, and replaces a stale socket file left by an earlier holder.
 fn bind(path: &Path) -> io::Result<UnixListener> {
     match std::os::unix::net::UnixStream::connect(path) {
         Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
@@ -67,7 +67,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-/// The opened sockets, by the text of the requests.
+/// The opened sockets, keyed by request line.
 type SocketTable = Arc<Mutex<BTreeMap<String, OwnedFd>>>;
 
 async fn accept_clients(listener: &UnixListener, sockets: &SocketTable) {
@@ -108,7 +108,8 @@ async fn serve_client(stream: UnixStream, sockets: &SocketTable) -> io::Result<(
     }
 }
 
-/// The socket for the request `request`; opens it at the first request.
+/// Returns the socket for the line `request`, and opens it on first use. `quic` always gets a new
+/// socket.
 fn get_or_open(sockets: &SocketTable, request: &str) -> io::Result<OwnedFd> {
     let (kind, address) = request.split_once(' ').unwrap_or_default();
     if let ("quic", Ok(address)) = (kind, address.parse()) {

@@ -26,14 +26,14 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The source of a front door's sockets.
 #[derive(Debug)]
 pub(crate) enum Sockets {
-    /// Opens them itself.
+    /// The front door opens its sockets itself.
     Direct,
-    /// Gets them from the holder at the other end.
+    /// The front door receives its sockets from the holder over this connection.
     Holder(UnixStream),
 }
 
 impl Sockets {
-    /// Connects to the holder at that path, if there is one.
+    /// Connects to the socket holder, if a path is configured.
     pub(crate) async fn connect(holder: Option<&Path>) -> Result<Self, NodeError> {
         let Some(path) = holder else { return Ok(Self::Direct) };
         let stream = UnixStream::connect(path).await;
@@ -66,7 +66,7 @@ impl Sockets {
         }
     }
 
-    /// A socket for HTTP/3 at `address`, that of `tls.listen`.
+    /// A UDP socket for HTTP/3 at `address`, which is the address of `tls.listen`.
     pub(crate) async fn bind_quic(&mut self, address: SocketAddr) -> Result<UdpSocket, NodeError> {
         let socket = match self {
             Self::Direct => sys::shared_datagram_socket(address),
@@ -82,7 +82,7 @@ impl Sockets {
 
     /// How long to wait for a first edge before accepting connections. Meanwhile, other front doors
     /// may accept from a shared socket. During an upgrade there is no limit: the old process keeps
-    /// serving until this one knows an edge, and kills it if that takes too long.
+    /// serving until the new one has a usable edge, and kills the new one if that takes too long.
     pub(crate) fn ready_timeout(&self) -> Duration {
         if handover::has_predecessor() {
             return Duration::MAX;

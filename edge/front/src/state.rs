@@ -71,7 +71,7 @@ pub(crate) struct FrontState {
     pub(crate) edge_unhealthy: Notify,
     pub(crate) loads: Mutex<EdgeLoads>,
     pub(crate) metrics: FrontMetrics,
-    /// Whether there has ever been a usable edge, or only drained ones.
+    /// Set once an edge has been usable, or all healthy edges were drained. Never reset.
     pub(crate) ready: watch::Sender<bool>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct FrontState {
 pub(crate) struct ClusterView {
     pub(crate) edges: Vec<EdgeView>,
     pub(crate) map: EdgeMap,
-    /// Time of the last report of a replica; `None`: none yet.
+    /// When a replica last reported the edges; `None`: none has yet.
     pub(crate) updated_at: Option<Instant>,
 }
 
@@ -194,16 +194,17 @@ impl FrontState {
                 "replicas have lost all edges; steering to those that this node reaches"
             );
         }
-        // If all edges that run are drained on purpose, there is nothing to wait for.
+        // If all healthy edges are drained on purpose, there is nothing to wait for.
         let is_ready = map.is_usable() || is_drained(&edges);
         self.view.store(Arc::new(ClusterView { edges, map, updated_at }));
-        // Last: this opens the listeners, and a waiting client must find the new view.
+        // Must come last: it starts the listeners, and a waiting client must see the new view.
         if is_ready {
             self.ready.send_replace(true);
         }
     }
 
-    /// Recent numbers of clients per edge. Held only while choosing an edge.
+    /// Locks and decays the recent client counts per edge. Hold the lock only while choosing an
+    /// edge.
     pub(crate) fn lock_loads(&self) -> MutexGuard<'_, EdgeLoads> {
         // Only counters, so they are valid even after a panic.
         let mut loads = self.loads.lock();
@@ -268,8 +269,8 @@ fn is_drained(edges: &[EdgeView]) -> bool {
     running.peek().is_some() && running.all(|edge| edge.intent == Intent::Drained)
 }
 
-/// The reported edges by name. A replica that has just started may not know all edges or their
-/// health yet: for these, the entry in `previous` is kept.
+/// Returns the reported edges, sorted by name. A replica that has just started may not know all
+/// edges or their health yet: for these, the entry in `previous` is retained.
 fn merge_edges(previous: &[EdgeView], reported: Edges) -> Vec<EdgeView> {
     let mut edges = reported.edges;
     for edge in &mut edges {

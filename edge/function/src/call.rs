@@ -18,20 +18,20 @@ pub type HostFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The code of a function.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FunctionCode {
-    /// The site that it belongs to. No process serves two sites.
+    /// The site that the function belongs to. No process serves two sites.
     pub site: String,
-    /// Its file name in messages.
+    /// The file name to show in error messages.
     pub file: String,
     /// The SHA-256 of `source`.
     pub hash: [u8; 32],
-    /// The values that it gets as `env`.
+    /// The variables that the function receives as `env`.
     pub env: Vec<(String, String)>,
     /// A JavaScript module.
     pub source: Arc<str>,
 }
 
 impl fmt::Debug for FunctionCode {
-    /// Without `env`, which has secrets.
+    /// Omits `env`, which contains secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
         f.debug_struct("Code").field("site", site).field("file", file).finish_non_exhaustive()
@@ -41,13 +41,10 @@ impl fmt::Debug for FunctionCode {
 /// A client's request, or a subrequest that a function makes.
 #[derive(Debug)]
 pub struct FunctionRequest {
-    /// Its method.
     pub method: Method,
-    /// Its absolute URL.
+    /// The absolute URL.
     pub url: String,
-    /// Its headers.
     pub headers: HeaderMap,
-    /// Its body.
     pub body: FunctionBody,
     /// The address of the client.
     pub client: Option<IpAddr>,
@@ -57,11 +54,11 @@ pub struct FunctionRequest {
     pub options: FetchOptions,
 }
 
-/// What the host needs to know of a `fetch()` besides the request.
+/// Options of a `fetch()` call that the host needs in addition to the request.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct FetchOptions {
-    /// The names of the headers that the function has set or deleted, as opposed to those that it carries over from the client's
-    /// request. In lower case.
+    /// Lowercase names of the headers that the function has set or deleted, as opposed to those
+    /// carried over from the client's request.
     pub assigned_headers: Vec<String>,
     /// The option `skipAccessRules`.
     pub skips_access_rules: bool,
@@ -85,11 +82,8 @@ pub enum FunctionBody {
 /// A function's response, or the response to its subrequest.
 #[derive(Debug)]
 pub struct FunctionResponse {
-    /// Its status.
     pub status: StatusCode,
-    /// Its headers.
     pub headers: HeaderMap,
-    /// Its body.
     pub body: FunctionBody,
 }
 
@@ -98,22 +92,22 @@ pub struct FunctionResponse {
 pub struct CacheCall {
     /// The argument of `caches.open`; `None`: `caches.default`.
     pub name: Option<String>,
-    /// The URL of the request that is the key.
+    /// The URL of the request that serves as the cache key.
     pub url: String,
-    /// Its headers.
+    /// The headers of that request.
     pub headers: HeaderMap,
     /// The method that was called.
     pub action: CacheAction,
 }
 
-/// The methods of a cache.
+/// The methods of the Cache API.
 #[derive(Debug)]
 pub enum CacheAction {
     /// Returns the cached response, if any.
     Match,
     /// Caches a response, whose body is empty or in memory.
     Put(FunctionResponse),
-    /// Returns any response if there was one to delete.
+    /// Deletes a cached response. The host returns `Some` if there was one; its content is ignored.
     Delete,
 }
 
@@ -136,15 +130,15 @@ pub struct CallCost {
 /// Why a function gave no response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FunctionError {
-    /// It threw this error, or returned no response.
+    /// The function threw this error, or returned no response.
     Threw(String),
-    /// It exceeded a time limit.
+    /// The function exceeded a time limit.
     TimedOut(&'static str),
-    /// It exceeded the memory limit.
+    /// The function exceeded the memory limit.
     OutOfMemory(&'static str),
-    /// It was overloaded, and was not called.
+    /// The request was shed because of overload; the function was not called.
     Shed(&'static str),
-    /// Its process ended, or could not start.
+    /// The function's process exited, or could not start.
     ProcessLost(&'static str),
 }
 
@@ -214,7 +208,7 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// The level that a process sends as this number.
+    /// Decodes the level from the number that a worker process sends.
     pub(crate) const fn from_number(number: u8) -> Self {
         match number {
             0 => Self::Debug,
@@ -224,7 +218,7 @@ impl LogLevel {
         }
     }
 
-    /// Its name.
+    /// The lowercase name of the level.
     pub const fn label(self) -> &'static str {
         match self {
             Self::Debug => "debug",
@@ -235,8 +229,8 @@ impl LogLevel {
     }
 }
 
-/// The services that a function can use during and after a request. It runs to completion even if
-/// its response is no longer wanted.
+/// The services that a function can use during and after a request. The function runs to completion
+/// even if its response is no longer wanted.
 pub trait Host: Send + Sync {
     /// Performs a subrequest. An error is thrown in the function.
     fn fetch(&self, request: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>>;

@@ -14,9 +14,9 @@
 //!
 //! # Invariants
 //! - A process serves one function of one site, so killing it affects no other site.
-//! - Work is done in turns: the edge sends a batch of tasks, and the process replies. A long task
-//!   is paused after each turn. A process that does not reply within a request's CPU limit is
-//!   killed.
+//! - Work is done in time slices, called turns: the edge sends a batch of tasks, and the process
+//!   replies. A long task is paused after each turn. A process that does not reply within a
+//!   request's CPU limit is killed.
 //! - Messages from a process are untrusted.
 //!
 //! This crate does not handle HTTP, caching or the distribution of code.

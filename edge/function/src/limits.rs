@@ -5,17 +5,17 @@ use std::time::Duration;
 /// The limits of each function, per core.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limits {
-    /// How long it runs before it yields to the edge.
+    /// The time slice: how long a function runs before it yields to the edge.
     pub turn: Duration,
     /// CPU time for a request, or for each chunk of a stream.
     pub cpu: Duration,
-    /// CPU time to load its code.
+    /// CPU time to load a function's code.
     pub load_cpu: Duration,
     /// Wall-clock time for a request, including waits.
     pub timeout: Duration,
-    /// Heap size, shared by all its concurrent requests.
+    /// Heap size, shared by all concurrent requests of a function.
     pub memory: usize,
-    /// The share of a core that it may use, over a second.
+    /// The share of a core that a function may use, averaged over a second.
     pub cpu_share: f64,
     /// Max size of a buffered body. Streams have no limit.
     pub max_body: usize,
@@ -29,7 +29,8 @@ pub struct Limits {
     pub max_streams: usize,
     /// Max time between two chunks of a streamed response.
     pub stream_idle: Duration,
-    /// Max functions running at a time. Further ones replace idle ones, which then have to restart.
+    /// Max number of running functions. Starting another one stops an idle one, which must then
+    /// restart on its next request.
     pub max_running: usize,
     /// A function is stopped after it has been unused for this long.
     pub idle_timeout: Duration,

@@ -71,7 +71,7 @@ fn failed_outcome(failure: FunctionError) -> CallOutcome {
 }
 
 impl FunctionPool {
-    /// Starts no process yet.
+    /// Creates an empty pool. Processes start on demand.
     pub fn new(options: Options) -> Self {
         Self { options: Arc::new(options), state: Mutex::default() }
     }
@@ -80,10 +80,10 @@ impl FunctionPool {
         self.state.lock()
     }
 
-    /// Checks that the code loads, as before its first request.
+    /// Checks that the code loads, by loading it as for a first request.
     ///
     /// # Errors
-    /// Why it cannot be loaded.
+    /// If the code cannot be loaded.
     pub async fn check(&self, code: &Arc<FunctionCode>) -> Result<(), ScriptError> {
         for _ in 0..MAX_START_ATTEMPTS {
             let Some(running) = self.get_or_start(code, Instant::now()) else { continue };
@@ -168,7 +168,8 @@ impl FunctionPool {
             return Some(running.clone());
         }
         if state.running.len() >= self.options.limits.max_running {
-            // Only streams last longer than `time`, and they must not keep other sites out.
+            // Only streams outlive `limits.timeout`, and they must not lock other sites out of the
+            // pool.
             let is_unused = |handle: &FunctionHandle| {
                 handle.is_idle() || handle.used_at + self.options.limits.timeout < now
             };

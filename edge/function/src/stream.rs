@@ -1,4 +1,4 @@
-//! A body that arrives in chunks, from a function or for it.
+//! A body that is streamed to or from a function.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -14,7 +14,7 @@ type Source = dyn FnMut(&mut Context<'_>) -> Poll<Chunk> + Send;
 
 /// A streamed body. Dropping it cancels its source.
 pub struct BodyStream {
-    /// Never locked: request bodies must be `Sync`.
+    /// Never locked: the mutex only makes the stream `Sync`, as request bodies must be.
     source: Mutex<Box<Source>>,
     remaining: Option<u64>,
 }

@@ -1,7 +1,7 @@
 //! Messages between an edge and the process of a function, over a socket pair.
 //!
-//! The edge sends one [`ToWorker`], and the process replies with one [`Turn`], which holds all
-//! events since.
+//! The edge sends one [`ToWorker`], and the process replies with one [`Turn`], which contains all
+//! events since its previous reply.
 //!
 //! Headers are one string of `\nname:value` lines, with one character per byte. Scripts search and
 //! edit that string directly.
@@ -21,7 +21,7 @@ use crate::call::{FetchOptions, FunctionBody, FunctionRequest, FunctionResponse}
 pub(crate) const PREFIX_LEN: usize = 4;
 /// Max bytes in a chunk of a stream.
 pub(crate) const MAX_CHUNK: usize = 64 << 10;
-/// A turn ends after the event that makes it larger than this.
+/// A `Turn` is sent early once its events exceed this many bytes.
 pub(crate) const MAX_TURN_BYTES: usize = 1 << 20;
 /// How much larger than `functions.body` an event may be.
 pub(crate) const MAX_HEAD_BYTES: usize = 4 << 20;
@@ -38,9 +38,9 @@ pub(crate) type OpId = u32;
 pub(crate) enum ToWorker {
     /// The first message.
     Load(Box<Load>),
-    /// The process runs these in order until its turn is over, and drops the rest.
+    /// The process runs these tasks in order until its time slice is over, and drops the rest.
     Run(Vec<Task>),
-    /// The paused task gets another turn.
+    /// Gives the paused task another time slice.
     Resume,
     /// The paused task has reached a limit and must stop.
     Stop,
@@ -55,7 +55,7 @@ pub(crate) enum Task {
     Settle { ticket: Ticket, op_id: OpId, result: Result<OpOutput, String> },
 }
 
-/// What a process needs to load a function.
+/// The code, environment and limits of the function to load.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) file: String,
@@ -117,40 +117,41 @@ pub(crate) enum Payload {
     Empty,
     Bytes(Blob),
     Passed(u32),
-    /// Opened by this [`Operation::Stream`].
+    /// A streamed body, identified by the [`Operation::Stream`] that opened it.
     Stream(OpId),
 }
 
 /// A message from the process: the events since the edge's last message.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Turn {
-    /// The CPU time of this turn.
+    /// CPU time used since the previous `Turn`.
     pub(crate) cpu_time: Duration,
     /// The CPU time of the process since its start.
     pub(crate) total_cpu_time: Duration,
     /// The last task has not ended.
     pub(crate) is_paused: bool,
-    /// The process should not get further requests: it has stopped a script, or its memory grows.
+    /// The process should not get further requests: it has stopped a script, or its memory use has
+    /// grown too much.
     pub(crate) is_retiring: bool,
     pub(crate) events: Vec<Event>,
 }
 
-/// Something that a script has done.
+/// An event in the worker process, reported to the edge.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Event {
     /// The result of loading the code.
     Loaded(Result<(), ThrownError>),
-    /// The next task has run for this wall-clock time. Its events follow.
+    /// A task ran for this wall-clock time. Its events follow.
     Task { ticket: Ticket, elapsed: Duration },
     /// A line of the log; the levels are in the order of [`crate::call::LogLevel`].
     Log { level: u8, text: String },
     /// A script has started an operation.
     StartOp { ticket: Ticket, op_id: OpId, operation: Operation },
-    /// It has cancelled an operation.
+    /// A script has cancelled an operation.
     CancelOp { ticket: Ticket, op_id: OpId },
-    /// It has cloned a body of the edge.
+    /// A script has cloned a body that the edge holds.
     ShareBody { ticket: Ticket, number: u32 },
-    /// It needs no more chunks from this reader.
+    /// A script needs no more chunks from this reader.
     CloseReader { ticket: Ticket, reader: u32 },
     /// The response to a request.
     Respond { ticket: Ticket, response: WireResponse },
@@ -168,7 +169,8 @@ pub(crate) struct ThrownError {
 /// An asynchronous operation that a script can wait for.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    /// `is_response`: the result goes to the client, and not to the script.
+    /// A subrequest. With `is_response`, its result goes straight to the client instead of the
+    /// script.
     Fetch {
         request: Box<WireRequest>,
         is_response: bool,
@@ -179,19 +181,20 @@ pub(crate) enum Operation {
         number: u32,
         is_text: bool,
     },
-    /// Reads the next chunk of such a body. A new reader begins at the start.
+    /// Reads the next chunk of a body that the edge holds. A new reader begins at the start.
     Chunk {
         number: u32,
         reader: u32,
     },
-    /// Opens a body for [`Self::Write`]. The wait ends when its receiver is gone; withdrawing it closes the body.
+    /// Opens a body for [`Self::Write`]. Completes when the receiver is dropped; cancelling the
+    /// operation closes the body.
     Stream,
     Write {
         stream: OpId,
         data: Blob,
         is_last: bool,
     },
-    /// A weak timer does not keep its request running after the response.
+    /// A timer. A weak one does not keep its request running after the response.
     Sleep {
         time: Duration,
         is_weak: bool,
@@ -365,6 +368,8 @@ fn format_headers(headers: &HeaderMap) -> String {
     }
 }
 
+/// Parses headers from their `\nname:value` wire format.
+///
 /// # Errors
 /// If a header is invalid in HTTP.
 pub(crate) fn parse_headers(text: String) -> Result<HeaderMap, String> {

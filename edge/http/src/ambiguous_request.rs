@@ -22,7 +22,8 @@ const fn malformed(rule: &'static str) -> Ambiguity {
     Ambiguity { status: StatusCode::BAD_REQUEST, code: "bad_request", rule }
 }
 
-/// `has_bare_lf`: a line of the request head ended without CR.
+/// Returns why `request` must be rejected, if it is ambiguous. `has_bare_lf` means that a line of
+/// its head ended without CR.
 #[inline]
 pub fn find_ambiguity<B: Body>(request: &Request<B>, has_bare_lf: bool) -> Option<Ambiguity> {
     if has_bare_lf {

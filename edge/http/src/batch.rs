@@ -1,8 +1,8 @@
-//! Lets the busy tasks of a thread take each step of a request together: all parse, then all write.
+//! Batches the request steps of a thread's busy tasks: all of them parse, then all of them write.
 //!
-//! The code for one request and the kernel's for one write do not fit into the CPU's caches together, and a peer that
-//! gets several writes in a row is woken only once. Nothing waits for a timer or for more requests: a task only moves
-//! to the end of its thread's run queue.
+//! The request-handling code and the kernel's write path do not fit into the CPU's caches together,
+//! and a peer that gets several writes in a row is woken only once. Nothing waits for a timer or
+//! for more requests: a task only moves to the end of its thread's run queue.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ thread_local! {
     static SKIPS_LEFT: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Yields to the other runnable tasks, unless the thread had none lately.
+/// Yields to the thread's other runnable tasks, unless a recent yield found none.
 #[inline]
 pub fn join_batch() -> JoinBatch {
     // A simulation must not depend on earlier runs of its thread.

@@ -18,8 +18,9 @@ use tokio::time::timeout;
 use crate::ambiguous_request::find_ambiguity;
 use crate::interim::Interims;
 
-/// Max wait for the end of a request, or the first byte of its body. It covers a retransmission. The wait ends without
-/// an error, because a client may keep a GET open until it has the response.
+/// Max wait for the end of a request, or the first byte of its body: long enough for a
+/// retransmission. Timing out is not an error, because a client may keep a GET open until it has
+/// the response.
 const BODY_START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client closed the connection mid-request, or its body does not match the declared framing.
@@ -72,8 +73,9 @@ pub fn expects_continue(headers: &HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
-/// Whether [`detect_body`] must run before the request is handled: its method rarely has a body, but its headers
-/// leave that open. Other methods never wait, since they may stream in both directions.
+/// Whether [`detect_body`] must run before the request is handled: its method rarely has a body,
+/// but its headers do not rule one out. Requests with other methods are never delayed, since they
+/// may stream in both directions.
 #[inline]
 pub fn needs_body_detection(request: &Request<ClientBody>) -> bool {
     !matches!(request.body(), ClientBody::None)
@@ -85,8 +87,8 @@ pub fn needs_body_detection(request: &Request<ClientBody>) -> bool {
         && find_ambiguity(request, false).is_none()
 }
 
-/// Waits until it is known whether `request` has a body, and makes it a request without one if it ends empty. Its
-/// trailers are then dropped (RFC 9110 §6.5.1). Only such a request can use the cache.
+/// Waits until it is known whether `request` has a body. An empty body is removed, along with its
+/// trailers (RFC 9110 §6.5.1). Only requests without a body can use the cache.
 pub async fn detect_body(request: &mut Request<ClientBody>) {
     let mut rest = take(request.body_mut());
     let first = match timeout(BODY_START_TIMEOUT, read_first_bytes(&mut rest)).await {
@@ -101,7 +103,7 @@ pub async fn detect_body(request: &mut Request<ClientBody>) {
     *request.body_mut() = ClientBody::Streamed(BoxBody::new(Peeked { first, rest }));
 }
 
-/// `None`: the body ended without data.
+/// Reads the first non-empty chunk. `None` if the body ended without data.
 async fn read_first_bytes(body: &mut ClientBody) -> Option<Result<Bytes, ClientGone>> {
     loop {
         match body.frame().await?.map(|frame| frame.into_data().unwrap_or_default()) {

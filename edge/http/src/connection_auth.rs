@@ -22,7 +22,7 @@ pub fn authenticates_connection(credentials: impl AsRef<[u8]>) -> bool {
 
 /// Whether the request has NTLM or Negotiate credentials.
 pub fn has_connection_auth(headers: &HeaderMap) -> bool {
-    // Cheaper than hashing, and most requests have none.
+    // Scanning the names is cheaper than a hash lookup, and most requests have no `Authorization`.
     headers.keys().any(|name| *name == AUTHORIZATION)
         && headers.get_all(AUTHORIZATION).iter().any(authenticates_connection)
 }

@@ -4,10 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::header::{HeaderMap, HeaderName};
 
-/// The header name.
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The last address that is not a trusted proxy: earlier ones are only what that client claims.
+/// The last `X-Forwarded-For` address that is not a trusted proxy. Earlier ones come from that
+/// client and may be forged.
 pub fn find_client_address(
     headers: &HeaderMap,
     is_proxy: impl Fn(IpAddr) -> bool,

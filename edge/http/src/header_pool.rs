@@ -1,4 +1,4 @@
-//! Empty header maps of each thread, for reuse: a new map takes two allocations, and more as it grows.
+//! A per-thread pool of empty header maps: a new map takes two allocations, and more as it grows.
 
 use std::cell::RefCell;
 

@@ -29,7 +29,7 @@ pub enum BodyFraming {
     Length(u64),
     /// A chunked body.
     Chunked,
-    /// Another protocol.
+    /// Another protocol, after an upgrade.
     Tunnel,
 }
 
@@ -50,7 +50,7 @@ impl BodyFraming {
 pub enum Framing {
     /// In a head, or before one.
     Head(HeadLines),
-    /// After a complete head. Nothing is passed on until its framing is known.
+    /// After a complete head. Nothing is forwarded until the body's framing is known.
     HeadDone,
     /// In a body with this many bytes left.
     Body(u64),
@@ -60,7 +60,7 @@ pub enum Framing {
     Opaque,
 }
 
-/// How many bytes may be forwarded, and what was found in them.
+/// The result of a scan: how many bytes may be forwarded, and whether they contain a bare LF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Scanned {
     bytes: usize,

@@ -69,7 +69,7 @@ pub struct Http2State {
 }
 
 impl Http2State {
-    /// For a new connection.
+    /// The initial state of a new connection.
     pub fn new(limits: Limits) -> Box<Self> {
         Box::new(Self {
             session: Session::new(limits),
@@ -130,7 +130,8 @@ impl<T: Transport, S: Service> Future for Http2<T, S> {
 }
 
 impl<T: Transport, S: Service> Http2<T, S> {
-    /// `prefix`: bytes that were read already. Boxed, so that connections over HTTP/1 need no memory for it.
+    /// `prefix` contains the bytes that were already read. Boxed, so that HTTP/1 connections need
+    /// no memory for it.
     pub fn new(
         socket: T,
         mut protocol: Box<Http2State>,
@@ -165,7 +166,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
         }
     }
 
-    /// If there are no requests, frees the memory for them and returns `true`. A busy connection
+    /// If there are no requests, frees the per-stream memory and returns `true`. A busy connection
     /// reuses that memory from one request to the next.
     pub fn trim(&mut self) -> bool {
         let is_sent = self.protocol.session.output().is_empty();
@@ -188,7 +189,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
         if let Some(batch) = &mut self.batch {
             ready!(Pin::new(batch).poll(context));
             self.batch = None;
-            let _sent = self.poll_write(context)?; // first: the next read may end the connection
+            let _sent = self.poll_write(context)?; // write first: the next read may end the connection
         }
         for _ in 0..MAX_ROUNDS {
             let may_read =
@@ -215,7 +216,7 @@ impl<T: Transport, S: Service> Http2<T, S> {
         Poll::Pending
     }
 
-    /// `false`: the client has closed the connection.
+    /// Reads and decodes input. Returns `false` if the client has closed the connection.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if self.is_paused {
             return Poll::Ready(self.decode(&[]).map(|()| true));
@@ -289,8 +290,8 @@ impl<T: Transport, S: Service> Http2<T, S> {
         }
     }
 
-    /// The kernel sends in write order, so priorities only affect data that has not been written to
-    /// it yet.
+    /// Sets `TCP_NOTSENT_LOWAT`, once. The kernel sends in write order, so priorities only affect
+    /// data that has not been written to it yet.
     fn limit_unsent(&mut self) {
         if !replace(&mut self.protocol.has_priorities, true)
             && let Some(Err(error)) =
@@ -335,7 +336,8 @@ impl<T: Transport, S: Service> Http2<T, S> {
             });
             let session = &mut self.protocol.session;
             let service = &self.service;
-            // Handlers run between the calls to the session, so a panic leaves that consistent.
+            // Handlers run between calls into the session, so a panic leaves the session
+            // consistent.
             match catch_unwind(AssertUnwindSafe(|| stream.poll_once(id, session, shared, service)))
             {
                 Ok(PollOutcome::Again) => stream.schedule(id, &mut self.queue),
@@ -385,7 +387,8 @@ impl<T: Transport, S: Service> Http2<T, S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the rest, and waits for the client to close: it still sends window updates while it reads.
+    /// Sends the remaining output, then waits for the client to close, because it still sends
+    /// window updates while it reads.
     fn poll_close(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.closing.as_ref().is_some_and(|closing| closing.linger.is_none()) {
             ready!(self.poll_write(context))?;

@@ -24,8 +24,9 @@ const CONTINUATION: u8 = 9;
 /// Max burst of control frames, such as pings, that a client may send.
 const MAX_BUDGET: u32 = 1_000;
 
-/// Budget that is restored whenever message bytes are transferred, and the body bytes that restore
-/// one more frame: clients react to body data with window updates and measure with pings.
+/// Any transfer of message bytes restores `REFILL` frames of budget, plus one per
+/// `BYTES_PER_REFILL` body bytes: clients react to body data with window updates and measure with
+/// pings.
 const REFILL: u32 = 10;
 const BYTES_PER_REFILL: usize = 512;
 
@@ -43,7 +44,7 @@ pub struct IoProgress {
 }
 
 impl IoProgress {
-    /// For bytes that all belong to messages.
+    /// Progress for `bytes` bytes that all count as body data.
     pub const fn from_len(bytes: usize) -> Self {
         Self { has_message: bytes > 0, body_bytes: bytes }
     }
@@ -108,7 +109,7 @@ impl FrameMeter {
     }
 }
 
-/// One direction of a connection.
+/// Tracks frame boundaries in one direction of a connection.
 #[derive(Debug, Default)]
 struct FrameScanner {
     /// Bytes left before the next frame header.
@@ -122,7 +123,7 @@ struct FrameScanner {
 }
 
 impl FrameScanner {
-    /// The direction that begins with the preface.
+    /// A scanner for the client's direction, which begins with the preface.
     fn for_client() -> Self {
         Self { left: PREFACE_LEN, kind: u8::MAX, ..Self::default() }
     }
@@ -142,7 +143,6 @@ impl FrameScanner {
         total
     }
 
-    /// Examines these bytes.
     fn scan(&mut self, mut bytes: &[u8]) -> IoProgress {
         let mut total = IoProgress::from_len(0);
         while !bytes.is_empty() {

@@ -71,7 +71,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// Offset of TLS alerts among QUIC error codes (RFC 9001 §4.8).
 const TLS_ALERT_BASE: u64 = 0x100;
-/// The alert if there is no certificate for a name.
+/// The TLS alert that is sent if there is no certificate for the SNI name.
 const ACCESS_DENIED: u64 = 49;
 
 /// Serves HTTP/3 on one core.
@@ -79,11 +79,11 @@ const ACCESS_DENIED: u64 = 49;
 pub struct Server<L> {
     /// The matching TCP listener.
     pub listener: L,
-    /// Its limits.
+    /// The listener's limits.
     pub limits: Limits,
     /// State shared by all cores.
     pub http3: Arc<Http3Shared>,
-    /// This core.
+    /// The index of this core.
     pub core: u8,
     /// Queues for handing datagrams to other cores.
     pub misrouted: Arc<MisroutedQueues>,

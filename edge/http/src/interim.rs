@@ -36,10 +36,11 @@ struct State {
 }
 
 impl Interims {
-    /// Forwards an interim response from upstream. 100 is hop-by-hop, and 101 is a final response.
+    /// Forwards an interim response from upstream, except 100, which is hop-by-hop, and 101, which
+    /// is a final response.
     pub fn forward(&self, status: StatusCode, mut headers: HeaderMap) {
         if !matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
-            headers.remove(header::CONTENT_LENGTH); // HTTP/2 clients reset the stream for it
+            headers.remove(header::CONTENT_LENGTH); // HTTP/2 clients reset the stream if a 1xx has one
             self.push(status, headers);
         }
     }
@@ -89,7 +90,7 @@ pub struct Http1Interims {
 }
 
 impl Http1Interims {
-    /// The interim responses of the current request.
+    /// Returns the `Interims` of the current request, creating them if needed.
     pub fn open(&self) -> Arc<Interims> {
         self.is_open.store(true, Ordering::Relaxed);
         Arc::clone(self.current.lock().get_or_insert_default())
@@ -100,7 +101,7 @@ impl Http1Interims {
         self.is_open.load(Ordering::Relaxed).then(|| self.current.lock().clone())?
     }
 
-    /// Awaits `response`, and returns it after the pending interim responses are taken.
+    /// Awaits `response`, and returns it once the socket has taken the pending interim responses.
     pub async fn await_response<F: Future + Unpin>(&self, mut response: F) -> F::Output {
         let response = poll_fn(|context| {
             let polled = Pin::new(&mut response).poll(context);
@@ -121,14 +122,16 @@ impl Http1Interims {
         response
     }
 
-    /// The pending responses as HTTP/1.1. Call it only when nothing else is being written.
+    /// Takes the pending interim responses, encoded as HTTP/1.1. Call it only when nothing else is
+    /// being written.
     #[inline]
     pub fn take(&self) -> Vec<u8> {
         self.current().map_or_else(Vec::new, |interims| encode_pending(&interims))
     }
 }
 
-/// Names and values have been parsed, so they hold no line breaks.
+/// Takes and encodes the pending responses. Names and values have been parsed, so they contain no
+/// line breaks.
 fn encode_pending(interims: &Interims) -> Vec<u8> {
     let mut bytes = Vec::new();
     for response in interims.take() {

@@ -40,7 +40,7 @@ pub struct Linger {
 }
 
 impl Linger {
-    /// Boxed, so that open connections need no memory for it.
+    /// Starts to linger. Boxed, so that open connections need no memory for it.
     pub fn start(limits: LingerLimits) -> Box<Self> {
         let now = sys::now();
         let LingerLimits { total, idle } = limits;

@@ -126,7 +126,7 @@ async fn unless_stopped<T>(stop: &CancellationToken, next: impl Future<Output = 
     }
 }
 
-/// Whether all connections end within `limit`.
+/// Waits up to `limit` for all connections to end, and returns whether they did.
 async fn drain_within(limit: Duration, connections: &mut JoinSet<()>) -> bool {
     let all = async {
         while let Some(ended) = connections.join_next().await {

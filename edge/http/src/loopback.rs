@@ -17,10 +17,11 @@ use crate::listener::connection::Connection;
 /// Health checks are not secret, and load balancers request them with the host names of sites.
 const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 
-/// Checks `request` with the guard of its listener.
+/// Checks `request` with its listener's `LoopbackGuard`.
 ///
 /// # Errors
-/// If a web page may have sent it: cause and remedy, for a response with status 403.
+/// If a web page may have sent the request. The message gives the cause and the remedy, for a 403
+/// response.
 pub fn check_request<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(), String> {
     if request.method().is_safe() && HEALTH_PATHS.contains(&request.uri().path()) {
         return Ok(());
@@ -30,7 +31,7 @@ pub fn check_request<B>(guard: &LoopbackGuard, request: &Request<B>) -> Result<(
     guard.check(request.method().as_str(), authority, header)
 }
 
-/// An API protected by the guard of its listener.
+/// An API behind a `LoopbackGuard`.
 #[derive(Debug)]
 pub struct Guarded<H> {
     guard: LoopbackGuard,
@@ -38,7 +39,7 @@ pub struct Guarded<H> {
 }
 
 impl<H> Guarded<H> {
-    /// Lets only those requests through to `handler` that `guard` accepts.
+    /// Wraps `handler`, so that it only receives the requests that `guard` accepts.
     pub fn new(guard: LoopbackGuard, handler: H) -> Self {
         Self { guard, handler }
     }

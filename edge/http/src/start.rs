@@ -67,7 +67,8 @@ pub fn listener_limits(config: &config::Limits) -> Limits {
     let timeout = config.header_timeout.get();
     let configured = usize::try_from(config.max_connections.get()).unwrap_or(usize::MAX);
     Limits {
-        // A front door has several listeners, and a connection to an edge for each client.
+        // Use at most a fifth of the open file limit: a front door has several listeners, and a
+        // connection to an edge for each client.
         connections: open_files::clamp_to_limit(
             "limits.max_connections",
             configured,

@@ -1,7 +1,8 @@
 //! Trailers between nodes, which speak HTTP/1.1.
 //!
-//! hyper sends only trailers that the head announces, and gRPC announces none. So a node requests them packed, in `TE`,
-//! and the next one announces a single name, whose lines carry all trailers. An older node ignores the request.
+//! hyper sends only trailers that the head announces, and gRPC announces none. So a node asks for
+//! "packed" trailers in `TE`. The upstream node then announces the single trailer
+//! `meridian-trailer`, whose lines carry all the real ones. An older node ignores the request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,7 +12,7 @@ use http_body::{Body, Frame, SizeHint};
 
 /// The `TE` of a node that accepts trailers.
 pub const TE_PACKED: HeaderValue = HeaderValue::from_static("trailers, meridian-trailer");
-/// Each line has the name of a trailer, `=`, and its value.
+/// The trailer that carries all others, one `name=value` per line.
 const PACKED: HeaderName = HeaderName::from_static("meridian-trailer");
 
 /// Whether the sender of a request accepts trailers (RFC 9110 §10.1.4).
@@ -27,7 +28,7 @@ pub fn wants_packed(request: &HeaderMap) -> bool {
     request.get(header::TE).is_some_and(|codings| codings == TE_PACKED)
 }
 
-/// Whether this is the type of a gRPC message, whose result is in its trailers.
+/// Whether this is the content type of gRPC, which sends its status in trailers.
 pub fn is_grpc(content_type: impl AsRef<[u8]>) -> bool {
     let rest = content_type.as_ref().strip_prefix(b"application/grpc");
     matches!(rest, Some([] | [b'+' | b';', ..]))
@@ -80,7 +81,8 @@ pub struct PackedTrailersBody<B> {
 }
 
 impl<B: Body> PackedTrailersBody<B> {
-    /// Announces packed trailers in the `headers` of the response, if they are wanted and it can have any.
+    /// Wraps `body`, and announces packed trailers in the response's `headers` if they are wanted
+    /// and the body, being of unknown length, can have trailers.
     pub fn new(body: B, headers: &mut HeaderMap, is_wanted: bool) -> Self {
         let is_packed = is_wanted && body.size_hint().exact().is_none();
         if is_packed {

@@ -6,7 +6,7 @@ use crate::table::{DEFAULT_SIZE, Table, entry_size};
 
 const DECODE_ERROR: ProtocolError =
     ProtocolError::new(Code::Compression, "a header block cannot be decoded");
-/// A few bytes can refer to a large header again and again.
+/// Guards against HPACK bombs: a few bytes can refer to a large header again and again.
 pub(crate) const TOO_LARGE: ProtocolError =
     ProtocolError::new(Code::EnhanceYourCalm, "the headers are far above the size limit");
 

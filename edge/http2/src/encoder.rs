@@ -53,7 +53,7 @@ impl Encoder {
 
     pub(crate) fn encode_header(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
         let (flags, bits) = if name == b"set-cookie" {
-            (0x10, 4) // the length of a block must not leak a secret (§7.1)
+            (0x10, 4) // never indexed: the length of a block must not leak a secret (§7.1)
         } else if is_volatile(name) || entry_size(name, value) > self.table.max_size() / 4 * 3 {
             (0, 4)
         } else if let Some(index) = self.table.find(name, value) {

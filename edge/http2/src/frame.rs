@@ -36,7 +36,7 @@ pub(crate) const MAX_FRAME_SIZE: u16 = 5;
 pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 pub(crate) const NO_RFC7540_PRIORITIES: u16 = 9;
 
-/// Why a stream or a connection ends.
+/// HTTP/2 error codes (§7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
     /// `NO_ERROR`.
@@ -78,7 +78,7 @@ impl ProtocolError {
 pub(crate) struct Frame<'b> {
     pub(crate) kind: u8,
     pub(crate) flags: u8,
-    /// Its stream; 0: the connection.
+    /// The stream ID; 0 for the connection.
     pub(crate) id: u32,
     pub(crate) payload: &'b [u8],
 }

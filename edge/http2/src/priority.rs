@@ -5,7 +5,8 @@
 pub struct Priority {
     /// From 0, the most urgent, to 7.
     pub urgency: u8,
-    /// The client can use a part of the response, so it shares the connection with others of its urgency.
+    /// The client can use a partial response, so it is interleaved with other responses of the same
+    /// urgency.
     pub is_incremental: bool,
 }
 
@@ -14,7 +15,7 @@ impl Priority {
     /// no other.
     pub const DEFAULT: Self = Self { urgency: 3, is_incremental: true };
 
-    /// Unknown and invalid parameters are ignored (§4).
+    /// Parses a priority value. Unknown and invalid parameters are ignored (§4).
     pub fn parse(value: &[u8]) -> Self {
         let mut priority = Self { is_incremental: false, ..Self::DEFAULT };
         for member in value.split(|byte| *byte == b',') {

@@ -11,8 +11,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version};
 use crate::priority::Priority;
 use crate::target::{escape_target, is_path};
 
-/// Whether a header is connection-specific, which HTTP/2 does not allow (§8.2.2). `TE` may be
-/// `into_trailers` in requests.
+/// Whether a header is connection-specific, which HTTP/2 does not allow (§8.2.2). The exception is
+/// `TE: trailers` in requests.
 pub(crate) const fn is_connection_header(name: &[u8]) -> bool {
     matches!(
         name,
@@ -29,9 +29,9 @@ pub(crate) const fn is_connection_header(name: &[u8]) -> bool {
 /// request passes them in every version or in none.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HeaderLimits {
-    /// Their total size; more gets 431.
+    /// Max total size of the headers; a larger request gets 431.
     pub size: usize,
-    /// Their number; more gets [`TooManyHeaders`].
+    /// Max number of headers; a request with more is marked with [`TooManyHeaders`].
     pub count: usize,
 }
 
@@ -49,14 +49,14 @@ pub enum RequestError {
     TooLarge,
 }
 
-/// What a header line adds to its name and value in HTTP/1.1.
+/// Bytes that an HTTP/1.1 header line needs in addition to its name and value.
 const LINE_OVERHEAD: usize = ": \r\n".len();
 const COOKIE_SEPARATOR: &[u8] = b"; ";
 /// Memory for a header, apart from its text.
 const ENTRY_OVERHEAD: usize = 128;
 
 thread_local! {
-    /// Buffer for values, one after the other, which saves an allocation for each. It is reused when no request
+    /// Arena for header values, which saves an allocation for each. It is reused when no request
     /// refers to it any more.
     static VALUES: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(1 << 14));
 }
@@ -105,7 +105,7 @@ pub(crate) struct HeaderBlock {
     method: Option<Method>,
     target: Parts,
     regular: HeaderMap,
-    /// All cookies: clients send each in a header of its own (§8.2.3).
+    /// All cookies, joined: clients send each in a header of its own (§8.2.3).
     cookies: Option<Vec<u8>>,
     pub(crate) priority: Option<Priority>,
     /// Whether there is any pseudo-header.
@@ -140,7 +140,7 @@ impl HeaderBlock {
         self.size > self.limits.size
     }
 
-    /// Roughly the memory of its request.
+    /// Approximate memory use of the resulting request.
     pub(crate) fn memory_size(&self) -> usize {
         self.size + ENTRY_OVERHEAD * self.regular.len()
     }
@@ -204,7 +204,7 @@ impl HeaderBlock {
             return None;
         }
         if target.authority.is_none() {
-            target.scheme.take()?; // `Host` has to name the site then
+            target.scheme.take()?; // without `:authority`, `Host` must name the site
         }
         let mut request = Request::new(());
         *request.method_mut() = method;
@@ -236,7 +236,8 @@ impl HeaderBlock {
             .ok_or(RequestError::Malformed)
     }
 
-    /// Without cookies, which trailers must not have (RFC 9110 §6.5.1).
+    /// The block as trailers, if it is valid. Cookies are dropped, because trailers must not have
+    /// them (RFC 9110 §6.5.1).
     pub(crate) fn into_trailers(self) -> Option<HeaderMap> {
         let fits = !self.is_too_large() && self.count <= self.limits.count;
         (fits && !self.is_malformed && !self.has_pseudo).then_some(self.regular)
@@ -249,7 +250,7 @@ const fn measure_pseudo(name: &[u8], value: &[u8]) -> usize {
         b":method" => value.len() + " ".len(),
         b":path" => value.len() + " HTTP/1.1\r\n".len(),
         b":authority" => value.len() + "host".len() + LINE_OVERHEAD,
-        _ => "\r\n".len(), // the empty line
+        _ => "\r\n".len(), // `:scheme` is charged for the empty line that ends the head
     }
 }
 

@@ -85,7 +85,8 @@ struct PartialBlock {
     id: u32,
     is_last: bool,
     block: Vec<u8>,
-    /// Includes the frame headers, since frames may be empty.
+    /// Bytes received so far, including frame headers, so that empty frames count against the limit
+    /// too.
     size: usize,
 }
 
@@ -133,7 +134,8 @@ impl Session {
         session
     }
 
-    /// The frames for the client. The caller removes what it has sent, and may lend a buffer while there are none.
+    /// The encoded frames to send. The caller removes the bytes that it has sent, and may swap in a
+    /// spare buffer while this one is empty.
     pub const fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
@@ -200,8 +202,8 @@ impl Session {
         }
     }
 
-    /// Sends one frame with the first of these bytes, and returns their number: 0 if a window is closed. `is_last`:
-    /// the response ends with the last of them.
+    /// Sends one DATA frame with as many of `bytes` as fit, and returns their number: 0 if a window
+    /// is closed. With `is_last`, the stream ends once all of `bytes` are sent.
     pub fn send_data(&mut self, id: u32, bytes: &[u8], is_last: bool) -> usize {
         let Some(stream) = self.streams.get_mut(&id).filter(|stream| stream.is_sending) else {
             return 0;
@@ -312,7 +314,7 @@ impl Session {
         );
     }
 
-    /// Whether no stream is open, and none will be.
+    /// Whether no stream is open and no new one will be accepted.
     pub fn is_finished(&self) -> bool {
         matches!(self.shutdown, Shutdown::After(_)) && self.streams.is_empty()
     }

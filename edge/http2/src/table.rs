@@ -87,14 +87,14 @@ pub(crate) struct Table {
     text: Vec<u8>,
     /// Bytes that were removed from the front of `text`.
     evicted: usize,
-    /// The newest first.
+    /// The dynamic table's entries, newest first.
     entries: VecDeque<Entry>,
     max_size: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// Counts evicted bytes, too.
+    /// Offset of the name in `text`, plus `Table::evicted`.
     start: usize,
     name_len: u16,
     value_len: u16,

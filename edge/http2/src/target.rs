@@ -12,7 +12,8 @@ pub const fn escape_byte(byte: u8, is_in_query: bool) -> Option<&'static [u8]> {
     }
 }
 
-/// Whether HTTP/1.1 could have this `:path`. The `http` crate would add a missing slash, and drop a fragment unchecked.
+/// Whether this `:path` would be a valid HTTP/1.1 request target. The `http` crate would add a
+/// missing slash, and drop a fragment unchecked.
 pub fn is_path(value: &[u8]) -> bool {
     let is_text = || {
         str::from_utf8(value).is_ok() && !value.iter().any(|byte| matches!(byte, 0..=b' ' | 0x7f))
@@ -20,7 +21,7 @@ pub fn is_path(value: &[u8]) -> bool {
     matches!(value, [b'/', ..] | b"*") && (value.iter().all(u8::is_ascii_graphic) || is_text())
 }
 
-/// `target` with those bytes escaped. `None`: it has none.
+/// Escapes the bytes of `target` that need it. `None` if there are none.
 pub fn escape_target(target: &[u8]) -> Option<Vec<u8>> {
     let mut escaped = Vec::with_capacity(target.len());
     let mut is_in_query = false;

@@ -1,9 +1,9 @@
 //! Flow control for the data that a client sends, on its connection or on one stream (RFC 9113
 //! §5.2).
 
-/// Bytes of one request body that may wait in memory.
+/// Max buffered bytes of one request body.
 pub const STREAM_WINDOW: u32 = 512 << 10;
-/// Request body bytes of a connection that may wait in memory. It is larger, so that an upload
+/// Max buffered request body bytes per connection. Larger than the stream window, so that an upload
 /// whose origin stalls does not block the others.
 pub const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
@@ -20,7 +20,7 @@ impl<const SIZE: u32> RecvWindow<SIZE> {
         Self { available: SIZE, unannounced: 0 }
     }
 
-    /// Counts received bytes. `false`: they exceed the window.
+    /// Deducts received bytes from the window. Returns `false` if they exceed it.
     pub(crate) fn consume(&mut self, bytes: u32) -> bool {
         self.available.checked_sub(bytes).map(|rest| self.available = rest).is_some()
     }
@@ -33,7 +33,8 @@ impl<const SIZE: u32> RecvWindow<SIZE> {
     /// Releases bytes. Returns the increment, if it is time to send a WINDOW_UPDATE.
     pub(crate) fn release(&mut self, bytes: u32) -> Option<u32> {
         self.unannounced += bytes.min(self.buffered());
-        // Not a fixed share of the window: a stream that stalls may hold nearly all of it.
+        // The threshold is relative to `available`, not to `SIZE`: a stalled stream may occupy
+        // nearly all of the window.
         (self.unannounced > self.available / 2).then(|| {
             self.available += self.unannounced;
             std::mem::take(&mut self.unannounced)

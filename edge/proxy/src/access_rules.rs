@@ -56,7 +56,8 @@ use crate::state::Core;
 #[expect(clippy::large_enum_variant, reason = "a box would cost each response an allocation")]
 pub(crate) enum Halt {
     Respond(Response<Body>),
-    /// Call [`AccessProgress::complete_step`] and [`check_request`] again if the request may go on.
+    /// The decision is pending. If it allows the request, call [`AccessProgress::complete_step`],
+    /// then [`check_request`] again.
     Wait(PendingDecision),
 }
 
@@ -75,7 +76,7 @@ enum Step<'s> {
 }
 
 impl Step<'_> {
-    /// Adds the access rules that a request has passed after this step.
+    /// Adds to `passed` the access rules that this step checks.
     fn add_passed(&self, required: &AccessRules, passed: &mut AccessRules) {
         match self {
             Self::Networks(index, _) => passed.networks.insert(*index),
@@ -91,7 +92,8 @@ impl Step<'_> {
     }
 }
 
-/// The step after `done` others for one URL. `matched`: the rules that match it.
+/// The next step for one URL, after `done` completed steps. `matched`: the rules that match the
+/// URL.
 fn find_step<'s>(
     access_rules: &'s [Layers],
     matched: &RuleSet,
@@ -141,8 +143,8 @@ fn find_step<'s>(
         .or_else(|| take(respond()))
 }
 
-/// Whether [`check_request`] would do nothing for a client's request that matches these rules. Most requests of a site with many
-/// rules meet none of its layers.
+/// Whether [`check_request`] would do nothing for a client's request that matches these rules. On a
+/// site with many rules, no layer applies to most requests.
 pub(crate) fn is_unaffected(
     site: &Site,
     matched: &RuleSet,
@@ -180,13 +182,14 @@ pub(crate) fn check_request(
     halt
 }
 
-/// Prevents the Cache API from bypassing access rules: only clients with the same `guards` share
-/// entries.
+/// Adds to `guards` the access rules that protect this URL. Only clients with the same `guards`
+/// share Cache API entries, so the Cache API cannot bypass access rules.
 fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
     if site.function.is_none() && state.inner.is_none() || !site.rules.has_access_rules() {
         return;
     }
-    // Signatures and auth services admit a client to one URL, whatever it has passed for another.
+    // Signatures and auth services authorize one URL only, so they count even if already in
+    // `guards`.
     let added = rules
         .networks
         .union(rules.basic_auth)
@@ -224,8 +227,8 @@ fn check_url(
         AccessRules { signed: all.signed, ..all.without(*passed) }
     });
     if !required.auth.union(required.miss_auth).is_empty() {
-        // The origin must serve the URL that the service is asked about. Some load balancers always add such a header,
-        // so it is not refused.
+        // The origin must serve the same URL that the auth service checks. Override headers are
+        // removed rather than rejected, because some load balancers always add one.
         remove_url_overrides(request.headers_mut());
     }
     if let Some(rule) = required.miss_auth.indices().next_back() {

@@ -1,14 +1,14 @@
 //! Request collapsing (RFC 9111 §4): one request leads the fetch, the others follow.
 //!
-//! A flight is one running fetch. It begins with a leader; later requests for the same key follow.
-//! When the response head arrives, followers that match its `Vary` read the body as it comes in. A
-//! response that may not be shared goes only to the leader. The others send their own requests, and
-//! for a while this key is not collapsed ([`Collapser::mark_uncacheable`]), so that requests for
-//! uncacheable pages do not queue.
+//! A `Flight` is one in-flight fetch. It begins with a leader; later requests for the same key
+//! follow. When the response head arrives, followers that match its `Vary` read the body as it
+//! arrives. A response that may not be shared goes only to the leader. The others send their own
+//! requests, and for a while this key is not collapsed ([`Collapser::mark_uncacheable`]), so that
+//! requests for uncacheable pages do not queue.
 //!
 //! # Invariants
-//! - A flight always completes: however its task ends, all waiting requests get a result.
-//! - A flight leaves the table only after its response is in the store, so the response is always
+//! - A `Flight` always completes: however its task ends, all waiting requests get a result.
+//! - A `Flight` leaves the table only after its response is in the store, so the response is always
 //!   in one of the two. A new leader checks the store again.
 
 pub(crate) mod flight;
@@ -43,7 +43,7 @@ const MAX_REMEMBERED: usize = 1_024;
 /// Limit per shard of remembered failures.
 const MAX_FAILED: usize = 1_024;
 
-/// Who needs the body of a fetch.
+/// The consumer of a fetch's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FetchPurpose {
     /// Clients. After the last one disconnects, the fetch continues only if the rest is worth
@@ -53,7 +53,8 @@ pub(crate) enum FetchPurpose {
     Background,
 }
 
-/// The leader's handle to a flight. Dropping it completes the flight and removes it from the table.
+/// The leader's handle to a `Flight`. Dropping it completes the `Flight` and removes it from the
+/// table.
 pub(crate) struct LeaderGuard {
     pub(crate) flight: Arc<Flight>,
     pub(crate) purpose: FetchPurpose,
@@ -97,7 +98,7 @@ pub struct Collapser {
     pub(crate) runs: SliceRuns,
     hasher: RandomState,
     flight_count: AtomicU64,
-    /// ID of the next flight.
+    /// ID of the next `Flight`.
     next_id: AtomicU64,
     epochs: Arc<Epochs>,
     /// How long a key is remembered as uncacheable or shareable.
@@ -156,9 +157,9 @@ impl Collapser {
         shard.expect("there is at least one shard").lock()
     }
 
-    /// Joins a fetch for `key` that matches `request`, or starts one. `tried` lists the flights
-    /// whose responses did not match. A fetch cannot be joined if a purge was applied after it
-    /// started and before this request arrived (`required`).
+    /// Joins a fetch for `key` that matches `request`, or starts one. `tried` lists the IDs of
+    /// fetches whose responses did not match. A fetch cannot be joined if a purge was applied after
+    /// it started and before this request arrived (`required`).
     pub(crate) fn join(
         self: &Arc<Self>,
         key: &CacheKey,
@@ -219,6 +220,8 @@ impl Collapser {
                 .get(key)
                 .is_some_and(|flights| flights.iter().any(|other| Arc::ptr_eq(other, flight)))
         };
+        // A failed fetch stays in the table until it expires, so that later requests share the
+        // failure.
         match flight.failure_expiry() {
             Some(until) if is_listed() && shard.failed.len() < MAX_FAILED => {
                 shard.failed.push_back((until, key.clone(), Arc::clone(flight)));
@@ -280,7 +283,8 @@ impl Collapser {
         }
     }
 
-    /// Lets requests share the failure of `leader`, although they are not being collapsed.
+    /// Lets other requests share the failure of `leader`'s fetch, even if its key is not being
+    /// collapsed.
     pub(crate) fn share_failure(&self, leader: &LeaderGuard) {
         let mut shard = self.shard(&leader.key);
         let flights = shard.flights.entry(leader.key.clone()).or_default();

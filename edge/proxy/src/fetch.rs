@@ -1,12 +1,15 @@
 //! A fetch that clients share, in five steps:
 //!
-//! 1. **join**: a request joins a running fetch, or leads a new one ([`crate::collapse::shared_fetch`])
-//! 2. **send**: the fetch asks shields and origins ([`task`], [`attempts`])
+//! 1. **join**: a request joins a running fetch, or leads a new one
+//!    ([`crate::collapse::shared_fetch`])
+//! 2. **send**: sends the request to shields and origins ([`task`], [`attempts`])
 //! 3. **judge**: decides whether the response may be cached
 //! 4. **apply**: outdates or withdraws older responses ([`apply`])
-//! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its [`body`]
+//! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its
+//!    [`body`]
 //!
-//! The first step runs in each request. The others, [`run`], run once and outlive the leader's client.
+//! The first step runs in each request. The others, [`run`], run once and outlive the leader's
+//! client.
 
 mod affinity;
 pub(crate) mod apply;
@@ -64,15 +67,15 @@ use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
-/// Who receives a response.
+/// The recipients of a response.
 enum Delivery {
     /// All waiting requests, and the cache.
     Shared(Draft),
-    /// The same, in slices. With the length of the file.
+    /// Like `Shared`, but cached in slices. Includes the length of the file.
     Sliced(Draft, u64),
     LeaderOnly(NotStoredReason),
     /// The leader only: a shield has not reported which purges it has applied, so the response may
-    /// be purged.
+    /// already have been purged.
     UnknownAge,
 }
 
@@ -88,7 +91,8 @@ pub(crate) async fn run(task: Fetch) {
     }
 }
 
-/// Judges, applies and delivers a response that is not partial.
+/// Handles a non-partial response: decides whether it may be cached, updates older entries, and
+/// delivers it.
 pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
     let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } =
         received;
@@ -113,7 +117,8 @@ pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
     }
 }
 
-/// Applies `verdict` to what is cached, and checks the limits of this edge.
+/// Applies `verdict` to the cached entries, checks this edge's limits, and returns who gets the
+/// response.
 #[inline]
 fn apply_verdict(
     task: &Fetch,
@@ -194,7 +199,8 @@ fn response_view<B>(response: &Response<B>) -> ResponseView<'_> {
     ResponseView { status: response.status(), headers: response.headers() }
 }
 
-/// Whether caching an error could hide a good response, also one that a slow or starting disk has not delivered.
+/// Whether caching an error could hide a good response, including one on a disk that is slow or
+/// still loading.
 fn has_older_response(task: &Fetch) -> bool {
     let RequestContext { core, site, .. } = &task.context;
     let store = &core.edge.store;

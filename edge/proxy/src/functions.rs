@@ -7,9 +7,10 @@
 //! - [`version`] one version, ready to be called · [`activity`] logs and counters, by site
 //! - [`cache_options`] cache options of a fetch · [`external`] fetches from other hosts ·
 //!   [`request_cf`] client metadata
-//! - [`cache_entry`] and [`cache_sources`] the Cache API · [`standalone`] the same without an edge
+//! - [`cache_entry`] and [`cache_sources`] the Cache API · [`standalone`] these checks and the
+//!   Cache API without an edge
 //!
-//! Absent on purpose: which requests a function gets ([`crate::site::function`]), and what it may
+//! Defined elsewhere: which requests a function gets ([`crate::site::function`]), and what it may
 //! do to them (`access_rules/function.rs`).
 
 pub mod activity;

@@ -1,4 +1,5 @@
-//! HTTP/3 with the handler, certificates, connections and limits of HTTP over TCP. `control/node` has the protocol.
+//! Serves HTTP/3 with the same handler, certificates, connection state and limits as HTTP over TCP.
+//! The protocol itself is implemented in `control/node`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use crate::downstream::serve::Handler;
 
 /// The HTTP/3 connections of one core.
 pub struct QuicListener<H> {
-    /// The listener over TCP, with which they share permits, limits and handler.
+    /// The TCP listener, whose permits, limits and handler the HTTP/3 connections share.
     listener: Listener<H>,
     open: OpenConnections,
     /// The id of the next connection.
@@ -114,7 +115,7 @@ impl QuicConnection for Connection {
     }
 }
 
-/// The handler of the listener.
+/// Adapts the TCP listener's handler to HTTP/3.
 #[derive(Clone)]
 pub struct QuicHandler<H>(H);
 

@@ -84,7 +84,7 @@ fn is_far_ahead(
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
     if forward.validate.as_ref().is_some_and(|stored| stored.body().is_complete()) {
-        return false; // probably everything is stored
+        return false; // revalidation will probably confirm the complete cached body
     }
     let arriving = core.edge.collapse.find_arriving(key, &client.headers);
     let received = arriving.as_ref().map_or(0, |partial| partial.body.received());

@@ -97,7 +97,8 @@ impl BodySource<'_> {
         }
     }
 
-    /// The body with several ranges; `None` if it cannot seek back.
+    /// Builds a multipart body with several ranges; `None` for an arriving body, which cannot seek
+    /// back.
     fn to_multipart(&self, multipart: &Multipart) -> Option<Body> {
         match self {
             Self::Stored(StoredBody::Disk(body)) => {
@@ -339,13 +340,13 @@ fn apply_conditions(
     build_cached_response(head.status, head.headers.to_map(), body, age, status)
 }
 
-/// The client wants a part of another version (RFC 9110 §15.5.13).
+/// The 412 for a client that requests a range of another version (RFC 9110 §15.5.13).
 pub(crate) fn precondition_failed(method: &Method) -> Response<Body> {
     let detail = "the response does not match If-Match or If-Unmodified-Since";
     problem(method, StatusCode::PRECONDITION_FAILED, "precondition_failed", detail)
 }
 
-/// The client accepts none of the available encodings (RFC 9110 §15.5.7).
+/// The 406 for a client that accepts none of the available encodings (RFC 9110 §15.5.7).
 fn not_acceptable(method: &Method, status: &CacheStatus<'_>) -> Response<Body> {
     let detail = "Accept-Encoding allows none of the available encodings; identity is needed until \
                   another one has been created";
@@ -420,7 +421,7 @@ fn range_response(
     )
 }
 
-/// Upstream sends exactly the requested range.
+/// The 206 for an arriving body that is exactly the requested range.
 fn arriving_range_response(
     head: &StoredHead<impl HeaderFormat>,
     reader: SharedBodyReader,
@@ -480,7 +481,7 @@ pub(crate) fn from_upstream(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let mut response = response.map(Body::upstream);
-    // Another edge may cache it, and compresses for its own client.
+    // Not for a child edge, which may cache the response and compresses for its own client.
     if site.config.compression.uncacheable && client.child.is_none() && !client.is_signed() {
         uncached_gzip::compress(site, &client.method, &client.headers, &mut response);
     }

@@ -65,20 +65,20 @@ use crate::site::traffic::site_traffic::SiteTraffic;
 /// The runtime form of a site's configuration.
 pub struct Site {
     pub name: String,
-    /// The configuration that it was built from, for operators.
+    /// The configuration that the site was built from, for operators.
     pub config: Box<SiteConfig>,
     pub policy: Policy,
     /// How plaintext requests are handled.
     pub https: ClearText,
     /// `Strict-Transport-Security` for clients that use HTTPS.
     pub hsts: Option<HeaderEdit>,
-    /// Set if it requires client certificates.
+    /// The trusted CAs, if the site requires client certificates.
     pub client_roots: Option<Arc<ClientRoots>>,
     pub preserve_host: bool,
     /// The host for origins in shared requests, and for URLs that name none.
     pub default_host: Option<String>,
     pub expose_surrogate_headers: bool,
-    /// `tag_headers`, without those that every site reads.
+    /// `tag_headers`, without the standard tag headers that every site reads.
     pub tag_headers: Box<[HeaderName]>,
     pub query: Query,
     pub languages: SiteLanguages,
@@ -87,9 +87,9 @@ pub struct Site {
     /// Whether clients get interim responses.
     pub forwards_interims: bool,
     pub ranges: RangeRules,
-    /// Which of its stored responses are compressed.
+    /// Compression settings for cached responses.
     pub compression: Option<Coding>,
-    /// Exceptions for some requests.
+    /// The compiled `[[site.rule]]` entries.
     pub rules: SiteRules,
     /// The access control settings of each rule, which apply before the cache lookup
     /// ([`crate::access_rules`]); empty if no rule has any.
@@ -99,7 +99,7 @@ pub struct Site {
     pub auth: SiteAuth,
     /// The security headers of each rule; empty if no rule has any.
     pub security_headers: Box<[Option<Box<[HeaderEdit]>>]>,
-    /// Code that handles its requests.
+    /// The site's function, if it has one.
     pub function: Option<Box<SiteFunction>>,
     /// For each of `function.fetch_origins`, a site of the same name without hosts and rules.
     pub external: Box<[Arc<Self>]>,
@@ -110,12 +110,13 @@ pub struct Site {
     pub shows_key: bool,
     /// Whether shields are tried before the origins.
     pub shielded: bool,
-    /// The primary origins in order of preference, the backups, and then those that only serve rules.
+    /// The primary origins in order of preference, then the backups, then the origins that only
+    /// rules use.
     pub origins: Vec<Arc<Upstream>>,
     /// The route of each rule; empty if no rule has one.
     pub routes: Box<[Option<Route>]>,
     pub resilience: SiteResilience,
-    /// One per core. A request record holds those of its core.
+    /// One set of counters per core. A `RequestRecord` holds the set of its core.
     pub counters: Arc<[Arc<SiteCounters>]>,
     pub traffic: Arc<SiteTraffic>,
     /// Set while this version is part of a staged rollout.
@@ -129,8 +130,8 @@ pub struct Site {
 pub struct SiteLagPolicy {
     pub(crate) lag: Arc<ControlLag>,
     pub(crate) policy: LagPolicy,
-    /// All routes are treated as `fail_closed`, whatever their setting: the control plane still
-    /// relies on it.
+    /// Treats all routes as `fail_closed`, whatever their setting, because the control plane still
+    /// relies on that behaviour.
     pub force_fail_closed: bool,
 }
 
@@ -164,7 +165,8 @@ pub struct RangeRules {
     pub(crate) slice_above: u64,
     /// The max bytes of one request for slices.
     pub(crate) slice_run: u64,
-    /// A range that starts further than this after the arrived bytes gets its own fetch.
+    /// A range that starts more than this many bytes after those received so far gets its own
+    /// fetch.
     pub(crate) skip: u64,
     /// Whether to cache the received part of an aborted 206.
     pub(crate) store_short: bool,
@@ -194,7 +196,8 @@ impl RangeRules {
 }
 
 impl Site {
-    /// The route for requests that match these rules: that of the last one with an origin, unless it is cancelled.
+    /// The route for requests that match these rules: the route of the last rule with an origin,
+    /// unless a later rule cancels it.
     pub(crate) fn find_route(&self, matched: RuleSet) -> Option<&Route> {
         if self.routes.is_empty() {
             return None;
@@ -213,7 +216,7 @@ impl Site {
         only.or(self.origins.get(..general)).unwrap_or_default()
     }
 
-    /// The URL of its origin, if it is one of [`Self::external`].
+    /// The origin's URL, if this site is one of [`Self::external`].
     pub(crate) fn external_url(&self) -> Option<&OriginUrl> {
         let config = &self.config;
         config.find_url(
@@ -295,15 +298,15 @@ impl Site {
         pages.flat_map(BTreeMap::values).map(String::as_str).collect()
     }
 
-    /// How stored responses are used for requests that match these rules, if the purge state is too
-    /// old now.
+    /// The `ControlLoss` mode in effect for requests that match these rules; `None` while the purge
+    /// state is recent enough.
     pub fn control_loss(&self, matched: RuleSet, now: Instant) -> Option<ControlLoss> {
         let control = self.control.as_ref()?;
         let policy = control.policy_for(&self.rules, matched);
         (!control.lag.is_within(policy, now)).then(|| control.lag.loss_action(policy))
     }
 
-    /// The oldest purge state that these requests accept.
+    /// The max age of the purge state for requests that match these rules.
     pub(crate) fn max_control_lag(&self, matched: RuleSet) -> Duration {
         let control = self.control.as_ref();
         control.map_or(Duration::MAX, |control| {
@@ -437,9 +440,9 @@ pub fn build_policy(site: &SiteConfig) -> Policy {
 pub struct Sites {
     by_host: HashMap<String, Arc<Site>, FixedState>,
     has_wildcards: bool,
-    /// The origins that sites define themselves.
+    /// The origins that are defined in site configurations rather than the edge's.
     site_upstreams: Vec<Arc<Upstream>>,
-    /// Shields find the site of every request here.
+    /// Used by shields to find the site of each request.
     by_name: HashMap<String, Arc<Site>, FixedState>,
     default: Option<Arc<Site>>,
     all: Vec<Arc<Site>>,

@@ -75,11 +75,11 @@ use crate::tls::Tls;
 /// The shared state of an edge.
 pub struct Edge {
     pub name: String,
-    /// The identity that it presents to other nodes.
+    /// The identity that the edge presents to other nodes.
     pub certificate: Identity,
-    /// Its name in `Via`.
+    /// The edge's entry in `Via`.
     pub via: Via,
-    /// Its name in `CDN-Loop`.
+    /// The edge's entry in `CDN-Loop`.
     pub cdn_loop: CdnLoop,
     pub clock: SharedClock,
     /// Addresses for clients, `host:port`: the listener and the public URL.
@@ -90,22 +90,22 @@ pub struct Edge {
     pub is_https: bool,
     /// The edge's own TLS termination.
     pub tls: Option<Arc<Tls>>,
-    /// The port at which clients reach its sites over HTTPS.
+    /// The port at which clients reach the sites over HTTPS.
     pub https_port: u16,
-    /// Replaced as a whole; running requests keep their site.
+    /// Replaced atomically; running requests keep their site.
     pub sites: ArcSwap<Sites>,
-    /// Origins, limits and tokens. Also replaced as a whole.
+    /// Origins, limits and tokens. Also replaced atomically.
     pub settings: SharedSettings,
-    /// Set if it can be or use a shield.
+    /// Set if the edge can be a shield or use one.
     pub shield_protocol: Option<ShieldProtocol>,
-    /// Its position in the change stream.
+    /// The edge's position in the change stream.
     pub cursors: Cursors,
     pub epochs: Arc<Epochs>,
     /// The runtime and code of the sites' functions.
     pub functions: EdgeFunctions,
     /// Persists purges across restarts.
     pub journal: PurgeJournal,
-    /// Whether responses from before the start may be used.
+    /// Whether responses written to disk before this process started may be used.
     pub disk_validity: Arc<DiskValidity>,
     pub purger: Purger,
     /// Set if there is a control plane.
@@ -115,7 +115,7 @@ pub struct Edge {
     /// The state of basic auth checks.
     pub password_checks: PasswordChecks,
     pub store: Store,
-    /// The disk behind the store, if there is one.
+    /// The disk cache tier, if configured.
     pub disk: Option<Arc<Disk>>,
     /// Estimates the hit ratio for other memory sizes.
     pub hit_estimator: HitEstimator,
@@ -134,7 +134,7 @@ pub struct Edge {
     pub counters: EdgeCounters,
     pub limit_log: LimitLog,
     pub staleness: Mutex<Staleness>,
-    /// The consequence of the staleness, for the hit path.
+    /// The control lag derived from `staleness`, in a form for the hit path.
     pub lag: Arc<ControlLag>,
     /// Start time on the monotonic clock.
     pub started_at: Instant,
@@ -142,9 +142,9 @@ pub struct Edge {
     pub ready_after: Option<Duration>,
     /// The logs with a line for each request.
     pub access_log: AccessLog,
-    /// One per core.
+    /// Requests in flight, per core.
     pub loads: Vec<Arc<CoreLoad>>,
-    /// One per core, after its start.
+    /// The async runtime of each core, once it has started.
     pub runtimes: Arc<Runtimes>,
 }
 
@@ -154,18 +154,19 @@ impl Edge {
         self.settings.load()
     }
 
-    /// Logs that `key` has rejected a request, or made the edge ignore a part of it.
+    /// Logs that the configuration setting `key` has rejected a request, or made the edge ignore a
+    /// part of it.
     pub fn log_limit(&self, key: &'static str, site: Option<&Site>, detail: &str) {
         let site = site.map(|site| site.name.as_str());
         self.limit_log.report(key, site, detail, self.clock.mono());
     }
 
-    /// The age of its purge state.
+    /// The age of the edge's purge state.
     pub fn staleness(&self) -> MutexGuard<'_, Staleness> {
         self.staleness.lock()
     }
 
-    /// Whether it has received the purges, or has waited long enough: an edge also serves without
+    /// Whether the edge has caught up on purges, or has waited long enough: it also serves without
     /// the control plane.
     pub fn is_attached(&self) -> bool {
         let waited = self.clock.mono().saturating_duration_since(self.started_at);
@@ -175,12 +176,13 @@ impl Edge {
         })
     }
 
-    /// The time on all clocks.
+    /// The current monotonic, wall-clock and since-boot time.
     pub fn timestamp(&self) -> Timestamp {
         Timestamp { now: self.clock.now(), since_boot: clock::since_boot() }
     }
 
-    /// Every purge that was acknowledged longer ago than this is applied; `None`: not known.
+    /// Upper bound of the purge lag: every purge acknowledged longer ago than this is applied.
+    /// `None`: unknown.
     pub fn control_staleness(&self) -> Option<Duration> {
         self.lag.upper_bound(self.clock.mono())
     }
@@ -206,7 +208,8 @@ impl Edge {
         });
     }
 
-    /// Call it when the sites have changed: they configure the source of their certificates.
+    /// Updates the certificate state. Call it when the sites have changed, as each configures the
+    /// source of its certificates.
     pub fn refresh_certificates(&self) {
         self.secrets.mark_changed();
         let Some(tls) = &self.tls else { return };
@@ -221,7 +224,8 @@ impl Edge {
         tls.client_tls.set_local_hosts(hosts);
     }
 
-    /// The key of rehearsal marks: the same for all edges with one secret, or else that of this process.
+    /// The key that signs rehearsal markers: shared by all edges with the same secret, or else
+    /// random for this process.
     pub fn rehearsal_key(&self) -> &[u8] {
         static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
         self.shield_protocol
@@ -268,8 +272,8 @@ impl Edge {
             || site.has_host(&folded)
     }
 
-    /// The scheme of the clients that an operator means by `url`, which may be a path. Clients of a site that
-    /// demands HTTPS use nothing else.
+    /// The scheme that clients use for an operator's `url`, which may be a bare path. Always
+    /// `https` for a site that requires it.
     pub fn client_scheme(&self, site: &Site, url: &Uri) -> &'static str {
         let is_explicit = self.tls.is_some() && url.scheme_str() == Some("https");
         if is_explicit || self.is_https || site.https != ClearText::Allow {
@@ -291,7 +295,8 @@ impl Edge {
         self.purger.changed.notify_one();
     }
 
-    /// Makes every later purge cover what requests of this version of a site will cache.
+    /// Marks this version of a site as replaced, so that every later purge covers the responses
+    /// that its running requests still cache.
     pub fn retire_site(&self, site: &Site) {
         site.retired.get_or_init(|| Arc::new(self.epochs.hold_stamp(self.epochs.current())));
         site.external.iter().for_each(|external| self.retire_site(external));
@@ -304,7 +309,7 @@ impl Edge {
         }
     }
 
-    /// Its shields and origins, and the origins of its sites.
+    /// The edge's shields and origins, and the origins of its sites.
     pub fn list_upstreams(&self) -> Vec<Arc<Upstream>> {
         [&self.settings().upstreams, self.sites.load().site_upstreams()].concat()
     }
@@ -315,12 +320,12 @@ impl Edge {
     }
 }
 
-/// Who sends a request, which decides the metrics that count it.
+/// The source of a request, which determines the metrics that count it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestSource {
     /// A client: counted in all metrics.
     Client,
-    /// A seed order: omitted from site metrics.
+    /// A seeding job: omitted from site metrics.
     Seeding,
     /// The console: omitted from site and origin metrics, which it displays.
     Console,
@@ -328,7 +333,7 @@ pub enum RequestSource {
     Rehearsal,
 }
 
-/// Which metrics count the requests of an [`RequestSource`].
+/// Which metrics count the requests of a [`RequestSource`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Meters {
     /// Site metrics.
@@ -362,14 +367,14 @@ pub struct Core {
 }
 
 impl Core {
-    /// For requests of clients.
+    /// Creates a core for client requests.
     pub fn new(edge: &Arc<Edge>, index: usize) -> Self {
         let source = RequestSource::Client;
         let tasks = TaskTracker::new();
         Self { edge: Arc::clone(edge), index, source, meters: Meters::for_source(source), tasks }
     }
 
-    /// The same core for the requests of `source`.
+    /// A copy of this core that counts its requests as coming from `source`.
     pub fn with_source(&self, source: RequestSource) -> Arc<Self> {
         let edge = Arc::clone(&self.edge);
         let tasks = self.tasks.clone();
@@ -391,7 +396,7 @@ impl Core {
         if self.is_rehearsal() { Ticket::none() } else { self.edge.store.issue_ticket(key) }
     }
 
-    /// The counters of `site`, if they count its requests.
+    /// This core's counters of `site`; `None` if its requests are excluded from site metrics.
     pub(crate) fn counters<'s>(&self, site: &'s Site) -> Option<&'s SiteCounters> {
         self.meters.site.select(site.counters.get(self.index)?.as_ref())
     }

@@ -17,7 +17,7 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_http::http3::shared::Http3Shared;
 use rustls::ServerConfig;
 
-/// What all cores need for HTTPS.
+/// The HTTPS state that all cores share.
 pub struct Tls {
     /// Limits from the configuration.
     pub(crate) limits: TlsConfig,
@@ -78,7 +78,7 @@ impl Tls {
 /// The CAs of a site that requires client certificates.
 ///
 /// # Errors
-/// If it has none that can be used: the site must not be served without the check.
+/// If the site has no usable CA: it must not be served without the check.
 pub fn read_client_roots(site: &SiteConfig) -> Result<Option<Arc<ClientRoots>>, RunError> {
     let Some(table) = &site.client_certificates else { return Ok(None) };
     let roots = ClientRoots::from_pem(table.roots_pem.as_deref().unwrap_or_default());
@@ -89,7 +89,7 @@ pub fn read_client_roots(site: &SiteConfig) -> Result<Option<Arc<ClientRoots>>, 
     })
 }
 
-/// An open connection.
+/// Counts a TLS connection as open until it is dropped.
 pub(crate) struct TlsConnectionGuard(Arc<Tls>);
 
 impl Drop for TlsConnectionGuard {
@@ -131,7 +131,7 @@ impl TlsHandshakeOutcome {
         Self::ClientClosed,
     ];
 
-    /// Its name in metrics.
+    /// The label used in metrics.
     pub const fn token(self) -> &'static str {
         match self {
             Self::Full => "full",

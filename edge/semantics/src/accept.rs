@@ -9,11 +9,11 @@ use http::header::{ACCEPT, HeaderMap, HeaderValue};
 use crate::language::parse_weight;
 use crate::list;
 
-/// A few media types, and the `Accept` for each subset of them.
+/// A small set of image media types, with a precomputed `Accept` value for each subset.
 #[derive(Debug)]
 pub struct ImageTypes {
     names: Box<[String]>,
-    /// Bit `n` of the index says whether the value has type `n`.
+    /// `Accept` values by subset: bit `n` of the index is set if the value includes type `n`.
     values: Box<[Option<HeaderValue>]>,
 }
 
@@ -22,7 +22,7 @@ impl ImageTypes {
     pub fn new(names: &[String]) -> Self {
         let build_value = |subset: usize| {
             let chosen = names.iter().enumerate().filter(|(bit, _)| (subset >> bit) & 1 == 1);
-            // Without the wildcard, an origin that has only a JPEG could answer 406.
+            // Without the wildcard, an origin that has only a JPEG could respond with 406.
             let others = if subset == 0 { "*/*" } else { "*/*;q=0.8" };
             let members: Vec<_> = chosen.map(|(_, name)| name.as_str()).chain([others]).collect();
             HeaderValue::try_from(members.join(",")).ok()
@@ -30,13 +30,13 @@ impl ImageTypes {
         Self { names: names.into(), values: (0..1 << names.len()).map(build_value).collect() }
     }
 
-    /// The types, in the order that the origin gets.
+    /// The media types, in the order in which they are sent to the origin.
     pub fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// The value that replaces the `Accept` of `request`. `None` if no types are configured, so it
-    /// stays.
+    /// The value that replaces the `Accept` of `request`. `None` if no types are configured, which
+    /// leaves the header unchanged.
     pub fn reduce_accept(&self, request: &HeaderMap) -> Option<&HeaderValue> {
         if self.names.is_empty() {
             return None;

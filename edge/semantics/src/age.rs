@@ -12,7 +12,7 @@ use crate::list::{self, parse_delta_seconds};
 use crate::lookup::list_lines;
 use crate::time::MAX_DELTA;
 
-/// `age_value`: the first member of the first `Age`, zero if that cannot be read (§5.1).
+/// `age_value`: the first member of the first `Age` header; zero if that is invalid (§5.1).
 pub fn age_value(response: &HeaderMap) -> Duration {
     let first = list_lines(response, &AGE)
         .next()
@@ -20,8 +20,8 @@ pub fn age_value(response: &HeaderMap) -> Duration {
     first.and_then(|member| parse_delta_seconds(member.text)).unwrap_or(Duration::ZERO)
 }
 
-/// `date_value`: when the response was made; when it was received, if `Date` is absent, repeated
-/// or cannot be read (RFC 9110 §6.6.1).
+/// `date_value`: when the response was generated. Falls back to `received` if `Date` is absent,
+/// repeated or invalid (RFC 9110 §6.6.1).
 pub fn date_value(response: &HeaderMap, received: SystemTime) -> SystemTime {
     let line = list::single_value(response, &DATE);
     line.and_then(|line| date::parse_at(line.as_bytes(), received)).unwrap_or(received)

@@ -31,8 +31,8 @@ fn is_ipv6(bytes: &[u8]) -> bool {
     str::from_utf8(bytes).is_ok_and(|text| text.parse::<Ipv6Addr>().is_ok())
 }
 
-/// Labels separated by dots, with an optional dot at the end. Underscores are allowed, against RFC
-/// 952, because names in use have them.
+/// Whether `bytes` is a host name: labels separated by dots, with an optional trailing dot.
+/// Underscores are allowed, against RFC 952, because real names have them.
 fn is_name(bytes: &[u8]) -> bool {
     let mut previous = b'.';
     for byte in bytes {
@@ -45,7 +45,7 @@ fn is_name(bytes: &[u8]) -> bool {
     !bytes.is_empty()
 }
 
-/// Empty, or a colon with an optional port (RFC 3986 §3.2.3).
+/// Whether `bytes` is empty, or a colon with an optional port (RFC 3986 §3.2.3).
 fn is_port(bytes: &[u8]) -> bool {
     let digits = match bytes.split_first() {
         None => return true,

@@ -20,19 +20,20 @@ const SLOTS: usize = 32;
 const MAX_CACHED: usize = 128;
 
 thread_local! {
-    /// Lines of responses, by their length, and their directives. An origin sends few different ones.
+    /// Cache of parsed `Cache-Control` values, indexed by length. An origin sends few distinct
+    /// values.
     static PARSED: RefCell<[(Vec<u8>, CacheControl); SLOTS]> = RefCell::default();
 }
 
-/// What `no-cache` or `private` applies to (§5.2.2.4, §5.2.2.7).
+/// The scope of a `no-cache` or `private` directive (§5.2.2.4, §5.2.2.7).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum DirectiveScope {
     /// The directive is absent.
     #[default]
     Absent,
-    /// It names these headers, and applies only to them.
+    /// The directive applies only to these headers.
     Headers(Vec<HeaderName>),
-    /// It applies to the whole response.
+    /// The directive applies to the whole response.
     Response,
 }
 
@@ -45,12 +46,12 @@ impl DirectiveScope {
         }
     }
 
-    /// Whether it applies to the whole response.
+    /// Whether the directive applies to the whole response.
     pub fn is_unqualified(&self) -> bool {
         *self == Self::Response
     }
 
-    /// The headers that it names.
+    /// The headers that the directive names.
     pub fn headers(&self) -> &[HeaderName] {
         match self {
             Self::Headers(names) => names,
@@ -74,9 +75,9 @@ impl DirectiveScope {
 /// The cache directives of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CacheControl {
-    /// `max-age`; zero if unreadable.
+    /// `max-age`; zero if invalid.
     pub max_age: Option<Duration>,
-    /// `s-maxage`; zero if unreadable.
+    /// `s-maxage`; zero if invalid.
     pub s_maxage: Option<Duration>,
     /// `no-store`.
     pub no_store: bool,
@@ -99,9 +100,9 @@ pub struct CacheControl {
     pub no_transform: bool,
     /// `immutable` (RFC 8246).
     pub immutable: bool,
-    /// `stale-while-revalidate` (RFC 5861 §3); zero if unreadable.
+    /// `stale-while-revalidate` (RFC 5861 §3); zero if invalid.
     pub stale_while_revalidate: Option<Duration>,
-    /// `stale-if-error` (RFC 5861 §4); zero if unreadable.
+    /// `stale-if-error` (RFC 5861 §4); zero if invalid.
     pub stale_if_error: Option<Duration>,
 }
 
@@ -189,11 +190,12 @@ pub struct RequestDirectives {
     pub no_store: bool,
     /// `only-if-cached`.
     pub only_if_cached: bool,
-    /// `max-age`; zero if unreadable.
+    /// `max-age`; zero if invalid.
     pub max_age: Option<Duration>,
-    /// `min-fresh`; unreachably high if unreadable.
+    /// `min-fresh`; `Duration::MAX` if invalid, so that no response satisfies it.
     pub min_fresh: Option<Duration>,
-    /// `max-stale`; without an argument any age is accepted, with an unreadable one it is ignored.
+    /// `max-stale`. Without an argument, any age is accepted; with an invalid one, the directive is
+    /// ignored.
     pub max_stale: Option<Duration>,
 }
 

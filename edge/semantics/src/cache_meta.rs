@@ -28,13 +28,15 @@ pub struct CacheMeta {
     pub no_cache: bool,
     /// Does not change while fresh (RFC 8246).
     pub immutable: bool,
-    /// How long after its lifetime it is served during a background fetch (RFC 5861 §3).
+    /// How long past its lifetime the response may be served during a background fetch (RFC 5861
+    /// §3).
     pub stale_while_revalidate: CompactDuration,
-    /// How long after its lifetime it is served instead of an error (RFC 5861 §4).
+    /// How long past its lifetime the response may be served instead of an error (RFC 5861 §4).
     pub stale_if_error: CompactDuration,
-    /// How long after its lifetime it is served if upstream is unreachable (§4.2.4).
+    /// How long past its lifetime the response may be served if upstream is unreachable (§4.2.4).
     pub stale_if_disconnected: CompactDuration,
-    /// The rule's `last_resort` on arrival; zero if it must not be used as a last resort.
+    /// The rule's `last_resort` setting when the response arrived; zero if it is not a last-resort
+    /// copy.
     pub last_resort: CompactDuration,
     /// The header edits of site rules, if any matched.
     pub edits: Option<Box<AppliedEdits>>,
@@ -49,7 +51,7 @@ impl CacheMeta {
         self.vary.selects_by_coding_alone()
     }
 
-    /// Its memory use, in bytes.
+    /// Memory use, in bytes.
     pub fn memory_size(&self) -> usize {
         let edits = self.edits.as_ref().map_or(0, |edits| edits.memory_size());
         size_of::<Self>() + self.vary.memory_size() + edits

@@ -31,7 +31,7 @@ impl Coding {
     /// All codings, each at its [`Coding::index`].
     pub const ALL: [Self; 3] = [Self::Gzip, Self::Br, Self::Zstd];
 
-    /// Its registered name.
+    /// The coding's registered name.
     pub const fn token(self) -> &'static str {
         match self {
             Self::Gzip => "gzip",
@@ -40,7 +40,7 @@ impl Coding {
         }
     }
 
-    /// Its index in tables.
+    /// The coding's index in per-coding arrays.
     pub const fn index(self) -> usize {
         match self {
             Self::Gzip => 0,
@@ -123,12 +123,12 @@ impl AcceptEncoding {
         accepted
     }
 
-    /// Whether it accepts `coding`.
+    /// Whether the request accepts `coding`.
     pub fn accepts(self, coding: Coding) -> bool {
         self.weight(coding) > 0
     }
 
-    /// Whether it accepts identity, which only `identity;q=0` or `*;q=0` excludes.
+    /// Whether the request accepts identity, which only `identity;q=0` or `*;q=0` excludes.
     pub fn accepts_identity(self) -> bool {
         self.identity.or(self.any) != Some(0)
     }
@@ -169,7 +169,7 @@ pub(crate) fn accepts(request: &HeaderMap, coding: &[u8]) -> bool {
     named.or(any).is_some_and(|weight| weight > 0)
 }
 
-/// Whether `request` accepts a coding by its name.
+/// Whether `request` names `coding` explicitly and accepts it; `*` is not enough.
 pub(crate) fn accepts_by_name(request: &HeaderMap, coding: &str) -> bool {
     let lines = request.get_all(ACCEPT_ENCODING).iter();
     let mut members = lines.flat_map(|line| list::split_members(line.as_bytes()));
@@ -177,7 +177,7 @@ pub(crate) fn accepts_by_name(request: &HeaderMap, coding: &str) -> bool {
         && accepts(request, coding.as_bytes())
 }
 
-/// `gzip;q=0.5`; the weight is `None` if it is unreadable.
+/// Parses a member such as `gzip;q=0.5` into name and weight. The weight is `None` if invalid.
 fn parse_preference(member: &[u8]) -> (&[u8], Option<Weight>) {
     let mut parts = member.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let name = parts.next().unwrap_or_default();
@@ -204,12 +204,12 @@ fn parse_weight(parameter: &[u8]) -> Option<Weight> {
     Some(if thousandths == 0 { Weight::from(is_nonzero) } else { thousandths })
 }
 
-/// The encoding that a request gets.
+/// The encoding chosen for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncodingChoice {
     /// Unencoded.
     Identity,
-    /// In this coding.
+    /// Compressed with this coding.
     Coded(Coding),
     /// The request rejects every available encoding (RFC 9110 §15.5.7).
     NotAcceptable,

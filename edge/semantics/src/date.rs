@@ -24,7 +24,7 @@ const DAYS_TO_1970: u64 = 719_469;
 pub const FIXDATE_LEN: usize = 29;
 
 thread_local! {
-    /// The date that was formatted last, and its text. Most responses in a row have the same.
+    /// The last formatted date and its text. Consecutive responses usually have the same date.
     static LATEST: Cell<Option<(SystemTime, [u8; FIXDATE_LEN])>> = const { Cell::new(None) };
 }
 
@@ -47,7 +47,8 @@ pub fn parse_at(value: &[u8], now: SystemTime) -> Option<SystemTime> {
     }
 }
 
-/// The rest of `Sun, 06 Nov 1994 08:49:37 GMT` or of `Sunday, 06-Nov-94 08:49:37 GMT`.
+/// Parses the part after the comma of `Sun, 06 Nov 1994 08:49:37 GMT` or
+/// `Sunday, 06-Nov-94 08:49:37 GMT`.
 fn parse_after_comma(mut rest: &[u8], now: SystemTime) -> Option<SystemTime> {
     let rest = &mut rest;
     let [b' ', tens, ones, separator] = take_array(rest)? else { return None };
@@ -70,7 +71,7 @@ fn parse_after_comma(mut rest: &[u8], now: SystemTime) -> Option<SystemTime> {
     }
 }
 
-/// The rest of `Sun Nov  6 08:49:37 1994`.
+/// Parses the part after the weekday of `Sun Nov  6 08:49:37 1994`.
 fn parse_asctime(mut rest: &[u8]) -> Option<SystemTime> {
     let rest = &mut rest;
     let month = parse_month(take_array(rest)?)?;
@@ -106,7 +107,7 @@ fn parse_digits([tens, ones]: [u8; 2]) -> Option<u64> {
     is_number.then(|| u64::from(tens - b'0') * 10 + u64::from(ones - b'0'))
 }
 
-/// Counted from 0.
+/// Parses a month name into its zero-based index.
 fn parse_month(text: [u8; 3]) -> Option<u64> {
     const MONTHS: [&[u8; 3]; 12] = [
         b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov",
@@ -116,7 +117,7 @@ fn parse_month(text: [u8; 3]) -> Option<u64> {
     MONTHS.iter().position(|name| **name == text).map(|month| month as u64)
 }
 
-/// `08:49:37`.
+/// Parses a time such as `08:49:37` into seconds since midnight.
 fn parse_time([h, hour, b1, m, minute, b2, s, second]: [u8; 8]) -> Option<u64> {
     let hour = parse_digits([h, hour])?;
     let minute = parse_digits([m, minute])?;
@@ -133,14 +134,14 @@ fn build_time(year: u64, month: u64, day: u64, second: u64) -> Option<SystemTime
         _ => 31,
     };
     (year >= 1970 && (1..=length).contains(&day)).then_some(())?;
-    // Years that begin in March end with their leap day.
+    // Count years from March, so that the leap day comes last.
     let (year, month) = if month < 2 { (year - 1, month + 10) } else { (year, month - 2) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + day;
     let days = days.checked_sub(DAYS_TO_1970)?;
     Some(UNIX_EPOCH + Duration::from_secs(days * 86_400 + second))
 }
 
-/// Whether `value` is what [`format()`] makes of `time`.
+/// Whether `value` equals the output of [`format()`] for `time`.
 pub(crate) fn is_formatted(value: &[u8], time: SystemTime) -> bool {
     format_bytes(time) == value
 }
@@ -151,7 +152,7 @@ fn format_bytes(time: SystemTime) -> [u8; FIXDATE_LEN] {
     }
     let date = httpdate::HttpDate::from(clamp_time(time));
     let mut text = [0; FIXDATE_LEN];
-    // Each such date has this length.
+    // Cannot fail: every IMF-fixdate has this length.
     drop(write!(text.as_mut_slice(), "{date}"));
     LATEST.set(Some((date.into(), text))); // in whole seconds, as it would be parsed
     text

@@ -24,26 +24,26 @@ use crate::time::Now;
 /// The result of a cache lookup. `S` is the caller's stored response.
 #[derive(Clone, Debug)]
 pub enum Lookup<S> {
-    /// Nothing under the key.
+    /// Nothing is stored under the key.
     UriMiss,
-    /// Some variants, but none that [`reusable::select_variant`] chooses.
+    /// Variants are stored, but [`reusable::select_variant`] chooses none of them.
     VaryMiss,
     /// The variant to use.
     Found(S),
 }
 
-/// What to do. `S` is returned only where it may be used.
+/// The cache decision for a request. Includes the stored response `S` only if it may be used.
 #[derive(Clone, Debug)]
 pub enum Decision<S> {
     /// Serve from the cache.
     Serve {
         /// The stored response.
         stored: S,
-        /// Its age, for `Age`.
+        /// The response's current age, for `Age`.
         age: Duration,
         /// The remaining lifetime, for `Cache-Status`.
         ttl: i64,
-        /// What to fetch in the background (RFC 5861 §3).
+        /// The background revalidation to start, if any (RFC 5861 §3).
         revalidate: Option<Forward<S>>,
     },
     /// Send the request upstream.
@@ -182,7 +182,7 @@ fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(
 struct ClientDirectives {
     /// The directives that the site obeys.
     obeyed: RequestDirectives,
-    /// The directives that it obeys for responses with a heuristic lifetime.
+    /// The directives that the site obeys for responses with a heuristic lifetime.
     for_heuristic: RequestDirectives,
     /// Always obeyed.
     only_if_cached: bool,

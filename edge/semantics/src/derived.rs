@@ -54,8 +54,8 @@ pub fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     Some(if has_capitals { text.to_ascii_lowercase().into() } else { text.into() })
 }
 
-/// Whether a response of this [`media_type`] may be compressed. Encoded, partial and streamed
-/// responses may not, nor those with `no-transform`.
+/// Whether a response of this [`media_type`] may be compressed. Excludes encoded, partial and
+/// streamed responses, and any with `no-transform`.
 pub fn is_transformable(status: StatusCode, headers: &HeaderMap, media_type: &str) -> bool {
     status == StatusCode::OK
         && content_codings(headers).next().is_none()
@@ -133,7 +133,7 @@ fn derive_head(
     }
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-    // An invalid tag would otherwise identify two encodings.
+    // Also remove an invalid `ETag`, which would otherwise identify two encodings.
     headers.remove(ETAG);
     if let Some(tag) = &tag {
         headers.insert(ETAG, tag.to_value());
@@ -142,9 +142,9 @@ fn derive_head(
     head
 }
 
-/// Hexadecimal digits of the digest.
+/// Number of hex digits of the digest in a derived tag.
 const DIGEST_LEN: usize = 16;
-/// Hexadecimal digits of the checksum.
+/// Number of hex digits of the checksum in a derived tag.
 const CHECKSUM_LEN: usize = 8;
 
 /// The tag for `base` in `coding`, whose bytes have this digest. It is strong if `base` is.

@@ -98,7 +98,7 @@ pub fn remove_if_id_is_path(response: &mut HeaderMap) {
     }
 }
 
-/// `text` as a literal part of a URL pattern.
+/// Escapes `text` for use as a literal part of a URL pattern.
 fn escape_pattern(text: &str) -> String {
     let mut pattern = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -112,13 +112,13 @@ fn escape_pattern(text: &str) -> String {
     pattern
 }
 
-/// A string of a structured header (RFC 9651 §3.3.3).
+/// Formats `text` as a structured field string (RFC 9651 §3.3.3).
 fn quote(text: &str) -> Option<String> {
     text.is_ascii().then(|| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")))
 }
 
-/// Whether the page behind `request` may read `response` (RFC 9842 §9.3.3). Other pages could learn about its content
-/// from the size of a delta.
+/// Whether the page that sent `request` may read `response` (RFC 9842 §9.3.3). Other pages could
+/// infer its content from the size of a delta.
 pub fn is_readable(request: &HeaderMap, response: &HeaderMap) -> bool {
     let read = |name: &str| request.get(name).map(HeaderValue::as_bytes);
     match (read("sec-fetch-site"), read("sec-fetch-mode")) {

@@ -74,7 +74,7 @@ pub(crate) enum Argument<'a> {
     None,
     Token(&'a [u8]),
     Quoted(Cow<'a, [u8]>),
-    /// Unreadable, or part of a malformed member.
+    /// Malformed, or part of a malformed member.
     Invalid,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Directive<'a> {
         Self { name, kind: DirectiveName::from_name(name), argument }
     }
 
-    /// Whether it is well formed and its argument has a valid form.
+    /// Whether the directive is well formed and its argument has a valid form.
     fn is_valid(&self) -> bool {
         let is_bare = matches!(self.argument, Argument::None);
         match self.kind {

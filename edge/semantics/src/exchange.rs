@@ -7,7 +7,6 @@ use crate::time::Now;
 /// The parts of a request that the caching rules need.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestView<'a> {
-    /// Its method.
     pub method: &'a Method,
     /// The client's headers, which `Vary` selects by.
     pub headers: &'a HeaderMap,
@@ -16,9 +15,7 @@ pub struct RequestView<'a> {
 /// The unchanged head of an upstream response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseView<'a> {
-    /// Its status.
     pub status: StatusCode,
-    /// Its headers.
     pub headers: &'a HeaderMap,
 }
 

@@ -11,8 +11,8 @@ use crate::time::{CompactDuration, Now};
 /// Why a client gets no response from upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FallbackCause {
-    /// Upstream is slower than a client with a stale alternative waits. It has not failed, so no
-    /// last resort applies.
+    /// Upstream is slow, and a client with a stale alternative has waited long enough. This is not
+    /// a failure, so no last-resort copy applies.
     Slow,
     /// Upstream responded with a 5xx.
     ServerError,
@@ -26,7 +26,7 @@ pub enum FallbackCause {
     NeedsErrorPage,
 }
 
-/// What the site allows for one request at this moment.
+/// The site's current fallback conditions for one request.
 #[derive(Clone, Copy)]
 pub struct FallbackConditions<'a> {
     /// Purges may be missing, so being fresh is not enough: the response must allow stale use.
@@ -38,7 +38,7 @@ pub struct FallbackConditions<'a> {
 /// Why a cached response may be served in place of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FallbackPermit {
-    /// HTTP allows it.
+    /// HTTP allows serving it stale.
     Stale,
     /// Only [`crate::last_resort`] allows it, so no other cache may store it.
     LastResort,

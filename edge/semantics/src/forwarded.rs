@@ -12,14 +12,14 @@ use crate::list;
 /// Max length of a header, including the members of previous nodes.
 pub const MAX_LENGTH: usize = 2048;
 
-/// What a node reports about the client of a request.
+/// The client information that a node forwards with a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Hop<'a> {
-    /// Its address.
+    /// The client's IP address.
     pub address: IpAddr,
     /// `http` or `https`.
     pub proto: &'a str,
-    /// The requested host, if the next node may know it.
+    /// The requested host, if it may be revealed to the next node.
     pub host: Option<&'a str>,
 }
 
@@ -51,7 +51,7 @@ impl Hop<'_> {
     }
 }
 
-/// Same text as `Display` in a tenth of the time: each forwarded request needs it twice.
+/// Writes the same text as `Display` in a tenth of the time. Each forwarded request needs it twice.
 fn write_ipv4(out: &mut Vec<u8>, address: Ipv4Addr) {
     for octet in address.octets() {
         for (unit, min) in [(100, 100), (10, 10), (1, 0)] {
@@ -64,7 +64,7 @@ fn write_ipv4(out: &mut Vec<u8>, address: Ipv4Addr) {
     out.pop();
 }
 
-/// A token unchanged, and anything else quoted (RFC 7239 §4, RFC 9110 §5.6.4).
+/// Writes a token as is, and anything else as a quoted string (RFC 7239 §4, RFC 9110 §5.6.4).
 fn write_value(out: &mut Vec<u8>, value: &[u8]) {
     if !value.is_empty() && value.iter().all(|byte| list::is_tchar(*byte)) {
         return out.extend_from_slice(value);
@@ -99,6 +99,7 @@ pub fn write_list<'a>(
     while keep_from + MAX_LENGTH < out.len()
         && let Some(oldest) = members.next()
     {
+        // Each member is followed by ", ".
         keep_from += oldest.text.len() + 2;
     }
     if keep_from > start {

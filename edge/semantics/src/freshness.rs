@@ -22,9 +22,8 @@ use crate::time::MAX_DELTA;
 /// A freshness lifetime and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetime {
-    /// How long, counted from age zero; at most 2^31 seconds.
+    /// The lifetime, counted from age zero; at most 2^31 seconds.
     pub length: Duration,
-    /// Its source.
     pub source: LifetimeSource,
 }
 
@@ -117,7 +116,7 @@ pub fn compute_lifetime(
     }
 }
 
-/// §4.2.1.
+/// The lifetime from `s-maxage`, `max-age` or `Expires` (§4.2.1).
 fn explicit_lifetime(
     response: &ResponseView<'_>,
     effective: &EffectiveDirectives,
@@ -154,7 +153,8 @@ fn expires_lifetime(
     Some(expires.and_then(|time| time.duration_since(date).ok()).unwrap_or(Duration::ZERO))
 }
 
-/// §4.2.2; `None` without a basis for a guess.
+/// The heuristic lifetime (§4.2.2); `None` without a valid `Last-Modified`, or if heuristics are
+/// off.
 fn heuristic_lifetime(
     response: &ResponseView<'_>,
     policy: &Policy,

@@ -40,7 +40,7 @@ pub struct RuleEdits {
 pub struct AppliedEdits {
     /// Names of the matching rules, in their order.
     pub rules: Vec<Arc<str>>,
-    /// Identifies their set of rules.
+    /// Identifies the set of rules that made the edits.
     pub rule_set: u64,
     /// The original values of each changed header.
     pub(crate) original: Vec<(HeaderName, Vec<HeaderValue>)>,
@@ -51,7 +51,7 @@ pub struct AppliedEdits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BrowserLifetime {
     pub(crate) seconds: u64,
-    /// Begins with a comma, if it is not empty.
+    /// The other directives. Begins with a comma, unless empty.
     pub(crate) others: String,
 }
 
@@ -106,7 +106,7 @@ impl RuleEdits {
 }
 
 impl AppliedEdits {
-    /// Memory that it takes, in bytes.
+    /// Memory use, in bytes.
     pub fn memory_size(&self) -> usize {
         let values = |values: &[HeaderValue]| -> usize {
             values.iter().map(|value| value.len() + HEADER_OVERHEAD).sum()

@@ -1,4 +1,4 @@
-//! What identifies the client of a request, and whether the cache key separates clients by it.
+//! The credentials of a request, and whether the cache key separates clients by them.
 
 use http::HeaderName;
 use http::header::{
@@ -37,14 +37,14 @@ pub fn is_credential_header(name: &HeaderName) -> bool {
     }
 }
 
-/// One thing in a request that identifies its client.
+/// A part of a request that identifies its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credential {
     /// A header that is not in the cache key: the response may be personal, and others would get it.
     Unkeyed(HeaderName),
     /// A cookie or header in the cache key: the entry belongs to one client.
     Keyed,
-    /// The user that an auth service has named, which is always in the cache key.
+    /// The user identified by an auth service. It is always in the cache key.
     AuthUser,
 }
 
@@ -88,7 +88,7 @@ impl Identity {
         self.is_in_key
     }
 
-    /// Whether an auth service has named the user.
+    /// Whether an auth service has identified the user.
     pub fn has_auth_user(&self) -> bool {
         self.has_auth_user
     }

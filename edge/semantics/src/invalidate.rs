@@ -57,7 +57,7 @@ pub fn is_cacheable_as_get(target: &Uri, response: &ResponseView<'_>) -> bool {
     response.status == StatusCode::OK && is_target && is_keyed
 }
 
-/// Scheme, host and port are equal (RFC 9110 §4.3.1).
+/// Whether scheme, host and port are equal (RFC 9110 §4.3.1).
 fn is_same_origin(one: &Uri, other: &Uri) -> bool {
     let scheme = one.scheme_str().unwrap_or_default();
     let host = one.host().unwrap_or_default();
@@ -107,7 +107,7 @@ fn resolve(base: &Uri, reference: &str) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// A scheme comes before the first `:`, and holds no character of a path.
+/// Whether `reference` starts with a valid scheme and a `:`.
 fn has_scheme(reference: &str) -> bool {
     reference.split_once(':').is_some_and(|(scheme, _)| {
         scheme.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -115,7 +115,7 @@ fn has_scheme(reference: &str) -> bool {
     })
 }
 
-/// RFC 3986 §5.2.4, for a path that starts with `/`.
+/// Removes `.` and `..` segments (RFC 3986 §5.2.4) from a path that starts with `/`.
 fn remove_dot_segments(path: &str) -> String {
     let mut resolved: Vec<&str> = Vec::new();
     let mut segments = path.strip_prefix('/').unwrap_or(path).split('/').peekable();

@@ -40,7 +40,8 @@ struct Ranges<'a> {
 }
 
 impl<'a> Ranges<'a> {
-    /// `None` if the header is not such a list.
+    /// Parses `Accept-Language`. `None` if it is not a list of at most `MAX_RANGES` weighted
+    /// ranges.
     fn parse(request: &'a HeaderMap, policy: LanguagePolicy) -> Option<Self> {
         let mut ranges = Self { all: [Range { text: b"", weight: 0 }; MAX_RANGES], count: 0 };
         for line in request.get_all(ACCEPT_LANGUAGE) {
@@ -70,7 +71,7 @@ impl<'a> Ranges<'a> {
         self.all.get(..self.count).unwrap_or_default()
     }
 
-    /// The range that outweighs all others.
+    /// The range with the strictly highest weight, if there is one.
     fn preferred(&self) -> Option<&'a [u8]> {
         match self.all() {
             [first, second, ..] if first.weight == second.weight => None,
@@ -93,7 +94,7 @@ fn lower(text: &[u8]) -> impl Iterator<Item = u8> + '_ {
     text.iter().map(u8::to_ascii_lowercase)
 }
 
-/// `de-CH;q=0.8`.
+/// Parses a range such as `de-CH;q=0.8`.
 fn parse_range(member: &[u8]) -> Option<Range<'_>> {
     let mut parts = member.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
     let text = parts.next().filter(|text| *text == b"*" || is_tag(text))?;
@@ -101,7 +102,8 @@ fn parse_range(member: &[u8]) -> Option<Range<'_>> {
     parts.next().is_none().then_some(Range { text, weight })
 }
 
-/// Subtags of 1 to 8 letters or digits between dashes; the first has letters only (RFC 4647 §2.1).
+/// Whether `text` is a language tag: subtags of 1 to 8 letters or digits between dashes, the first
+/// with letters only (RFC 4647 §2.1).
 fn is_tag(text: &[u8]) -> bool {
     let mut subtags = text.split(|byte| *byte == b'-');
     let sized = |subtag: &[u8]| (1..=8).contains(&subtag.len());
@@ -109,7 +111,7 @@ fn is_tag(text: &[u8]) -> bool {
         && subtags.all(|subtag| sized(subtag) && subtag.iter().all(u8::is_ascii_alphanumeric))
 }
 
-/// `q=0.25`, in thousandths (RFC 9110 §12.4.2).
+/// Parses a weight such as `q=0.25` into thousandths (RFC 9110 §12.4.2).
 pub(crate) fn parse_weight(parameter: &[u8]) -> Option<u16> {
     let [b'q' | b'Q', b'=', value @ ..] = parameter else { return None };
     let (integer, fraction) = match value {
@@ -133,7 +135,7 @@ pub(crate) fn parse_weight(parameter: &[u8]) -> Option<u16> {
 pub(crate) struct Languages {
     policy: LanguagePolicy,
     value: RequestValue,
-    /// The only language of the content, if the site matches by it.
+    /// The response's single `Content-Language`, if the site matches by it.
     content: Option<Box<[u8]>>,
 }
 
@@ -146,7 +148,7 @@ enum RequestValue {
     Text(Box<[u8]>),
 }
 
-/// Compares only the request's side: the language of the response does not select.
+/// Compares only the policy and the request's value, not the language of the response.
 impl PartialEq for Languages {
     fn eq(&self, other: &Self) -> bool {
         self.policy == other.policy && self.value == other.value
@@ -237,8 +239,8 @@ fn canonical_text(request: &HeaderMap) -> impl Iterator<Item = u8> + '_ {
     members.flat_map(|member| member.text.iter().map(u8::to_ascii_lowercase).chain([b',']))
 }
 
-/// The site's language that fits `request` best, by lookup (RFC 4647 §3.4); `None` if no range
-/// matches, or there is none.
+/// The index of the site's language that best matches `request`, by lookup (RFC 4647 §3.4). `None`
+/// if no range matches, or the request has none.
 pub fn lookup_language<'t>(
     request: &HeaderMap,
     mut site: impl Iterator<Item = &'t str> + Clone,

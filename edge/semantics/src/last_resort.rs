@@ -8,17 +8,18 @@ use crate::stored::StoredHead;
 use crate::time::{CompactDuration, Now};
 
 impl<F> StoredHead<F> {
-    /// Whether it was accepted as a last-resort copy.
+    /// Whether the response was accepted as a last-resort copy.
     pub fn has_last_resort(&self) -> bool {
         self.last_resort != CompactDuration::default()
     }
 
-    /// Whether it has no other use: it needs validation, but has no validator.
+    /// Whether the response is usable only as a last-resort copy: it needs validation, but has no
+    /// validator.
     pub fn is_last_resort_only(&self) -> bool {
         self.no_cache && self.has_last_resort() && self.validators.is_empty()
     }
 
-    /// The time until it has been expired for `limit`.
+    /// The time until the response is `limit` past its expiry.
     pub fn time_left(&self, limit: Duration, now: Now) -> Duration {
         let lifetime = if self.no_cache { Duration::ZERO } else { self.lifetime.get() };
         lifetime.saturating_add(limit).saturating_sub(self.current_age(now))

@@ -11,7 +11,7 @@ pub(crate) struct Member<'a> {
     pub(crate) closed: bool,
 }
 
-/// Members of one line, empty ones too, whitespace around them removed.
+/// Iterates over the trimmed members of one line, including empty ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Members<'a> {
     rest: Option<&'a [u8]>,
@@ -56,13 +56,13 @@ pub(crate) fn single_value<'a>(
     lines.next().is_none().then_some(first)
 }
 
-/// Delta-seconds (§1.2.2): digits and nothing else, saturating at 2^31.
+/// Parses delta-seconds (§1.2.2): digits only, saturating at 2^31.
 pub(crate) fn parse_delta_seconds(text: &[u8]) -> Option<std::time::Duration> {
     let seconds = parse_decimal(text)?.min(crate::time::MAX_SECONDS);
     Some(std::time::Duration::from_secs(seconds))
 }
 
-/// Digits and nothing else, saturating.
+/// Parses a number of digits only, saturating on overflow.
 pub(crate) fn parse_decimal(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
         return None;
@@ -72,7 +72,7 @@ pub(crate) fn parse_decimal(text: &[u8]) -> Option<u64> {
     }))
 }
 
-/// A byte that a token may hold (RFC 9110 §5.6.2).
+/// Whether `byte` is allowed in a token (RFC 9110 §5.6.2).
 pub(crate) fn is_tchar(byte: u8) -> bool {
     matches!(
         byte,

@@ -8,7 +8,7 @@ pub fn has_header(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.keys().any(|key| key == name)
 }
 
-/// Like `get_all`.
+/// Like `get_all`, but without hashing if the header is absent.
 #[inline]
 pub fn list_lines<'h>(
     headers: &'h HeaderMap,

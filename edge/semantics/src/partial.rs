@@ -17,7 +17,7 @@ use crate::list::{self, parse_decimal};
 use crate::ranges::ByteRange;
 use crate::validate::Validators;
 
-/// Longer representations are rejected, so that adding positions cannot overflow.
+/// Max representation length, so that adding positions cannot overflow.
 const MAX_LENGTH: u64 = 1 << 62;
 
 /// `Content-Range` of a single part (RFC 9110 §14.4), with the complete length known.
@@ -104,7 +104,7 @@ pub fn if_range(validators: &Validators) -> Option<HeaderValue> {
 
 /// Bytes that can be sliced and concatenated.
 pub trait PartContent: Clone {
-    /// The bytes in `range`, counted from the first.
+    /// The bytes in `range`, which is relative to the start of this content.
     #[must_use]
     fn slice_range(&self, range: ByteRange) -> Self;
 
@@ -177,6 +177,7 @@ impl<B: PartContent> Parts<B> {
                 new = new.merge(parts);
             }
         }
+        // The merged part alone exceeds the limit: keep only the new bytes.
         if new.range.length() > limits.bytes {
             new = Part { range: content_range.range, content };
         }

@@ -75,7 +75,7 @@ struct PersistedEdits {
 }
 
 impl PersistedHead {
-    /// `None`: the response must stay in memory.
+    /// Converts a head for persisting. `None` if the response must stay in memory.
     pub fn from_head<F>(head: &StoredHead<F>) -> Option<Self> {
         if head.memory_only {
             return None;
@@ -150,7 +150,8 @@ impl PersistedHead {
     }
 }
 
-/// When a response arrived, and any age beyond that which the monotonic clock cannot represent.
+/// The arrival time on the monotonic clock. If that clock does not reach back so far, returns `now`
+/// and `elapsed` as extra age.
 fn arrival_instant(now: Instant, elapsed: Duration) -> (Instant, Duration) {
     match now.checked_sub(elapsed) {
         Some(arrived) => (arrived, Duration::ZERO),

@@ -32,11 +32,11 @@ pub struct Policy {
     pub store_request_errors: bool,
     /// Obeys `Cache-Control` and `Pragma` of requests. `only-if-cached` is always obeyed.
     pub honour_client_directives: bool,
-    /// How long after its lifetime a response may replace an error, if it does not say so itself
-    /// (RFC 5861 §4).
+    /// How long past its lifetime a response may replace an error, if it has no `stale-if-error` of
+    /// its own (RFC 5861 §4).
     pub stale_if_error: Duration,
-    /// The same if upstream cannot be reached (§4.2.4 "disconnected"); the longer of the two
-    /// applies.
+    /// Like `stale_if_error`, for an unreachable upstream (§4.2.4 "disconnected"). The longer of
+    /// the two applies.
     pub stale_if_disconnected: Duration,
     /// Cap on every stale use.
     pub stale_max: Duration,
@@ -85,40 +85,40 @@ impl NegativeTtls {
 /// Settings of site rules that override the directives of one response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleOverrides {
-    /// Do not store it.
+    /// Do not store the response.
     pub bypass: bool,
-    /// How long it is fresh, counted from its arrival.
+    /// Freshness lifetime, counted from the response's arrival.
     pub lifetime: Option<Duration>,
     /// Ignore `no-store`, `no-cache` and `private` that apply to the whole response.
     pub lift_restrictions: bool,
-    /// How long after its lifetime it is served during a background fetch.
+    /// How long past its lifetime the response may be served during a background fetch.
     pub stale_while_revalidate: Option<Duration>,
-    /// How long after its lifetime it is served instead of an error.
+    /// How long past its lifetime the response may be served instead of an error.
     pub stale_if_error: Option<Duration>,
-    /// How long after its lifetime it is kept for [`crate::last_resort`].
+    /// How long past its lifetime the response is cached for [`crate::last_resort`].
     pub last_resort: Option<Duration>,
-    /// Cache it only in memory, never on disk.
+    /// Cache the response only in memory, never on disk.
     pub memory_only: bool,
 }
 
 impl Policy {
-    /// Careful defaults that users expect of a CDN.
+    /// Conservative defaults that users expect of a CDN.
     pub fn cdn() -> Self {
         Self {
-            heuristic_fraction: 0.1,    // what §4.2.2 names as typical
-            heuristic_max: TWO_MINUTES, // so that an index and the files it names soon match again
+            heuristic_fraction: 0.1,    // the typical value named in §4.2.2
+            heuristic_max: TWO_MINUTES, // so that an index and the files it links to are soon consistent again
             default_lifetime: None,     // responses without a lifetime are always validated
             store_set_cookie: false, // sharing one user's session with others is the worst failure
             store_with_identity: true,
             store_request_errors: false, // one client's bad request must not replace a page for all
-            honour_client_directives: false, // a reload should not load the origin
+            honour_client_directives: false, // a browser reload should not put load on the origin
             stale_if_error: DAY,         // covers an outage of one night
             stale_if_disconnected: DAY,
             stale_max: 7 * DAY, // after a week users no longer expect the old page
-            stale_despite_s_maxage: true, // an origin that sends both means both
+            stale_despite_s_maxage: true, // an origin that sends both directives intends both to apply
             surrogate_control: true,
             targeted: true,
-            store_post: false, // users who post do not expect to publish
+            store_post: false, // users do not expect the response to their POST to be shared
             // Frameworks break ties by order, and often send a wrong Content-Language.
             language: LanguagePolicy { order_matters: true, match_content: false },
             negative: NegativeTtls::new([

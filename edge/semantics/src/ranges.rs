@@ -16,7 +16,7 @@ use crate::date;
 use crate::list::{self, parse_decimal};
 use crate::validate::{EntityTag, Validators};
 
-/// Approximate size of a part's head: smaller gaps are sent along (RFC 9110 §15.3.7.2).
+/// Approximate size of a part's head. Ranges with a smaller gap are merged (RFC 9110 §15.3.7.2).
 const PART_OVERHEAD: u64 = 80;
 
 /// More overlapping pairs than this indicate an attack (RFC 9110 §14.2).
@@ -61,7 +61,7 @@ pub enum RangeSelection {
     Single(ByteRange),
     /// Two or more parts, with 206 and [`Multipart`].
     Multiple(Vec<ByteRange>),
-    /// 416.
+    /// No range is satisfiable: 416.
     Unsatisfiable,
 }
 
@@ -169,7 +169,8 @@ fn parse_spec(text: &[u8]) -> Option<RangeSpec> {
 }
 
 impl RangeSpec {
-    /// Resolves it against the complete length; `None` if it is not satisfiable (RFC 9110 §14.1.2).
+    /// Resolves the range against the complete length; `None` if it is not satisfiable (RFC 9110
+    /// §14.1.2).
     pub fn resolve(self, complete_length: u64) -> Option<ByteRange> {
         let end = complete_length.checked_sub(1)?;
         let range = match self {
@@ -183,7 +184,8 @@ impl RangeSpec {
     }
 }
 
-/// Keeps the client's order, unless ranges touch: then they are merged, in ascending order.
+/// Merges overlapping or nearby ranges, in ascending order. Keeps the client's order if nothing is
+/// merged.
 fn coalesce_ranges(requested: Vec<ByteRange>) -> RangeSelection {
     let mut ascending = requested.clone();
     ascending.sort_unstable();

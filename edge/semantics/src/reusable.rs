@@ -15,8 +15,8 @@ use crate::policy::Policy;
 use crate::stored::StoredHead;
 use crate::time::{HttpDate, Now};
 
-/// Selects among the stored responses of one key (§4.1): of those that match, one with `Vary`
-/// before one without, then the latest by `Date`, then by arrival.
+/// Selects among the stored responses of one key that match `request` (§4.1). Prefers responses
+/// with `Vary`, then the latest `Date`, then the latest arrival.
 pub fn select_variant<F, S: AsRef<StoredHead<F>>>(
     variants: &[S],
     request: &HeaderMap,
@@ -35,12 +35,12 @@ fn rank<F>(stored: &StoredHead<F>) -> (bool, Option<HttpDate>, Instant) {
     (!stored.vary.is_empty(), stored.validators.date, stored.arrived)
 }
 
-/// Fresh by §4.2. [`may_serve_fresh`] decides whether it may be used.
+/// Whether the response is fresh by §4.2. [`may_serve_fresh`] decides whether it may be used.
 pub fn is_fresh<F>(stored: &StoredHead<F>, now: Now) -> bool {
     stored.lifetime.get() > stored.current_age(now)
 }
 
-/// Fresh, and usable without validation.
+/// Whether the response is fresh and usable without validation.
 pub fn may_serve_fresh<F>(stored: &StoredHead<F>, now: Now) -> bool {
     may_serve_fresh_at(stored, stored.current_age(now))
 }
@@ -50,12 +50,13 @@ pub fn may_serve_fresh_at<F>(stored: &StoredHead<F>, age: Duration) -> bool {
     !stored.no_cache && stored.lifetime.get() > age
 }
 
-/// Stale, but within its `stale-while-revalidate` (RFC 5861 §3).
+/// Whether the response is stale, but within its `stale-while-revalidate` (RFC 5861 §3).
 pub fn may_serve_while_revalidate<F>(stored: &StoredHead<F>, policy: &Policy, now: Now) -> bool {
     is_stale_within(stored, stored.stale_while_revalidate.get().min(policy.stale_max), now)
 }
 
-/// Stale, but within the client's `max-stale` (§5.2.1.2), if nothing prohibits that.
+/// Whether the response is stale, but within the client's `max-stale` (§5.2.1.2), and nothing
+/// prohibits its use.
 pub fn may_serve_max_stale<F>(
     stored: &StoredHead<F>,
     max_stale: Duration,

@@ -35,7 +35,7 @@ pub enum NotStorable {
     Authorization,
     /// Only a default lifetime of the site applies, and the request had a cookie that may make the response personal.
     Cookie,
-    /// The same for another header with credentials, such as `X-Api-Key`.
+    /// Like `Cookie`, for another header with credentials, such as `X-Api-Key`.
     IdentityHeader,
     /// A coding that the cache key does not distinguish.
     Coding,
@@ -45,7 +45,7 @@ pub enum NotStorable {
     SetCookie,
     /// `Vary: *`: no request would ever match.
     VaryAny,
-    /// It varies by a header that the edge writes itself.
+    /// The response varies by a request header that the edge sets itself.
     VaryByEdge,
     /// No lifetime, no basis for a heuristic, and no validator.
     NoLifetime,
@@ -126,7 +126,7 @@ pub(crate) fn check_storable(
     Ok(())
 }
 
-/// Checks the directives; `authorized` says whether the request had `Authorization`.
+/// Checks the directives; `authorized` is whether the request had `Authorization`.
 pub(crate) fn check_directives(
     directives: &CacheControl,
     status: StatusCode,

@@ -37,19 +37,19 @@ pub struct StoredHead<F = HeaderMap> {
     /// The headers to send: without hop-by-hop headers, `Age`, and headers that `no-cache` or
     /// `private` names; always with a `Date`.
     pub headers: F,
-    /// Its validators, and when it was made (`date_value`).
+    /// The validators, and the time the response was generated (`date_value`).
     pub validators: Validators,
-    /// Its freshness lifetime.
+    /// The freshness lifetime.
     pub lifetime: CompactDuration,
-    /// Its age when it arrived (`corrected_initial_age`).
+    /// The age on arrival (`corrected_initial_age`).
     pub initial_age: CompactDuration,
-    /// When it arrived, on the monotonic clock.
+    /// The arrival time, on the monotonic clock.
     pub arrived: Instant,
-    /// Metadata that it may share with other responses.
+    /// Metadata that may be shared with other responses.
     pub meta: Arc<CacheMeta>,
 }
 
-/// A head that has no copy of its headers if they are stored as they were received.
+/// A head under construction. Its headers are `None` if they will be stored exactly as received.
 pub(crate) type DraftHead = StoredHead<Option<HeaderMap>>;
 
 impl<F> Deref for StoredHead<F> {
@@ -130,7 +130,8 @@ impl<F> StoredHead<F> {
 }
 
 impl DraftHead {
-    /// Completes it. `received` returns the headers that it was built from.
+    /// Converts it to a `StoredHead`. `received` supplies the original headers if they were left
+    /// unchanged.
     pub(crate) fn finish(self, received: impl FnOnce() -> HeaderMap) -> StoredHead {
         self.map_headers(|changed| changed.unwrap_or_else(received))
     }
@@ -149,7 +150,7 @@ impl DraftHead {
         let lifetime = freshness::compute_lifetime(response, effective, policy, date, received);
         let initial_age = age::initial_age(response.headers, date, times);
         let extra_lifetime = match lifetime.source {
-            LifetimeSource::Rule => initial_age, // whatever its age on arrival
+            LifetimeSource::Rule => initial_age, // a rule's lifetime starts at arrival, whatever the age by then
             LifetimeSource::Targeted
             | LifetimeSource::Surrogate
             | LifetimeSource::SMaxage
@@ -160,7 +161,7 @@ impl DraftHead {
             | LifetimeSource::Default
             | LifetimeSource::Unspecified => Duration::ZERO,
         };
-        // A stale error is no better than a new one, unless the response says so.
+        // A stale error is no better than a new one, so errors get no default stale limits.
         let is_failure =
             response.status.is_server_error() || lifetime.source == LifetimeSource::Negative;
         let stale = StaleLimits::new(is_failure, directives, policy);
@@ -195,7 +196,7 @@ impl DraftHead {
         }
     }
 
-    /// Checks that some later request could use it.
+    /// Checks that some later request could reuse the response.
     pub(crate) fn check_reusable(&self, directives: &CacheControl) -> Result<(), NotStorable> {
         let cacheable = freshness::is_heuristically_cacheable(self.status);
         let has_reason =
@@ -245,18 +246,18 @@ impl StoredHead {
     }
 }
 
-/// The properties of its request that a stored response needs.
+/// The request properties that a stored response needs.
 pub(crate) struct RequestInfo {
     pub(crate) vary: Vary,
     pub(crate) authorized: bool,
 }
 
-/// §4.2.4, §5.2.2.10: what prohibits stale use in a shared cache.
+/// Whether the directives prohibit stale use in a shared cache (§4.2.4, §5.2.2.10).
 fn requires_revalidation(directives: &CacheControl) -> bool {
     directives.must_revalidate || directives.proxy_revalidate || directives.s_maxage.is_some()
 }
 
-/// §3.1: the headers that are stored. `None`: all of `response`, and no others.
+/// The headers to store (§3.1). `None` if they equal `response`.
 fn headers_to_store(
     response: &HeaderMap,
     directives: &CacheControl,

@@ -24,8 +24,8 @@ pub(crate) enum Member {
     InnerList,
 }
 
-/// The members of a dictionary in order, the last value of a repeated key. `None` if the combined
-/// lines are not well formed. Calls `parameter` for each parameter.
+/// Parses the members of a dictionary, in order; for a repeated key the last value wins. `None` if
+/// the combined lines are not well formed. Calls `parameter` for each parameter.
 pub(crate) fn parse_dictionary<'a>(
     lines: impl Iterator<Item = &'a HeaderValue>,
     mut parameter: impl FnMut(String, BareItem),
@@ -52,7 +52,7 @@ pub(crate) fn parse_dictionary<'a>(
         }
         parser.eat(b',').then_some(())?;
         parser.skip(b" \t");
-        (!parser.rest.is_empty()).then_some(())?; // a comma at the end
+        (!parser.rest.is_empty()).then_some(())?; // a trailing comma is invalid
     }
     Some(members)
 }
@@ -74,7 +74,7 @@ pub(crate) fn parse_list<'a>(lines: impl Iterator<Item = &'a HeaderValue>) -> Op
         }
         parser.eat(b',').then_some(())?;
         parser.skip(b" \t");
-        (!parser.rest.is_empty()).then_some(())?; // a comma at the end
+        (!parser.rest.is_empty()).then_some(())?; // a trailing comma is invalid
     }
     Some(members)
 }
@@ -118,7 +118,7 @@ impl Parser<'_> {
         taken
     }
 
-    /// §4.2.3.3.
+    /// Parses a key (RFC 9651 §4.2.3.3).
     pub(crate) fn parse_key(&mut self) -> Option<String> {
         self.peek().filter(|byte| byte.is_ascii_lowercase() || *byte == b'*')?;
         let is_key_char = |byte: u8| {
@@ -142,7 +142,7 @@ impl Parser<'_> {
         }
     }
 
-    /// §4.2.3.2.
+    /// Parses parameters (RFC 9651 §4.2.3.2).
     pub(crate) fn parse_parameters(&mut self) -> Option<Vec<(String, BareItem)>> {
         let mut parameters = Vec::new();
         while self.eat(b';') {
@@ -155,7 +155,7 @@ impl Parser<'_> {
         Some(parameters)
     }
 
-    /// §4.2.3.1.
+    /// Parses a bare item (RFC 9651 §4.2.3.1).
     pub(crate) fn parse_bare_item(&mut self) -> Option<BareItem> {
         match self.peek()? {
             b'-' | b'0'..=b'9' => self.parse_number(),
@@ -190,7 +190,7 @@ impl Parser<'_> {
         }
     }
 
-    /// §4.2.4: at most 15 digits, or 12 before and 3 after the point.
+    /// Parses a number (RFC 9651 §4.2.4): at most 15 digits, or 12 before and 3 after the point.
     fn parse_number(&mut self) -> Option<BareItem> {
         let sign = if self.eat(b'-') { -1 } else { 1 };
         let integer = self.take_while(|byte| byte.is_ascii_digit());
@@ -203,7 +203,7 @@ impl Parser<'_> {
         is_valid.then_some(BareItem::Other)
     }
 
-    /// §4.2.5.
+    /// Parses a string (RFC 9651 §4.2.5).
     fn parse_string(&mut self) -> Option<String> {
         self.next_byte(); // the opening quote
         let mut text = String::new();

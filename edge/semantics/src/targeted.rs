@@ -42,7 +42,8 @@ pub enum DirectiveSource {
 /// The directives that apply to this cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveDirectives {
-    /// Their source. `Expires` applies only with [`DirectiveSource::CacheControl`].
+    /// The header that supplied the directives. `Expires` applies only with
+    /// [`DirectiveSource::CacheControl`].
     pub source: DirectiveSource,
     /// The parsed directives.
     pub directives: CacheControl,
@@ -90,7 +91,8 @@ impl EffectiveDirectives {
     }
 }
 
-/// RFC 9213 §2.1: a dictionary, valid and not empty, with directives of their proper types.
+/// Parses `CDN-Cache-Control` (RFC 9213 §2.1). `None` unless it is a valid, non-empty dictionary
+/// whose directives have their proper types.
 fn parse_targeted(response: &HeaderMap) -> Option<CacheControl> {
     let mut parameters = Vec::new();
     let lines = response.get_all(CDN_CACHE_CONTROL).iter();
@@ -116,7 +118,7 @@ fn parse_targeted(response: &HeaderMap) -> Option<CacheControl> {
     Some(parsed)
 }
 
-/// `None` if a known directive has a value of the wrong type.
+/// Applies one directive to `parsed`. `None` if a known directive has a value of the wrong type.
 fn apply_directive(parsed: &mut CacheControl, name: &str, value: &Value) -> Option<()> {
     let Some((_, kind)) = DirectiveName::ALL.iter().find(|(kind, _)| *kind == name) else {
         return Some(());

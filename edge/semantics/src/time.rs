@@ -16,13 +16,12 @@ pub struct Now {
     pub mono: Instant,
 }
 
-/// A duration in half of a [`Duration`]'s memory, with nanoseconds and up to five centuries,
-/// because stored responses have many.
+/// A duration at half the size of a [`Duration`], because each stored response has several.
+/// Nanosecond precision, up to five centuries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CompactDuration(u64);
 
 impl CompactDuration {
-    /// As a duration.
     pub const fn get(self) -> Duration {
         Duration::from_nanos(self.0)
     }
@@ -40,7 +39,7 @@ impl PartialEq<Duration> for CompactDuration {
     }
 }
 
-/// An HTTP date, in whole seconds, in half of a [`SystemTime`]'s memory. Never before 1970.
+/// An HTTP date in whole seconds, at half the size of a [`SystemTime`]. Never before 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HttpDate(NonZeroU64); // seconds since 1970, plus one
 

@@ -50,7 +50,7 @@ const FORBIDDEN: [HeaderName; 36] = [
     HeaderName::from_static("surrogate-control"),
 ];
 
-/// Prefixes of such fields.
+/// Name prefixes of fields that are forbidden in trailers.
 const FORBIDDEN_PREFIXES: [&str; 9] = [
     "if-",
     "proxy-",

@@ -28,7 +28,8 @@ pub struct Update {
 }
 
 impl Update {
-    /// `old` must have the origin's own headers. `newer` replaces them, except those that describe the cached body.
+    /// Merges the headers of `newer` into `old`, except those that describe the cached body. `old`
+    /// must have the origin's own headers.
     pub fn merge(
         old: &StoredHead,
         request: &HeaderMap,
@@ -44,7 +45,7 @@ impl Update {
         if changes.contains_key(VARY) {
             let selection = Vary::from_headers(request, &changes, language);
             match selection.map(|selection| selection.with_content_coding(request, &old.headers)) {
-                // The cached header may also name what the edge has added.
+                // Keep the cached `Vary`, which may also list headers that the edge has added.
                 Ok(same) if same.names().eq(old.vary.names()) => drop(changes.remove(VARY)),
                 other => vary = other,
             }
@@ -53,7 +54,7 @@ impl Update {
         let inherits_ttl = !caching.iter().any(|name| changes.contains_key(name));
 
         let mut headers = old.original_headers();
-        headers.remove(DATE); // without a new one, the age starts at the arrival
+        headers.remove(DATE); // without a new `Date`, the age is counted from arrival
         for name in changes.keys() {
             headers.remove(name);
         }
@@ -78,7 +79,8 @@ impl Update {
 }
 
 impl StoredHead {
-    /// The head for the one client whose [`Update`] may not be cached. The origin has confirmed the old body to it.
+    /// Builds the head for a single client when its [`Update`] may not be cached. The origin has
+    /// confirmed the old body for that client.
     pub fn for_one_client(
         response: &ResponseView<'_>,
         policy: &Policy,

@@ -26,7 +26,7 @@ pub struct EntityTag {
 }
 
 impl EntityTag {
-    /// A strong tag. `None` if `opaque` holds quotes, spaces or control characters.
+    /// Creates a strong tag. `None` if `opaque` contains quotes, spaces or control characters.
     pub fn strong(opaque: &str) -> Option<Self> {
         let opaque = opaque.as_bytes();
         opaque
@@ -41,12 +41,12 @@ impl EntityTag {
         rest.is_empty().then(|| Self { weak: tag.weak, opaque: tag.opaque.into() })
     }
 
-    /// Both strong, and equal (RFC 9110 §8.8.3.2).
+    /// Strong comparison: both tags are strong and equal (RFC 9110 §8.8.3.2).
     pub fn strong_eq(&self, other: &Self) -> bool {
         !self.weak && !other.weak && self.opaque == other.opaque
     }
 
-    /// Equal, weak or not (RFC 9110 §8.8.3.2).
+    /// Weak comparison: the tags are equal, ignoring `W/` (RFC 9110 §8.8.3.2).
     pub fn weak_eq(&self, other: &Self) -> bool {
         self.opaque == other.opaque
     }
@@ -94,9 +94,9 @@ pub struct Validators {
     pub etag: Option<EntityTag>,
     /// `Last-Modified`.
     pub last_modified: Option<HttpDate>,
-    /// `Date`: when the origin sent the representation. It makes `last_modified` strong if that is
-    /// at least a second older (RFC 9110 §8.8.2.2), and replaces it where a cache needs one
-    /// (§4.3.2). An origin that reads its own files uses the current time.
+    /// `Date`: when the origin sent the representation. `last_modified` is a strong validator if it
+    /// is at least a second older (RFC 9110 §8.8.2.2). A cache falls back to this date if there is
+    /// no `last_modified` (§4.3.2). An origin that reads its own files uses the current time.
     pub date: Option<HttpDate>,
 }
 
@@ -105,7 +105,7 @@ fn parse_date_header(response: &HeaderMap, name: &HeaderName) -> Option<SystemTi
 }
 
 impl Validators {
-    /// Reads them from a response's headers, ignoring repeated or malformed ones.
+    /// Reads the validators from response headers, ignoring repeated or malformed ones.
     pub fn from_headers(response: &HeaderMap) -> Self {
         Self::with_date(response, parse_date_header(response, &DATE))
     }
@@ -177,9 +177,9 @@ impl Validators {
 pub enum Precondition {
     /// Respond as if there were no conditions.
     Proceed,
-    /// 304.
+    /// Respond with 304.
     NotModified,
-    /// 412.
+    /// Respond with 412.
     Failed,
 }
 
@@ -196,7 +196,7 @@ pub fn precondition_at_origin(
     check_not_modified(method, request, validators, validators.last_modified)
 }
 
-/// Steps 1 and 2 of RFC 9110 §13.2.2.
+/// Whether `If-Match` or `If-Unmodified-Since` fails (steps 1 and 2 of RFC 9110 §13.2.2).
 fn has_changed(request: &HeaderMap, validators: &Validators) -> bool {
     if request.contains_key(IF_MATCH) {
         return !any_tag(request, &IF_MATCH, |tag| strong_match(validators, tag));
@@ -212,7 +212,8 @@ pub fn has_range_condition(method: &Method, request: &HeaderMap) -> bool {
         && (request.contains_key(IF_MATCH) || request.contains_key(IF_UNMODIFIED_SINCE))
 }
 
-/// Whether such a request gets 412 instead of a part of `response`, which has these `validators`.
+/// Whether a conditional range request gets 412 instead of a part of `response`, which has these
+/// `validators`.
 pub fn fails_range_condition(
     request: &HeaderMap,
     response: &HeaderMap,
@@ -248,7 +249,7 @@ pub fn precondition_at_cache(
     check_not_modified(method, request, validators, validators.last_modified.or(validators.date))
 }
 
-/// Steps 3 and 4 of RFC 9110 §13.2.2.
+/// Evaluates `If-None-Match` and `If-Modified-Since` (steps 3 and 4 of RFC 9110 §13.2.2).
 fn check_not_modified(
     method: &Method,
     request: &HeaderMap,
@@ -272,7 +273,8 @@ fn check_not_modified(
     }
 }
 
-/// Reads a two-digit year relative to the date that it is compared with.
+/// Parses the date in a conditional header. A two-digit year is resolved relative to the response's
+/// date.
 fn condition_date(
     request: &HeaderMap,
     name: &HeaderName,

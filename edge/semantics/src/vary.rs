@@ -26,7 +26,7 @@ use crate::language::{LanguagePolicy, Languages};
 use crate::list;
 use crate::lookup::list_lines;
 
-/// `Vary: *` or an unreadable one: no later request matches.
+/// `Vary` is `*` or invalid: no later request matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VaryAny;
 
@@ -44,8 +44,8 @@ enum SelectingValue {
     /// The coding of the content, if `Vary` does not name `Accept-Encoding`.
     Coded {
         codings: Box<[Box<[u8]>]>,
-        /// The codings that the request accepted, if it did not accept this one: upstream sends it
-        /// to similar requests anyway.
+        /// If the original request did not accept this coding: the codings that it did accept.
+        /// Upstream sends this coding to such requests anyway.
         rejected_by: Option<Codings>,
     },
     Languages(Languages),
@@ -157,7 +157,7 @@ impl Vary {
         (request, response)
     }
 
-    /// Whether the accepted codings are the only request value that it selects by.
+    /// Whether no request value other than the accepted codings selects the response.
     pub(crate) fn selects_by_coding_alone(&self) -> bool {
         let is_value = |(_, stored): &(HeaderName, SelectingValue)| {
             matches!(stored, SelectingValue::Languages(_) | SelectingValue::Text(_))
@@ -182,7 +182,8 @@ impl Vary {
         size_of_val(&*self.headers) + self.headers.iter().map(heap).sum::<usize>()
     }
 
-    /// Whether it selects by all credentials of `identity` that are not in the cache key.
+    /// Whether the selecting headers include all credentials of `identity` that are not in the
+    /// cache key.
     pub(crate) fn covers(&self, identity: &Identity) -> bool {
         identity.unkeyed().iter().all(|name| self.names().any(|selecting| selecting == name))
     }
@@ -243,7 +244,7 @@ pub struct Codings {
 }
 
 impl Codings {
-    /// Reads `Accept-Encoding`. Unreadable codings are not accepted.
+    /// Parses `Accept-Encoding`. Malformed members are not accepted.
     pub fn from_request(request: &HeaderMap) -> Self {
         let accepted = AcceptEncoding::from_headers(request);
         Self {

@@ -45,13 +45,13 @@ const WRITTEN_BY_EDGE: [&str; 11] = [
 /// The request that a response belongs to.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// Its headers after the site's rules.
+    /// The request headers, after the site's rules were applied.
     pub headers: &'a HeaderMap,
-    /// The credentials of its client.
+    /// The client's credentials.
     pub identity: &'a Identity,
     /// The origin got the client's own `Accept-Encoding`, not the normalised one.
     pub keeps_codings: bool,
-    /// Its `Authorization` is that of the site's function, so §3.5 does not apply.
+    /// The `Authorization` header was set by the site's function, so §3.5 does not apply.
     pub has_site_authorization: bool,
 }
 
@@ -77,7 +77,7 @@ pub enum Source<'a> {
 #[derive(Clone, Debug)]
 pub struct Storable<F = HeaderMap>(StoredHead<F>);
 
-/// A [`Storable`] that has no copy of its headers if they are cached as they were received.
+/// A [`Storable`] whose headers are `None` if they will be cached exactly as received.
 pub type Draft = Storable<Option<HeaderMap>>;
 
 impl<F> Deref for Storable<F> {
@@ -95,19 +95,19 @@ impl<F> DerefMut for Storable<F> {
 }
 
 impl<F> Storable<F> {
-    /// The same head with its headers in another form.
+    /// Converts the headers to another representation.
     pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> Storable<G> {
         Storable(self.0.map_headers(convert))
     }
 
-    /// The head alone.
     pub fn into_head(self) -> StoredHead<F> {
         self.0
     }
 }
 
 impl Draft {
-    /// Completes it. `received` returns the headers that were judged.
+    /// Converts it to a `Storable` with headers. `received` supplies the judged headers if they
+    /// were left unchanged.
     pub fn finish(self, received: impl FnOnce() -> HeaderMap) -> Storable {
         Storable(self.0.finish(received))
     }
@@ -118,15 +118,16 @@ impl Draft {
 pub struct Verdict {
     /// The head to cache and to share with waiting requests, or why the response is for its own client only.
     pub new: Result<Draft, NotStorable>,
-    /// A response that no request could reuse may still be cached for an outage.
+    /// A last-resort copy: a response that no request could reuse may still be cached for an
+    /// outage.
     pub last_resort: Option<Box<Storable>>,
-    /// What it means for the responses that are cached already.
+    /// The effect on the responses that are already cached.
     pub old: UrlFinding,
     /// The headers that `private="..."` and `no-cache="..."` name. Only the client of the request gets them.
     pub personal_headers: Option<Box<HeaderMap>>,
 }
 
-/// Judges a response under the `policy` that the site's rules give it.
+/// Decides whether a response may be cached. `policy` includes the overrides of the site's rules.
 pub fn judge(
     request: &Request<'_>,
     source: Source<'_>,
@@ -245,7 +246,8 @@ impl Candidate<'_> {
             LifetimeSource::Rule => false,
             LifetimeSource::Default | LifetimeSource::Negative => true,
             LifetimeSource::Heuristic => matches!(self.source, Source::CacheApi),
-            // It is revalidated for each request, but may still replace an error.
+            // Such a response is revalidated for each request, but may still be served in place of
+            // an error.
             LifetimeSource::Unspecified => {
                 !head.stale_if_error.max(head.stale_if_disconnected).get().is_zero()
                     && !head.vary.covers(self.request.identity)
@@ -263,7 +265,7 @@ impl Candidate<'_> {
         }
     }
 
-    /// Marks a public response as a last-resort copy, if a rule wants those.
+    /// Marks a public response as a last-resort copy, if a rule enables `last_resort`.
     fn allow_last_resort(&self, head: &mut DraftHead) -> Result<(), NotStorable> {
         let Self { request: Request { identity, .. }, response, policy, .. } = *self;
         let Some(limit) = policy.overrides.last_resort.filter(|limit| !limit.is_zero()) else {
@@ -286,7 +288,7 @@ impl Candidate<'_> {
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
         match identity.find_rejection().filter(|_| !is_public) {
             None => head.last_resort = limit.into(),
-            // It would replace the public copy, and never be a hit.
+            // This response would replace the public copy, and never be a hit.
             Some(reason) if head.no_cache || head.lifetime.get().is_zero() => return Err(reason),
             Some(_) => {}
         }

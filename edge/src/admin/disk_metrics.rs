@@ -13,7 +13,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-/// For `/v1/status`.
+/// Builds the disk section of `/v1/status`.
 pub(crate) fn build_status(disk: &Disk) -> DiskStatus {
     let capacity_bytes = disk.capacity();
     let off = |reason: String| ("off".to_owned(), Some(reason));
@@ -36,7 +36,7 @@ pub(crate) fn build_status(disk: &Disk) -> DiskStatus {
     }
 }
 
-/// `validity`: whether responses cached before the last start may be used.
+/// Writes the disk metrics. `validity`: whether responses cached before the last start may be used.
 pub(crate) fn encode(
     disk: &Disk,
     validity: ValidityState,

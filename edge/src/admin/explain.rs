@@ -51,7 +51,7 @@ const MAX_SHOWN_TAG_LEN: usize = 64;
 /// `Date` has a resolution of one second.
 const DATE_PRECISION_SECS: u64 = 1;
 
-/// `None`: no site has this host.
+/// Explains how the edge handles `probe`. `None`: no site has its host.
 pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Explanation> {
     let sites = edge.sites.load_full();
     let site = sites.route(|| host::host(&probe.target, &probe.headers))?;
@@ -144,7 +144,7 @@ fn predict_next_request(
 ) -> NextRequest {
     let request = RequestView { method: &Method::GET, headers: &probe.headers };
     let found = match edge.store.lookup(key, &probe.headers, now) {
-        Lookup::UriMiss => edge.store.select(key, variants, &probe.headers, now), // on disk
+        Lookup::UriMiss => edge.store.select(key, variants, &probe.headers, now), // try the variants from disk
         found => found,
     };
     let selected = match &found {

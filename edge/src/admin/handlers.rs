@@ -242,7 +242,7 @@ impl Admin {
         json_response(&build_status(&self.edge, self.get_readiness(call).status().is_success()))
     }
 
-    /// `GET /v1/uncounted`, for the console.
+    /// `GET /v1/uncounted`: the header value that excludes the console's requests from statistics.
     pub(super) fn get_uncounted_marker(&self, _call: &SyncCall<'_>) -> Response<Body> {
         json_response(&UncountedMark { mark: self.edge.counters.uncounted.as_str().to_owned() })
     }
@@ -260,7 +260,8 @@ impl Admin {
         })
     }
 
-    /// `?most=N`: stored URLs in the format of seeds. A full store keeps the most popular ones.
+    /// `GET /v1/stored?most=N`: lists cached URLs in the format of seeds. A full cache retains the
+    /// most popular URLs.
     pub(super) fn list_stored(&self, call: &SyncCall<'_>) -> Response<Body> {
         let max = match call.query.strip_prefix("most=").map(str::parse) {
             None if call.query.is_empty() => MAX_LISTED,
@@ -313,7 +314,7 @@ pub(super) fn parse_query(query: &str) -> Result<Vec<(String, String)>, String> 
     pairs.collect()
 }
 
-/// `?url=U[&header=Name: value]...`
+/// Parses the query of `/v1/explain`: `?url=U[&header=Name: value]...`
 fn parse_probe(query: &str) -> Result<ProbeRequest, String> {
     let mut url = None;
     let mut headers = HeaderMap::new();

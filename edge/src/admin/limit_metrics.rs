@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 
 use crate::admin::series_limit::{Labels, SeriesLimit};
 
-/// Writes nothing if no site has a rate limit.
+/// Writes the rate limit metrics, or nothing if no site has a rate limit.
 pub(crate) fn encode(
     sites: &Sites,
     series: &mut SeriesLimit,

@@ -106,7 +106,7 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     let report = OutageContext { edge, query, sites: edge.sites.load_full(), site, headers, paths };
     let mut urls = Vec::with_capacity(query.urls.len());
     for url in &query.urls {
-        consume_budget().await; // health checks share this thread
+        consume_budget().await; // yield, since health checks share this thread
         let verdict =
             report.find_verdict(url).await.unwrap_or_else(|reason| failure_verdict(reason, None));
         urls.push(Verdict { url: url.clone(), ..verdict });

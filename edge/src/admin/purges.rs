@@ -18,7 +18,8 @@ use tokio::time::timeout;
 
 use crate::admin::handlers::{Admin, AsyncCall, BODY_TIMEOUT, auth_error_response, json_response};
 
-/// Fits the largest purge: the max number of selectors, with every character escaped.
+/// Max size of a JSON body. Fits the largest purge: the max number of selectors, with every
+/// character escaped.
 const MAX_JSON_BODY: usize = 1 << 20;
 
 impl Admin {

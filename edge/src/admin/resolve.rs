@@ -25,7 +25,7 @@ use meridian_edge_upstream::server::Upstream;
 
 /// The URL and headers of the request to explain.
 pub(crate) struct ProbeRequest {
-    /// As given by the operator.
+    /// The URL as given by the operator.
     pub(crate) url: String,
     pub(crate) target: Uri,
     pub(crate) headers: HeaderMap,
@@ -35,7 +35,7 @@ pub(crate) struct ProbeRequest {
 
 /// The site, rules and cache key that a GET for a URL resolves to.
 pub(super) struct ResolvedUrl<'s> {
-    /// The site whose cache serves it, which a function may have changed.
+    /// The site whose cache serves the request. A function may have switched to another site.
     pub(super) site: &'s Site,
     pub(super) function: Option<ExplainedFunction>,
     pub(super) routing: Routing,
@@ -96,7 +96,7 @@ fn match_rules(edge: &Edge, site: &Site, probe: &ProbeRequest) -> RuleSet {
     )
 }
 
-/// Applies the matching rules to the headers of `probe`, and returns them.
+/// Applies the header edits of the matching rules to `probe`, and returns those rules.
 fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> RuleSet {
     let matched = match_rules(edge, site, probe);
     let visitor = find_visitor(edge, &probe.headers);

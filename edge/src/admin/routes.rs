@@ -28,7 +28,7 @@ use crate::admin::handlers::{Admin, AsyncCall, SyncCall, json_response, text_res
 
 /// An endpoint and its handler.
 pub(super) struct Route {
-    /// Its public description.
+    /// The endpoint's description for routing and for the OpenAPI document.
     pub(super) endpoint: Endpoint,
     pub(super) handler: Handler,
 }
@@ -57,7 +57,7 @@ const OPERATE: &[Access] = &[Access::Token(Scope::Operate), Access::Loopback];
 const PURGE: &[Access] = &[Access::Token(Scope::Purge), Access::Loopback];
 const PUBLISH: &[Access] = &[Access::Token(Scope::Publish), Access::Loopback];
 
-/// All endpoints. Those of one path are adjacent, `GET` first.
+/// All endpoints. Endpoints with the same path are adjacent, `GET` first.
 pub(super) const ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/status", "Returns the status of this edge")

@@ -10,7 +10,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-/// `pinned`: the number of URLs, their bytes, and those dropped because memory was full.
+/// Writes the seed metrics. `pinned` is (pinned URLs, their bytes, pins dropped because memory was
+/// full).
 pub(crate) fn encode(
     counters: &SeedCounters,
     pinned: (u64, u64, u64),

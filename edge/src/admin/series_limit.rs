@@ -62,7 +62,7 @@ pub(super) struct SeriesLimit {
     label: &'static str,
     max: usize,
     admitted: HashSet<String, RandomState>,
-    /// By the name of the metric.
+    /// The state of the `_other` series, by metric name.
     overflows: HashMap<&'static str, Overflow>,
     hasher: RandomState,
 }
@@ -91,7 +91,8 @@ impl SeriesLimit {
         }
     }
 
-    /// Whether `owner` has its own series. It may have been added during this scrape.
+    /// Whether `owner` has its own series. Assigns a free slot if there is one, since the owner may
+    /// have been added during this scrape.
     fn admit(&mut self, owner: &str) -> bool {
         self.admitted.contains(owner)
             || self.admitted.len() < self.max && self.admitted.insert(owner.to_owned())
@@ -115,7 +116,7 @@ impl SeriesLimit {
             let is_admitted = self.admit(labels.owner);
             for (index, value) in values.iter_mut().enumerate().filter(|(_, value)| **value > 0.0) {
                 let id = self.hasher.hash_one((labels, index));
-                // A lower value comes from a new owner with the same name.
+                // A counter that has decreased belongs to a new owner with the same name.
                 let counted_before =
                     previous.get(&id).copied().filter(|counted_before| *counted_before <= *value);
                 let counted_now = if is_admitted { counted_before } else { Some(*value) };
@@ -179,7 +180,7 @@ impl SeriesLimit {
     }
 }
 
-/// A count as an integer again. It is exact up to 2^53, as in Prometheus.
+/// Converts a count back to an integer. Exact up to 2^53, as in Prometheus.
 #[expect(clippy::cast_possible_truncation, reason = "counts have no fraction")]
 pub(super) fn to_count(value: f64) -> u64 {
     value as u64

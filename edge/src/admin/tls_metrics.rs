@@ -50,7 +50,7 @@ pub(crate) fn encode(
     let now = unix_time(now).as_secs_f64();
     let mut expiries: Vec<_> = tls.names.expiries().into_iter().collect();
     if expiries.len() > max_names {
-        // Alerts need the names that expire first.
+        // Keep the names that expire first, since alerts need them.
         expiries.sort_by_key(|(_, expires)| *expires);
         let other = expiries.drain(max_names..).next();
         expiries.extend(other.map(|(_, expires)| (OTHER.to_owned(), expires)));
@@ -62,7 +62,7 @@ pub(crate) fn encode(
     tls.http3.as_ref().map_or(Ok(()), |http3| encode_http3(http3, encoder))
 }
 
-/// `expires`: the expiry of this node's certificate, since the Unix epoch.
+/// Writes the remaining validity of this node's certificate. `expires` is a Unix time.
 pub(crate) fn encode_node_certificate(
     expires: Duration,
     now: SystemTime,

@@ -33,7 +33,7 @@ pub(super) enum FunctionNotReady {
 }
 
 impl FunctionNotReady {
-    /// The rejected update to remember for a site with this value.
+    /// Builds the `RejectedUpdate` that records why the site value `site` was not applied.
     pub(super) fn to_rejected_update(&self, site: &Value) -> Option<RejectedUpdate> {
         let (code, error) = match self {
             Self::Missing(code) | Self::Loading(code) => (code, None),
@@ -49,7 +49,7 @@ impl FunctionNotReady {
 /// background, after which its sites are applied again.
 pub(super) async fn preload_code(edge: &Edge, frames: &[Frame], may_queue: bool) {
     let code_store = &edge.functions.code_store;
-    // All code first: a site may come before its code.
+    // Store all code first: a site's frame may precede the frame with its code.
     for (key, value) in frames.iter().filter_map(read_value) {
         if let Some(source) = value.as_str() {
             code_store.apply_register(key, Some(source));
@@ -96,8 +96,8 @@ fn list_code_names(site: &Value) -> Vec<CodeName> {
 /// Checks that the functions that are new in `after` are usable.
 ///
 /// # Errors
-/// The first one that is not. A new site is accepted even without its code: rejecting it would
-/// leave its clients with nothing.
+/// For the first unusable function. A new site is accepted even without its code: rejecting it
+/// would leave its clients with nothing.
 pub(super) fn check_functions(
     code_store: &CodeStore,
     before: &EdgeConfig,

@@ -38,7 +38,8 @@ pub(crate) struct Heartbeats {
     pub(crate) edge: Arc<Edge>,
     pub(crate) registry: Arc<SiteRegistry>,
     pub(crate) replicas: Arc<[Replica]>,
-    /// The number of the last heartbeat. Replicas ignore lower ones, so it outlasts a change of `replicas`.
+    /// The sequence number of the last heartbeat. Replicas ignore lower numbers, so it must survive
+    /// a change of `replicas`.
     pub(crate) sequence: Arc<AtomicU64>,
     /// `None`: not registered yet.
     pub(crate) identity: watch::Receiver<Option<Arc<Identity>>>,
@@ -48,8 +49,9 @@ pub(crate) struct Heartbeats {
     pub(crate) limits: Arc<LimitExchange>,
 }
 
-/// Whether the control plane must not steer clients to the edge yet. After an upgrade it may,
-/// because clients queue at the listeners that this process inherits.
+/// Whether the edge is still catching up, so that the control plane must not steer clients to it
+/// yet. `false` after an upgrade, because clients queue at the listeners that this process
+/// inherits.
 pub(crate) fn is_catching_up(edge: &Edge) -> bool {
     !edge.is_attached() && !handover::has_predecessor()
 }
@@ -136,8 +138,8 @@ impl Heartbeats {
         }
     }
 
-    /// Waits for `interval`, or until the edge has caught up: it gets clients only after replicas
-    /// learn that.
+    /// Waits for `interval`, or until the edge has caught up: it gets clients only after a
+    /// heartbeat has reported that.
     async fn wait_for_next(&self, interval: Duration, was_catching_up: bool) {
         if !was_catching_up {
             return sleep(interval).await;

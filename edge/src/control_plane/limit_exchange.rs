@@ -60,6 +60,7 @@ struct ReplayWindow {
 impl ReplayWindow {
     /// Records the batch `number`. `false`: it is a duplicate, or older than the window.
     fn insert(&mut self, run_id: u64, number: u64) -> bool {
+        // The other edge has restarted, so its batch numbers start over.
         if run_id != self.run_id {
             *self = Self { run_id, last: number, bitmap: 0 };
             return true;

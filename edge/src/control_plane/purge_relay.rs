@@ -53,7 +53,7 @@ impl RelayClient {
         let mut failure = String::new();
         let replicas = self.replicas.load();
         let rotation = replicas.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed));
-        // A purge that is accepted twice only costs fetches.
+        // Retrying at the next replica is safe: a duplicate purge only costs extra fetches.
         for (index, replica) in rotation.take(replicas.len()) {
             match post_purge(replica, &token, body.clone()).await {
                 Ok((StatusCode::ACCEPTED, receipt)) => {

@@ -58,8 +58,8 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The stream times out after this many heartbeat intervals without data, but not before
 /// [`CALL_TIMEOUT`].
 const MAX_MISSED_HEARTBEATS: u32 = 4;
-/// After an acknowledgement of at least this many purges, the next one waits this many times
-/// longer: an acknowledgement costs both sides as much as a dozen purges.
+/// (threshold, factor): after an acknowledgement that covers at least `threshold` purges, the next
+/// one waits `factor` times longer. An acknowledgement costs both sides as much as a dozen purges.
 const ACK_THROTTLE: (u64, u32) = (8, 4);
 /// Upper limit for the heartbeat interval that a replica announces.
 const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
@@ -85,7 +85,8 @@ struct Progress {
     /// is catching up.
     received_keys: BTreeSet<String>,
     heartbeat: Duration,
-    /// Each replica has its own order of purges, so the cursors of several replicas are merged.
+    /// Set in `ap` mode: each replica has its own order of purges, so the cursors from several
+    /// replicas are merged.
     merges_cursors: bool,
     /// Start of the stream, or its last change.
     last_progress: Option<Instant>,
@@ -139,11 +140,11 @@ impl ChangeStream {
         self.progress.lock()
     }
 
-    /// Handles the response to a ping sent at `sent_at`, which declared `declaration` as the state
-    /// of the routes.
+    /// Handles the response to a ping that was sent at `sent_at`. `declaration` is the
+    /// `fail_closed` state of the routes that the ping reported.
     pub(crate) fn handle_pong(&self, pong: Pong, sent_at: Instant, declaration: RouteDeclaration) {
         let lease = pong.lease.map(|lease| Duration::from_millis(lease.ms));
-        // Other replicas' purges may have been missing on that replica for `stale_ms`.
+        // The responding replica may itself lag behind the others by `stale_ms`.
         let synced_at = sent_at.checked_sub(Duration::from_millis(pong.stale_ms));
         let mut staleness = self.edge.staleness();
         if pong.stale_ms > 0 {
@@ -157,7 +158,7 @@ impl ChangeStream {
         self.registry.confirm_declaration(&self.edge, declaration);
     }
 
-    /// The state of the routes for the next ping.
+    /// The `fail_closed` state of the routes, to report in the next ping.
     pub(crate) fn next_declaration(&self) -> RouteDeclaration {
         self.registry.next_declaration()
     }
@@ -304,7 +305,7 @@ impl ChangeStream {
     }
 
     /// Installs new certificates before their change is acknowledged. Runs on a blocking thread,
-    /// because it waits for the disk and heartbeats share this one.
+    /// because it waits for the disk and must not stall heartbeats.
     async fn install_certificates(&self) {
         let edge = Arc::clone(&self.edge);
         if let Err(error) = sys::blocking(move || edge.install_certificates()).await {
@@ -338,7 +339,8 @@ impl ChangeStream {
         true
     }
 
-    /// Applies a frame, after [`Self::apply_batch`] has applied its site change. `Some`: the last frame of the stream.
+    /// Applies a frame. For a site change, [`Self::apply_batch`] must already have swapped the
+    /// sites. Returns the `Bye` if this is the last frame of the stream.
     fn apply_frame(&self, frame: Frame) -> Option<Bye> {
         let edge = &self.edge;
         let mut progress = self.progress();
@@ -428,6 +430,8 @@ impl ChangeStream {
         if is_first {
             self.edge.cursors.announce(&cursor, self.edge.epochs.current());
         }
+        // Purges from before the first cursor were never received, so anything cached earlier must
+        // go.
         if is_first && (self.edge.epochs.stamps_taken() > 0 || self.edge.journal.has_history()) {
             self.edge.purger.purge_all();
         }

@@ -1,5 +1,5 @@
-//! Registers the edge with the control plane, and then pings it regularly to learn how current the
-//! edge must be. ([`heartbeat`](super::heartbeat) reports liveness to every replica.)
+//! Registers the edge with the control plane, and then pings it regularly to learn the log position
+//! that the edge must reach. ([`heartbeat`](super::heartbeat) reports liveness to every replica.)
 //!
 //! The id and secret from the registration are valid at every replica. The edge registers again
 //! only when a replica does not know it or rejects its secret. Pings and the change stream use one
@@ -47,7 +47,7 @@ use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
 use crate::control_plane::token_file::{Token, TokenFile};
 
-/// Backoff between attempts at two replicas.
+/// Backoff before trying the next replica.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 /// How long a stopping edge tries to unregister.
@@ -121,7 +121,7 @@ impl Registrar {
         let announcing = AnnounceGuard::acquire();
         stop.run_until_cancelled(self.follow_replicas()).await;
         if handover::is_replaced() {
-            return self.edge.lag.mark_replaced(); // before the other process registers: see `silent`
+            return self.edge.lag.mark_replaced(); // must happen before the new process registers
         }
         drop(announcing);
         serving.wait().await;
@@ -201,7 +201,7 @@ impl Registrar {
             ReplicaConnection::open(replica).await?.delete(&path, &identity.secret, body).await?;
         if status.is_success() || status == StatusCode::FORBIDDEN || status == StatusCode::NOT_FOUND
         {
-            return Ok(()); // or another edge has registered under the name
+            return Ok(()); // or another edge has taken the name
         }
         Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
     }
@@ -351,7 +351,7 @@ impl Registrar {
             let ping = self.build_ping(state, declaration.fail_closed);
             let ping = serde_json::to_vec(&ping)
                 .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
-            // Taken before sending: the response may describe the state at this time.
+            // Taken before sending, since the response may describe a state as old as this.
             let sent_at = self.edge.clock.mono();
             let (status, body) = connection.post(&path, &identity.secret, ping.into()).await?;
             match status {

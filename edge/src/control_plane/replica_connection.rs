@@ -94,9 +94,9 @@ impl From<client::CallError> for ReplicaError {
     }
 }
 
-/// What the control plane assigned to this edge. Valid at every replica.
+/// The ID and secret that the control plane assigned at registration. Valid at every replica.
 pub(crate) struct Identity {
-    /// Its id in paths.
+    /// The edge's ID in API paths.
     pub(crate) id: String,
     pub(crate) secret: HeaderValue,
     /// The max heartbeat interval that the replicas accept.

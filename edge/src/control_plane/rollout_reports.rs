@@ -1,6 +1,7 @@
-//! What heartbeats report about staged rollouts: the traffic of a site before the rollout, and in its current stage.
+//! Builds the rollout reports in heartbeats: the traffic of a site before a staged rollout, and in
+//! its current stage.
 //!
-//! Both are differences of the site's usual counters, so requests do no work for them.
+//! Both are differences of the site's usual counters, so they add no work to requests.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ pub(crate) struct RolloutReports {
     /// The counters of each site at the start of the previous and of the current period.
     baselines: BTreeMap<String, [RolloutCounts; 2]>,
     period_start: Option<Instant>,
-    /// By site, with its counters at the start of the stage.
+    /// The report of each running rollout by site, with the site's counters at the start of the
+    /// stage.
     running: BTreeMap<String, (RolloutReport, RolloutCounts)>,
     /// The id of each site's last failed rollout that has reached this edge.
     failed: BTreeMap<String, u64>,
@@ -57,7 +59,9 @@ impl RolloutReports {
         }
     }
 
-    /// Stops reporting. `failed`: the id of the rollout if it has failed here. Returns whether that is new.
+    /// Stops reporting on `site`. `failed` is the ID of the rollout if it failed after reaching
+    /// this edge. Returns `true` if that failure is new, and this edge had not rejected the staged
+    /// site.
     pub(super) fn end(&mut self, site: &str, failed: Option<u64>) -> bool {
         let was_rejected =
             self.running.remove(site).is_some_and(|(report, _)| report.rejection.is_some());
@@ -66,7 +70,8 @@ impl RolloutReports {
         failed.is_some() && failed != previous && !was_rejected
     }
 
-    /// The errors of a failed rollout must not become the baseline of the next one.
+    /// Restarts the baseline of `site`, so that the errors of a failed rollout do not become the
+    /// baseline of the next one.
     pub(super) fn reset_baseline(&mut self, sites: &Sites, site: &str) {
         self.baselines.insert(site.to_owned(), [read_counts(sites, site); 2]);
     }

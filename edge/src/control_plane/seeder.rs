@@ -27,7 +27,7 @@ use crate::control_plane::replica_connection::{
 };
 use crate::control_plane::replica_rotation::ReplicaRing;
 
-/// Backoff between attempts at two replicas.
+/// Backoff before trying the next replica.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 
 pub(crate) struct Seeder {
@@ -50,7 +50,7 @@ impl Seeder {
         }
     }
 
-    /// Reports that there are tasks.
+    /// Wakes the seeder, because the control plane has tasks.
     pub(crate) fn wake(&self) {
         self.wake.notify_one();
     }
@@ -123,8 +123,8 @@ impl Seeder {
     }
 }
 
-/// Makes `core` process the seed queue, unless another core does. One core reuses its upstream
-/// connections.
+/// Makes `core` process the seed queue, unless another core already does. Using a single core lets
+/// the fetches reuse its upstream connections.
 pub(crate) fn spawn_seed_worker(core: &Arc<Core>) {
     let Some(mut queue) = core.edge.seed_queue.take_receiver() else { return };
     let core = Arc::clone(core);

@@ -34,7 +34,8 @@ use meridian_edge_upstream::server::Upstream;
 use serde_json::Value;
 use tracing::warn;
 
-/// The sites in a staged rollout, by name. One without a base falls back to the site in the file.
+/// The sites in a staged rollout, by name. A stage without a `base` falls back to the site in the
+/// config file.
 pub(super) type Stages = BTreeMap<String, RolloutStage<SiteConfig>>;
 
 /// The inputs for building sites.
@@ -127,7 +128,8 @@ impl SiteBuilder<'_> {
         Ok(Arc::new(Site { counters, traffic, ..self.build_site(&config, origins, old_site)? }))
     }
 
-    /// An origin of the site whose settings stay the same keeps its connections and breaker.
+    /// Builds the origins of `site`. An origin whose settings are unchanged keeps its connections
+    /// and circuit breaker.
     fn build_origins(
         &self,
         site: &SiteConfig,

@@ -77,7 +77,7 @@ const EFFECTIVE_KEYS: &str = " effective keys";
 
 /// The sites of the file and those of the control plane.
 pub(crate) struct SiteRegistry {
-    /// Changes only while `managed` is locked.
+    /// The edge's config file. Changes only while `managed` is locked.
     file: ArcSwap<EdgeConfig>,
     /// `file` without sites and origins, for validating a single site.
     stripped: Mutex<EdgeConfig>,
@@ -85,12 +85,13 @@ pub(crate) struct SiteRegistry {
     managed: Mutex<BTreeMap<String, SiteConfig>>,
     /// Persists the sites of the control plane.
     persisted: Option<Mutex<StoredSites>>,
-    /// Changes only while `managed` is locked, which has the staged versions.
+    /// The running rollout stages by site. Changes only while `managed`, which has the staged
+    /// versions, is locked.
     stages: ArcSwap<Stages>,
     pub(super) reports: Mutex<RolloutReports>,
     /// Age of the purge state; `None`: there is no control plane.
     lag: Option<Arc<ControlLag>>,
-    /// The state of the routes that the next ping declares to the control plane.
+    /// The `fail_closed` state of the routes, which the next ping reports to the control plane.
     declaration: Mutex<RouteDeclaration>,
     is_resuming: AtomicBool,
     pub(crate) code_store: Arc<CodeStore>,
@@ -99,14 +100,14 @@ pub(crate) struct SiteRegistry {
     decryptor: SiteDecryptor,
 }
 
-/// What a ping declares about the routes of this edge.
+/// The `fail_closed` state of this edge's routes, as reported in a ping.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RouteDeclaration {
     pub(crate) fail_closed: FailClosed,
-    /// The version of the sites that it describes.
+    /// Incremented with each swap of the sites.
     pub(super) version: u64,
-    /// The control plane still assumes that all routes are `fail_closed`, although they no longer
-    /// are.
+    /// Treat all routes as `fail_closed`: they no longer all are, but the control plane still
+    /// assumes so.
     force_fail_closed: bool,
 }
 
@@ -139,7 +140,7 @@ impl SiteRegistry {
         }
         let encryption_key_file =
             file.control.as_ref().and_then(|control| control.encryption_key_file.as_ref());
-        let keyring = encryption_key_file.and_then(|file| Keyring::read(file).ok()); // without it, the edge does not start
+        let keyring = encryption_key_file.and_then(|file| Keyring::read(file).ok()); // an unreadable key file fails startup elsewhere
         let registry = Self {
             code_store: Arc::new(code_store),
             code,
@@ -189,13 +190,13 @@ impl SiteRegistry {
         self.build_sites(&config, upstreams, clock, None, false)
     }
 
-    /// The state of the routes for the next ping.
+    /// The `fail_closed` state of the routes, to report in the next ping.
     pub(crate) fn next_declaration(&self) -> RouteDeclaration {
         *self.declaration.lock()
     }
 
-    /// The control plane has received the declaration `reported`, and no longer relies on earlier
-    /// ones.
+    /// Records that the control plane has received the declaration `reported`, and no longer relies
+    /// on earlier ones. Stops forcing `fail_closed` if `reported` is still current.
     pub(crate) fn confirm_declaration(&self, edge: &Edge, reported: RouteDeclaration) {
         if !self.next_declaration().force_fail_closed {
             return;
@@ -265,7 +266,8 @@ impl SiteRegistry {
             self.check_origin_count(count_origins(managed.values()))
         };
         if self.update_sites(edge, "site/*", change).is_err() {
-            // One of them conflicts with the current configuration: apply the others one by one.
+            // Some site conflicts with the current configuration: apply them one by one, so that
+            // only it is rejected.
             self.apply_changes(
                 edge,
                 registers.iter().map(|(key, value)| (key.as_str(), Some(value))),
@@ -375,8 +377,8 @@ impl SiteRegistry {
         }
     }
 
-    /// Replaces the sites of `before` with those of `after`, or changes nothing. Violations name
-    /// `cause`.
+    /// Replaces the sites of `before` with those of `after`, or changes nothing on an error.
+    /// `cause` is the source named in validation errors.
     fn replace_sites(
         &self,
         edge: &Edge,
@@ -412,8 +414,8 @@ impl SiteRegistry {
         routes: FailClosed,
         build: impl FnOnce(bool) -> Result<Sites, RunError>,
     ) -> Result<(), RunError> {
-        // The control plane may rely on all routes being closed: declare the change before it takes
-        // effect.
+        // The control plane may rely on all routes being `fail_closed`, so keep enforcing that
+        // until a ping has reported the change.
         let previous = self.next_declaration();
         let force_fail_closed = routes != FailClosed::All
             && (previous.force_fail_closed || previous.fail_closed == FailClosed::All);
@@ -482,7 +484,7 @@ impl SiteRegistry {
     }
 }
 
-/// `file` without sites and origins, to which a draft adds the few that matter.
+/// `file` without sites and origins. `Draft::validate` adds the few that are relevant to one site.
 fn strip_sites(file: &EdgeConfig) -> EdgeConfig {
     EdgeConfig { site: Vec::new(), origin: Vec::new(), ..file.clone() }
 }
@@ -496,7 +498,7 @@ fn report_rejection(edge: &Edge, key: &str, error: &SiteUpdateError) {
     warn!(target: "event", key, refusal = %error, "site update rejected; the last good configuration stays active");
 }
 
-/// The files with code that a configuration names.
+/// The function code files that a configuration names.
 fn function_files(config: &EdgeConfig) -> impl Iterator<Item = &PathBuf> {
     let functions = config.site.iter().filter_map(|site| site.function.as_ref());
     functions.filter_map(|function| function.file.as_ref())

@@ -49,7 +49,7 @@ impl StoredCode {
     pub(super) fn save(&self, name: &CodeName, source: Option<&str>) {
         let file = self.path_for(name);
         let result = match source {
-            Some(_) if file.exists() => Ok(()), // it never changes
+            Some(_) if file.exists() => Ok(()), // code is immutable
             Some(source) => self.write_atomically(&file, source),
             None => fs::remove_file(&file),
         };

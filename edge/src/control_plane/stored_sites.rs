@@ -29,11 +29,11 @@ const VERSION: u64 = 1;
 /// Up to this many sites, each change replaces the file, which earlier releases can read too.
 const FEW_SITES: usize = 100;
 
-/// Writes the two files.
+/// Writes `sites.json` and `sites.log`.
 pub(super) struct StoredSites {
     pub(super) path: PathBuf,
-    /// The hash of the file that this process wrote, and the changes in its log. `None`: unknown, so
-    /// the next change replaces the file.
+    /// The hash of the `sites.json` that this process wrote, and the number of changes in
+    /// `sites.log`. `None`: unknown, so the next change replaces the file.
     log: Option<(u64, usize)>,
 }
 
@@ -49,7 +49,8 @@ impl StoredSites {
         changed: Option<&[&str]>,
         keyring: Option<&Keyring>,
     ) -> io::Result<()> {
-        // After an error the log may end in a partial line, so it stays unknown.
+        // After an error the log may end in a partial line. `take` then leaves `self.log` at
+        // `None`, which forces a rewrite.
         self.log = Some(match self.log.take().zip(changed) {
             Some(((hash, count), changed))
                 if sites.len() > FEW_SITES && count + changed.len() <= sites.len() =>
@@ -129,7 +130,8 @@ pub(super) fn write_sites(
         fs::create_dir_all(dir)?;
     }
     write_atomically(path, &text, DEFAULT_MODE)?;
-    // Only now that the new file is durable: the old one must not return without its log.
+    // Remove the log only after the new file is durable, or a crash could bring back the old file
+    // without its log.
     if log_path(path).try_exists()? {
         fs::remove_file(log_path(path))?;
     }

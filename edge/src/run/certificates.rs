@@ -25,7 +25,8 @@ pub(super) fn open_secrets(config: &EdgeConfig) -> Result<SharedSecrets, Encrypt
     SharedSecrets::open(config.acme.as_ref().map(EdgeAcme::encryption_key_file).as_deref(), None)
 }
 
-/// Weak, so that a write that hangs does not keep a stopped edge alive.
+/// The ACME task's reference to the edge. Weak, so that a write that hangs does not keep a stopped
+/// edge alive.
 pub(super) struct EdgeHandle(pub(super) Weak<Edge>);
 
 impl StandaloneEdge for EdgeHandle {

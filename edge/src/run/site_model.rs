@@ -27,7 +27,7 @@ const SCHEME: &str = "https";
 /// The caching rules of a site.
 pub struct SiteModel {
     site: Site,
-    /// Only `Host`.
+    /// The headers of each modelled request: only `Host`.
     request_headers: HeaderMap,
     now: Now,
 }
@@ -37,7 +37,7 @@ pub struct SiteModel {
 pub struct CachePrediction {
     /// The cache key.
     pub key: String,
-    /// `None`: it is not cached. Zero: it is revalidated for each request.
+    /// `None`: the response is not cached. Zero: it is revalidated for each request.
     pub ttl: Option<Duration>,
     /// How long after the TTL it is served during a revalidation.
     pub stale_while_revalidate: Duration,

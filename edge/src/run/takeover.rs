@@ -55,7 +55,7 @@ async fn prepare_takeover(edge: Arc<Edge>) {
     if edge.counters.caught_up.load(Ordering::Relaxed) == 0 {
         warn!("no control replica answers: accepting clients with the last known state");
     }
-    run_blocking(move || edge.install_certificates()).await; // or waits for the change stream, if that is installing them now
+    run_blocking(move || edge.install_certificates()).await; // also waits for an install that is in progress
 }
 
 async fn run_blocking(work: impl FnOnce() + Send + 'static) {

@@ -44,7 +44,7 @@ impl TestBench {
         self.edge.purger.apply_local(&self.edge.sites.load(), order);
     }
 
-    /// Makes all cached responses older.
+    /// Increases the age of all cached responses by `age`.
     pub fn add_age(&self, age: Duration) {
         self.edge.store.add_age(age);
     }
@@ -73,7 +73,7 @@ impl TestBench {
             && self.edge.compressor.queue_len() == 0
     }
 
-    /// Reads its counters.
+    /// Reads the edge's counters.
     pub fn read_totals(&self) -> EdgeTotals {
         let mut totals = EdgeTotals::default();
         for counters in self.edge.sites.load().all().iter().flat_map(|site| site.counters.iter()) {

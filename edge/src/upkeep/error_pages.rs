@@ -23,7 +23,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval of the check for missing pages if no purge arrives, and the first backoff after a
 /// failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// More than one, so that a hung origin does not delay the pages of other sites.
+/// Max concurrent fetches. More than one, so that a hung origin does not delay the pages of other
+/// sites.
 const MAX_FETCHES: usize = 32;
 /// The delay between two checks, per page, which bounds their cost under a flood of purges.
 const DELAY_PER_PAGE: Duration = Duration::from_micros(20);
@@ -33,12 +34,12 @@ type PageName = (String, String);
 
 struct Page {
     site: Arc<Site>,
-    /// `None`: its URL is invalid, which its fetch reports.
+    /// `None`: the page's URL is invalid, which its fetch reports.
     request: Option<PageRequest>,
     due: Instant,
     /// Failed fetches in a row.
     failures: u32,
-    /// Whether it was in the cache at the last check.
+    /// Whether the page was in the cache at the last check.
     was_current: bool,
     is_fetching: bool,
 }
@@ -52,7 +53,7 @@ impl Page {
         !self.is_fetching && self.due <= now
     }
 
-    /// Logs once that a page cannot be fetched, and once that it is back.
+    /// Schedules the next fetch. Logs only the first failure and the recovery.
     fn record_outcome(&mut self, path: &str, outcome: SeedOutcome, now: Instant) {
         let site = &self.site.name;
         self.is_fetching = false;

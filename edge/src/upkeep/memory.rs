@@ -28,7 +28,7 @@ const CONNECTIONS_FULL: &str =
 
 #[derive(Debug)]
 pub(crate) struct MemoryMonitor {
-    /// The lower of `memory.limit` and the machine's memory, and which of them it is.
+    /// The lower of `memory.limit` and the machine's memory, with the name of its source.
     fixed_limit: (u64, &'static str),
     /// Like `fixed_limit`, but including the cgroup's limit, which may change.
     limit: (u64, &'static str),
@@ -89,7 +89,7 @@ impl MemoryMonitor {
         stop: CancellationToken,
     ) -> Result<(), RunError> {
         if cfg!(feature = "simulation") {
-            stop.cancelled().await; // real memory would make a seed unrepeatable
+            stop.cancelled().await; // real memory usage would make simulations nondeterministic
         }
         let mut round = 0;
         let mut pressure = MemoryPressure::Normal;
@@ -122,7 +122,8 @@ impl MemoryMonitor {
     fn read_cgroups(&mut self) {
         let cgroup_limit = self.cgroups.limit().map(|limit| (limit, "cgroup"));
         self.limit = cgroup_limit.map_or(self.fixed_limit, |limit| limit.min(self.fixed_limit));
-        // Without a limit, the cgroup may be that of a whole session.
+        // Without a limit, the cgroup may cover an entire login session, so its socket memory is
+        // not this edge's.
         self.sockets = cgroup_limit.and_then(|_| self.cgroups.socket_memory()).unwrap_or(0);
     }
 
@@ -168,7 +169,8 @@ impl MemoryMonitor {
         limits
     }
 
-    /// Under critical pressure the number of connections does not grow.
+    /// Withholds connection permits under critical pressure, so that the number of connections does
+    /// not grow beyond its current value or `MIN_CONNECTIONS`.
     fn limit_connections(
         &mut self,
         edge: &Edge,

@@ -39,7 +39,8 @@ impl OriginChecks {
     }
 }
 
-/// Runs for each check, because sites change while their origins stay.
+/// The `Host` for a health check of `upstream`. Computed for each check, because sites change while
+/// their origins stay.
 fn find_host(edge: &Edge, upstream: &Upstream) -> Option<String> {
     let sites = edge.sites.load();
     let configs = sites.all().iter().map(|site| &*site.config);
@@ -52,8 +53,8 @@ fn find_host(edge: &Edge, upstream: &Upstream) -> Option<String> {
 }
 
 /// A `Host` that cacheable requests of `sites` send to `origin`; `None`: the origin's own
-/// authority. That wins if any site sends it: the health of an origin should not depend on a single
-/// site.
+/// authority. The origin's authority is preferred if any site sends it, since the health of an
+/// origin should not depend on a single site.
 fn select_origin_host<'s>(
     sites: impl Iterator<Item = &'s SiteConfig>,
     origin: &str,

@@ -33,37 +33,38 @@ use crate::server::Upstream;
 /// The body of an upstream response.
 #[derive(Debug)]
 pub enum UpstreamBody {
-    /// It arrived with its head, so its connection and permit are free again.
+    /// The whole body arrived with the head, so the connection and permit are already released.
     Complete(Bytes),
     Arriving(Box<Transfer>),
 }
 
-/// A body with its read timeout and minimum rate. It holds the connection and the permit, which are
-/// released after a complete body. After an incomplete one the connection is closed.
+/// A body that is still arriving, with its read timeout and minimum rate. It holds the connection
+/// and the permit, which are released after a complete body. After an incomplete one the connection
+/// is closed.
 #[derive(Debug)]
 pub struct Transfer {
-    /// `None`: it has ended.
+    /// The connection; `None` once the transfer has ended.
     lease: Option<ConnectionLease>,
     /// Max time between two chunks.
     read_timeout: Duration,
     is_stream: bool,
-    /// Set if it comes from a shield, which packs its trailers.
+    /// The body comes from a shield, which packs its trailers.
     has_packed_trailers: bool,
     /// Set when the client abandons its upload. That ends the response, too, and is not the fault of upstream.
     pub upload_failed: Option<Arc<AtomicBool>>,
     rate_check: Option<BodyRateCheck>,
-    /// Runs while upstream sends nothing.
+    /// The read timeout; runs while upstream sends nothing.
     idle_timer: Option<Pin<Box<Sleep>>>,
-    /// Set if it comes from a shield, which may hang.
+    /// Detects a hung shield. Set if the body comes from one.
     watch: Option<Box<BodyWatch<UpstreamBody>>>,
-    /// Set if a traffic report wants its digest.
+    /// Computes the body's digest, if a traffic report needs it.
     tap: Option<Box<BodyTap>>,
-    /// Set while it is being copied for an outage.
+    /// Collects a last-resort copy of the body.
     copy: Option<Box<BodyCopy>>,
 }
 
 impl UpstreamBody {
-    /// The body that follows a head with these headers.
+    /// Wraps the body that follows a response head with these headers.
     pub fn new(
         mut lease: ConnectionLease,
         upstream: &Upstream,
@@ -98,7 +99,7 @@ impl UpstreamBody {
         Self::Arriving(transfer)
     }
 
-    /// Whether it is a stream, which may be idle for long.
+    /// Whether the body is a stream, which may be idle for a long time.
     pub fn is_stream(&self) -> bool {
         matches!(self, Self::Arriving(transfer) if transfer.is_stream)
     }
@@ -166,7 +167,8 @@ impl Transfer {
             (upstream.limits.between_bytes, BodyRateCheck::for_upstream(upstream));
     }
 
-    /// The response with these headers is being cached, so other clients wait for its end.
+    /// Stops treating the body as a stream, unless it is an event stream: the response is being
+    /// cached, so other clients wait for its end.
     pub fn expect_end(&mut self, upstream: &Upstream, headers: &HeaderMap) {
         if self.is_stream && !is_event_stream(headers) {
             self.apply_non_stream_limits(upstream);
@@ -190,7 +192,7 @@ impl Transfer {
         }
     }
 
-    /// The watch, once the body has abandoned its shield.
+    /// The `BodyWatch`, if it has abandoned a hung shield.
     fn abandoned_watch(&self) -> Option<&BodyWatch<UpstreamBody>> {
         self.watch.as_deref().filter(|watch| watch.is_abandoned())
     }
@@ -207,7 +209,7 @@ impl Transfer {
         watch.poll_remainder(context).map_err(|_not_resumed| BodyError::Incomplete)
     }
 
-    /// The body is complete: its connection may be reused.
+    /// Finishes a complete body, and releases its connection for reuse.
     fn finish(&mut self) {
         if let Some(lease) = self.lease.take_if(|lease| lease.is_end_stream()) {
             let now = lease.now();

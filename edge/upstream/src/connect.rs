@@ -18,7 +18,8 @@ use crate::http2::pool::Http2Pool;
 use crate::resilience::deadline::Deadline;
 use crate::server::Upstream;
 
-/// Unacknowledged data for a shorter time may only indicate a lossy network.
+/// Min `TCP_USER_TIMEOUT`. Data that is unacknowledged for a shorter time may only indicate a lossy
+/// network.
 const MIN_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The protocols offered to the origin.
@@ -40,7 +41,7 @@ pub(crate) enum NewConnection {
 /// A connection for a request that may go over HTTP/2.
 #[derive(Debug)]
 pub(crate) enum AcquiredConnection {
-    /// `true`: it has carried requests before.
+    /// An HTTP/2 stream slot. The flag is `true` if the connection is reused.
     Http2(StreamSlot, bool),
     /// A new HTTP/1.1 connection.
     Http1(Box<Http1Connection>),
@@ -124,8 +125,8 @@ async fn handshake_http2(
 ) -> Result<Http2Connection, FetchError> {
     let name = || upstream.name.clone();
     let terminated = |source| FetchError::ConnectionTerminated { upstream: name(), source };
-    // Otherwise all requests of this core would keep waiting on this connection if the origin's
-    // machine vanishes.
+    // Without this timeout, all requests of this core would keep waiting on the connection if the
+    // origin's machine vanishes.
     if let Some(socket) = stream.tcp() {
         net::set_ack_timeout(socket, upstream.limits.between_bytes.max(MIN_TCP_USER_TIMEOUT));
     }

@@ -54,7 +54,7 @@ pub struct ConnectionLease {
     reuse: Reuse,
     /// The origin's keep-alive timeout, if it announces one.
     keep_alive: Option<Duration>,
-    /// Receives reports about the body.
+    /// Reports the body's progress and outcome to the origin's circuit breaker and health state.
     call: Option<UpstreamCall>,
     permit: BulkheadPermit,
 }
@@ -88,8 +88,8 @@ impl ConnectionLease {
         drop(self.into_permit(now));
     }
 
-    /// Keeps the permit for another request. The connection is reused if the response was read
-    /// completely.
+    /// Gives up the connection, and returns the permit for another request. The connection is
+    /// reused if the response was read completely.
     pub(crate) fn into_permit(self, now: Instant) -> BulkheadPermit {
         if let UpstreamConnection::Http1(conn) = self.connection
             && let Some(conn) = conn.into_idle()
@@ -163,7 +163,7 @@ impl ConnectionLease {
         self.call = Some(call);
     }
 
-    /// The body is incomplete, so the connection is unusable.
+    /// Records an incomplete body as a failure, and drops the connection.
     pub(crate) fn abort(self, source: BodyError) {
         if let Some(call) = self.call {
             call.report_failure(self.upstream.clock.mono());
@@ -293,7 +293,8 @@ pub async fn send_request(
     }
 }
 
-/// Where the connection of `request` goes afterwards, and the pinned connection that it must use, if any.
+/// Decides whether the connection is pooled, pinned or closed after `request`. Also returns the
+/// pinned connection that the request must use, if any.
 fn choose_reuse(
     upstream: &Upstream,
     request: &mut OriginRequest<'_>,
@@ -395,7 +396,8 @@ async fn send_over_http2(
     }
 }
 
-/// Sleeps for `backoff`, and doubles it. `false`: the deadline comes first.
+/// Sleeps for `backoff`, and doubles it. Returns `false`, without sleeping, if the deadline would
+/// pass first.
 async fn back_off(upstream: &Upstream, deadline: Deadline, backoff: &mut Duration) -> bool {
     if deadline.remaining(upstream.clock.mono()) <= *backoff {
         return false;
@@ -422,7 +424,8 @@ pub(crate) fn map_http2_error(upstream: &Upstream, cause: Http2Error) -> FetchEr
     }
 }
 
-/// Adds the remaining time for `upstream`, if a deadline header is configured.
+/// Sets the deadline header to the remaining time in milliseconds, if `upstream` has one
+/// configured.
 fn add_deadline(
     upstream: &Upstream,
     request: &mut OriginRequest<'_>,

@@ -22,8 +22,8 @@ use crate::resilience::deadline::Deadline;
 use crate::resilience::health::HealthSignal;
 use crate::server::Upstream;
 
-/// Checks `upstream` regularly, forever, if configured. `find_host` returns the `Host` that sites send
-/// to it now, unless that is its own authority.
+/// Checks `upstream` periodically and forever, if configured. `find_host` returns the `Host` that
+/// sites currently send to it, or `None` if that is the upstream's own authority.
 ///
 /// Cancel-safe.
 pub async fn run_health_checks(

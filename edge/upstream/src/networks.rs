@@ -31,7 +31,7 @@ impl AllowedNetworks {
         Self { networks: networks.cloned().collect(), listeners: listeners.collect() }
     }
 
-    /// Checks as much as is known without resolving a name.
+    /// Checks `url` as far as possible without a DNS lookup.
     pub fn check_url(&self, url: &OriginUrl) -> io::Result<()> {
         let has_network =
             self.networks.iter().any(|network| !matches!(network, OriginNetwork::Sockets(_)));
@@ -66,7 +66,8 @@ impl AllowedNetworks {
         }
     }
 
-    /// A listener on all interfaces has addresses that only a connection reveals.
+    /// Rejects a connection to this edge's own wildcard listener, whose addresses are only known
+    /// after connecting.
     pub(crate) fn check_connection(&self, local: SocketAddr, peer: SocketAddr) -> io::Result<()> {
         let is_listener = |listener: &SocketAddr| {
             listener.ip().is_unspecified() && listener.port() == peer.port()

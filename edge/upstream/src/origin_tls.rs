@@ -26,12 +26,12 @@ pub struct OriginTls {
     /// The name of the origin.
     origin: String,
     config: Config,
-    /// Its authority, without the port.
+    /// The origin's host name, without the port.
     host: String,
     files: Vec<PathBuf>,
     connector: ArcSwap<Connector>,
     loaded: Mutex<LoadedFiles>,
-    /// Why the files are not in use. Not in `loaded`, which is locked while they are read.
+    /// Why the last reload failed. Kept outside `loaded`, which is locked while the files are read.
     error: Mutex<Option<String>>,
 }
 
@@ -44,8 +44,10 @@ struct LoadedFiles {
 }
 
 impl OriginTls {
+    /// Loads the TLS files and builds the connector.
+    ///
     /// # Errors
-    /// If a file cannot be used, or no certificate can have the name.
+    /// If a file cannot be used, or the server name is invalid.
     pub(crate) fn open(origin: &str, config: &Config, host: &str) -> Result<Self, RunError> {
         let mut files: Vec<PathBuf> = config.roots_file().into_iter().map(Into::into).collect();
         files.extend(config.identity.as_deref().into_iter().flat_map(client_files));
@@ -62,18 +64,18 @@ impl OriginTls {
         })
     }
 
-    /// For new connections.
+    /// The current connector, for new connections.
     pub(crate) fn connector(&self) -> Arc<Connector> {
         self.connector.load_full()
     }
 
-    /// Why the current files are not in use.
+    /// Why the last reload failed, if it did.
     pub fn last_error(&self) -> Option<String> {
         self.error.lock().clone()
     }
 
-    /// Reloads changed files, and returns whether there were any. `now` is since the Unix epoch.
-    /// Reads files.
+    /// Reloads changed files, and returns whether any were loaded. `now` is the time since the Unix
+    /// epoch. Blocks on file I/O.
     pub(crate) fn reload(&self, now: Duration) -> bool {
         let mut loaded = self.loaded.lock();
         let problem = match self.try_reload(&mut loaded, now) {

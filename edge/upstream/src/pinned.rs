@@ -14,7 +14,7 @@ use tracing::debug;
 use crate::http1::Http1Connection;
 use crate::pin_key::PinKey;
 
-/// Where a connection goes after its response.
+/// What happens to a connection after its response: it is pooled, pinned or closed.
 #[derive(Debug)]
 pub(crate) enum Reuse {
     Pool,

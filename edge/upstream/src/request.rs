@@ -20,7 +20,7 @@ pub struct OriginRequest<'a> {
     pub target: Cow<'a, str>,
     pub headers: RequestHeaderLines,
     pub body: RequestBody,
-    /// Set if it may use a pinned connection, and pin its own afterwards.
+    /// Set if the request may use a pinned connection, and pin its own afterwards.
     pub pin: Option<PinKey>,
 }
 
@@ -32,22 +32,22 @@ impl<'a> OriginRequest<'a> {
         Self { method, target: target.into(), headers, body, pin: None }
     }
 
-    /// Its `Authorization` values.
+    /// The `Authorization` header values.
     pub fn credentials(&self) -> impl Iterator<Item = &[u8]> {
         self.headers.get_all("authorization")
     }
 
-    /// Whether its credentials authenticate the connection that carries it.
+    /// Whether the credentials authenticate the whole connection (NTLM, Negotiate).
     pub(crate) fn has_connection_auth(&self) -> bool {
         self.credentials().any(authenticates_connection)
     }
 
-    /// Whether it requests a protocol upgrade.
+    /// Whether the request asks for a protocol upgrade.
     pub(crate) fn is_upgrade(&self) -> bool {
         self.headers.get("upgrade").is_some()
     }
 
-    /// Whether it is idempotent and its body can be replayed.
+    /// Whether the request is idempotent and its body can be replayed.
     pub(crate) fn may_repeat(&self) -> bool {
         let names = self.headers.filter_by_kind(HeaderKinds::REPEAT).map(|(name, _)| name);
         is_repeatable(&self.method, names) && self.body.try_clone().is_some()
@@ -64,7 +64,7 @@ impl<'a> OriginRequest<'a> {
             .is_some()
     }
 
-    /// Starts to send it over `conn`. Consumes the body, and keeps the head.
+    /// Starts to send the request over `conn`. Consumes the body, and keeps the head.
     pub(crate) fn start_sending(&mut self, conn: &mut Http1Connection) {
         let body = std::mem::replace(&mut self.body, RequestBody::Empty);
         let lines = self.headers.as_bytes();

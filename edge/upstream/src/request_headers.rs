@@ -37,7 +37,8 @@ impl RequestHeaderLines {
         }
     }
 
-    /// Adds a header whose value `write` appends. `false`: that is not a valid value, so nothing was added.
+    /// Adds a header whose value `write` appends. Returns `false`, and adds nothing, if the value
+    /// is invalid.
     #[inline(always)]
     pub fn push_with(&mut self, name: &'static str, write: impl FnOnce(&mut Vec<u8>)) -> bool {
         let line = self.text.len();
@@ -94,7 +95,8 @@ impl RequestHeaderLines {
         self.filter_by_kind(HeaderKinds::default())
     }
 
-    /// A superset of the headers of this `kind`.
+    /// Iterates over all headers, or over none if no header of this `kind` was added. Callers must
+    /// still filter by name.
     #[inline]
     pub(crate) fn filter_by_kind(&self, kind: HeaderKinds) -> impl Iterator<Item = (&str, &[u8])> {
         let mut lines = self.kinds.contains(kind).then(|| split_lines(&self.text));

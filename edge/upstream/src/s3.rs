@@ -31,7 +31,7 @@ use crate::request_headers::RequestHeaderLines;
 use crate::s3::object_path::{decode_path, encode_name};
 use crate::s3::signature::Signer;
 
-/// The request headers that a bucket gets, apart from those of `request_set`.
+/// The request headers that are forwarded to a bucket, apart from those of `request_set`.
 static FORWARDED_HEADERS: [HeaderName; 7] = [
     header::RANGE,
     header::IF_RANGE,
@@ -48,7 +48,7 @@ pub struct Bucket {
     root: String,
     directory: String,
     signer: ArcSwap<Signer>,
-    /// Why the key file is not in use, so that it is logged once.
+    /// The last error from reloading the key file, so that it is logged only once.
     problem: Mutex<Option<String>>,
 }
 
@@ -73,7 +73,7 @@ impl Bucket {
         })
     }
 
-    /// Uses a changed key file, once it is valid. Blocks.
+    /// Reloads the key file if it has changed and is valid. Blocks.
     pub(super) fn reload_key(&self, origin: &str) {
         if self.config.key_file.is_none() {
             return;
@@ -92,7 +92,8 @@ impl Bucket {
         }
     }
 
-    /// The encoded path of the object that a request reads, or the status for a request that reads none.
+    /// The encoded path of the requested object, or the error status if the request does not read
+    /// an object.
     fn find_object(&self, method: &Method, target: &str) -> Result<String, StatusCode> {
         if *method != Method::GET && *method != Method::HEAD {
             return Err(StatusCode::METHOD_NOT_ALLOWED);
@@ -114,7 +115,7 @@ impl Bucket {
         Some(encode_name(self.config.index.as_deref()?).to_string())
     }
 
-    /// The edge's own response, if the request reads no object.
+    /// The edge's own error response, if the request does not read an object.
     pub fn reject_request(&self, method: &Method, target: &str) -> Option<Response<()>> {
         let status = self.find_object(method, target).err()?;
         let mut response = Response::new(());

@@ -46,17 +46,18 @@ pub struct Upstream {
     pub(crate) is_unix: bool,
     /// The prefix of the paths of all requests; may be empty.
     pub base_path: String,
-    /// Set if it is a private bucket.
+    /// Set if the origin is a private S3 bucket.
     pub bucket: Option<Bucket>,
-    /// Its load balancing weight among the origins of a site.
+    /// Load balancing weight among the origins of a site.
     pub weight: u16,
-    /// The networks that it may be in, if the control plane has defined it.
+    /// The networks that the address must be in. Set if the origin was defined through the control
+    /// plane.
     pub allowed: Option<AllowedNetworks>,
-    /// The `Host` in requests to it.
+    /// The `Host` header of requests to this upstream.
     pub authority: HeaderValue,
-    /// TLS settings of its connections; `None`: plaintext.
+    /// TLS settings; `None`: plaintext.
     pub tls: Option<OriginTls>,
-    /// The scheme reported to it for all clients, whichever they use.
+    /// If set, the client scheme reported to the origin, whichever scheme the client used.
     pub client_scheme: Option<&'static str>,
     /// The certificate that this edge presents to a shield; `None`: this is an origin.
     pub(crate) certificate: Option<Identity>,
@@ -64,13 +65,13 @@ pub struct Upstream {
     pub bulkhead: Arc<Bulkhead>,
     pub guard: Arc<UpstreamGuard>,
     pub silence: SilenceDetector,
-    /// The configuration of its health checks, if any.
+    /// Health check settings.
     pub health_check: Health,
     /// The request header that carries the response timeout.
     pub(crate) deadline_header: Option<HeaderName>,
     pub(crate) pools: Pools<RequestBody>,
     pub pinned: PinnedConnections,
-    /// Set if it may negotiate HTTP/2, or uses h2c.
+    /// The HTTP/2 connection pool. Set if the upstream may negotiate HTTP/2, or uses h2c.
     pub(crate) http2: Option<Http2Pool>,
     /// Max size of a request body that is buffered for retries.
     pub retry_buffer: u64,
@@ -125,7 +126,7 @@ pub struct UpstreamCounters {
     pub requests: AtomicU64,
     pub body_bytes: AtomicU64,
     pub connections: AtomicU64,
-    /// In the order of [`FetchError::TOKENS`].
+    /// Error counts, in the order of [`FetchError::TOKENS`].
     pub errors: [AtomicU64; FetchError::TOKENS.len()],
 }
 
@@ -224,7 +225,8 @@ impl Upstream {
         }))
     }
 
-    /// Whether a site defines it. No origin name in the edge's file has a slash.
+    /// Whether a site defines this origin. Origin names in the edge's config file never contain a
+    /// slash.
     pub fn is_site_defined(&self) -> bool {
         self.name.contains('/')
     }
@@ -346,8 +348,9 @@ impl Upstream {
         }
     }
 
-    /// Reloads changed files of `[origin.tls]` for new connections, and drains the HTTP/2
-    /// connections. `now` is since the Unix epoch. Reads files.
+    /// Reloads the S3 key file and the files of `[origin.tls]` if they have changed. A TLS change
+    /// applies to new connections, and drains the HTTP/2 ones. `now` is the time since the Unix
+    /// epoch. Blocks on file I/O.
     pub fn reload_files(&self, now: Duration) {
         self.bucket.iter().for_each(|bucket| bucket.reload_key(&self.name));
         let is_new = self.tls.as_ref().is_some_and(|tls| tls.reload(now));
@@ -392,7 +395,7 @@ fn format_authority(config: &UpstreamConfig, address: &str) -> String {
         .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))
 }
 
-/// The liveness of the upstream `name`, if it is a shield.
+/// Creates the hang detector for the upstream `name`, if it is a shield.
 fn watch_shield(
     shields: Option<&Shield>,
     name: &NodeName,

@@ -52,7 +52,7 @@ pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-curso
 pub const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 /// Marks a shield's last-resort copy, which the child must not cache.
 pub const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
-/// The mark of an outage rehearsal. Between edges, any value is valid.
+/// Marks a request as part of an outage rehearsal. Between edges, any value is valid.
 pub const REHEARSAL: HeaderName = HeaderName::from_static(meridian_control_wire::outage::MARK);
 
 /// The child's timeout for the response head, in milliseconds.
@@ -61,7 +61,8 @@ pub(crate) const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("meridian-
 /// The cache key component for headers that a function has set or changed at the child.
 const FUNCTION_KEY: HeaderName = HeaderName::from_static("meridian-said");
 
-/// Marker in that component: the function has set cache options, which only the child knows.
+/// Marker in the `FUNCTION_KEY` header: the function has set cache options that only the child
+/// knows, so the shield's cache is bypassed.
 pub const BYPASSES_SHIELD: char = '!';
 
 /// The child's information about its client, for rules.
@@ -73,7 +74,7 @@ const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
 /// The addresses that a request came through; the last one is the sender's peer.
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Divisor and max of the part of the child's timeout that is reserved for the return trip.
+/// The share of the child's timeout reserved for the return trip, as a divisor and a max duration.
 const RETURN_MARGIN: (u32, Duration) = (10, Duration::from_secs(1));
 
 /// Whether only nodes of this CDN may send this header.
@@ -93,19 +94,19 @@ pub fn remove_internal(headers: &mut HeaderMap) {
 /// Counters of this edge, as a shield and as a child.
 #[derive(Debug, Default)]
 pub struct ShieldCounters {
-    /// Requests of children that arrived after the purges that they require.
+    /// Requests from child edges whose required purges were already applied here.
     pub met: AtomicU64,
-    /// Requests that waited for these purges.
+    /// Requests that had to wait for their required purges.
     pub caught_up: AtomicU64,
-    /// Requests that bypassed the store because these purges did not arrive.
+    /// Requests that bypassed the cache because their required purges did not arrive in time.
     pub bypassed: AtomicU64,
     /// Responses of shields that include the required purges.
     pub filled: AtomicU64,
-    /// Older responses, which get an older stamp.
+    /// Responses from shields with an older cursor, which get an older stamp.
     pub older: AtomicU64,
-    /// Responses that were not stored because their age is unknown.
+    /// Responses that were not stored because their purge cursor is unknown.
     pub unknown: AtomicU64,
-    /// Responses of nodes that did not accept the secret: not used.
+    /// Responses that were discarded because the node did not accept the secret.
     pub rejected: AtomicU64,
 }
 
@@ -114,7 +115,7 @@ pub struct ShieldProtocol {
     name: HeaderValue,
     secret: HeaderValue,
     pub digest: [u8; 32],
-    /// How long a child waits for missing purges.
+    /// How long a child's request waits for missing purges.
     pub catch_up_timeout: Duration,
     pub counters: ShieldCounters,
 }
@@ -129,7 +130,7 @@ pub struct FrontClient {
     pub is_dedicated: bool,
 }
 
-/// Another edge that sends a request.
+/// An authenticated edge that uses this one as its shield.
 #[derive(Debug, Clone)]
 pub struct ChildEdge {
     /// The name of the site of the request.
@@ -143,7 +144,7 @@ pub struct ChildEdge {
     pub has_other_version: bool,
     /// The client-facing URL, if it was rewritten.
     pub client_targets: Option<Arc<ClientTargets>>,
-    /// The child's timeout for the response, if given.
+    /// The child's response timeout minus the return margin; `Duration::MAX` if not given.
     pub timeout: Duration,
     /// The cache key component for headers that a function has set or changed at the child.
     pub function_key: Option<Arc<str>>,
@@ -154,6 +155,8 @@ pub struct ChildEdge {
 }
 
 impl ShieldProtocol {
+    /// Reads the shared secret from its file.
+    ///
     /// # Errors
     /// If the secret cannot be read.
     pub fn new(name: &str, config: &Shield) -> Result<Self, RunError> {
@@ -241,7 +244,8 @@ impl ShieldProtocol {
         let client_targets =
             client_targets.and_then(|targets| HeaderValue::from_str(targets.as_str()).ok());
         headers.extend(client_targets.map(|targets| (SEEN_AS, targets)));
-        // An older shield caches the response anyway, but never sees its key again.
+        // A shield of an older release caches the response anyway, so give it a unique key that is
+        // never requested again.
         let unique = function_key
             .filter(|function_key| function_key.contains(BYPASSES_SHIELD))
             .map(|_| format!("{BYPASSES_SHIELD}{:x}", rand::random::<u128>()));
@@ -274,7 +278,7 @@ impl ChildEdge {
         (remote != local).then(|| Self { has_other_version: true, ..self.clone().with_bypass() })
     }
 
-    /// Marks a response for another edge.
+    /// Adds this shield's name to a response for the child edge.
     pub fn mark_response(&self, headers: &mut HeaderMap) {
         headers.insert(NODE, self.shield.clone());
     }

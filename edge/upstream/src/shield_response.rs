@@ -26,7 +26,7 @@ pub struct ShieldFill {
     stamp: Option<u64>,
     /// The remaining lifetime at the shield.
     lifetime: Option<Duration>,
-    /// The shield's origin has failed.
+    /// The response is a last-resort copy, because the shield's origin has failed.
     pub is_last_resort: bool,
 }
 

@@ -1,5 +1,5 @@
 //! Chooses the shield for a URL: one of the healthy ones by rendezvous hashing, the same on every
-//! edge. Requests leave a shield that hangs.
+//! edge. Requests abandon a shield that hangs.
 //!
 //! # Invariants
 //! - When a shield is added or removed, only its own URLs change their shield.
@@ -39,7 +39,7 @@ impl Shields {
         }
     }
 
-    /// The healthy shields, in the order for this path and site.
+    /// The healthy shields, in order of preference for this site and target.
     pub fn rank_for(&self, site: &str, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
         let mut healthy: Vec<_> = self.0.iter().filter(|shield| shield.guard.is_up(now)).collect();
         if healthy.len() > 1 {
@@ -51,13 +51,13 @@ impl Shields {
     }
 }
 
-/// Returns when `upstream` is a shield that hangs. `can_failover`: the request may be repeated at
-/// another upstream.
+/// Completes once `upstream` is a shield that hangs; never for an origin. `can_failover`: the
+/// request may be repeated at another upstream.
 ///
 /// Cancel-safe.
 pub async fn wait_until_abandoned(upstream: &Upstream, can_failover: bool) -> FetchError {
     let Some(liveness) = &upstream.guard.liveness else { return pending().await };
-    // Boxed, so that fetches from origins do not pay for it.
+    // Boxed, so that it does not enlarge the futures of fetches from origins.
     let limit = Box::pin(liveness.wait_until_abandoned(|| can_failover)).await;
     FetchError::HttpResponseTimeout { upstream: upstream.name.clone(), limit }
 }

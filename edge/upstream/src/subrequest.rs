@@ -22,10 +22,11 @@ use crate::server::Upstream;
 
 const MAX_BODY_SIZE: usize = 64 << 10;
 
-/// Sends `request` once, over the connections of `core`. `call` is from the breaker of `upstream`.
+/// Sends `request` once, over the connections of `core`. `call` must have been admitted by the
+/// circuit breaker of `upstream`.
 ///
 /// # Errors
-/// Why there is no complete response within `limit`.
+/// If there is no complete response within `limit`.
 pub async fn send_subrequest(
     upstream: &Arc<Upstream>,
     mut call: UpstreamCall,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 /// The references of each file.
 pub(crate) type Dependencies<'s> = BTreeMap<&'s str, Vec<&'s str>>;
 
-/// The components, each after those that it refers to, with sorted members. A file without cyclic
-/// references is its own component.
+/// The components, dependencies first, each with sorted members. A file without cyclic references
+/// is its own component.
 pub(crate) fn find_components<'s>(deps: &Dependencies<'s>) -> Vec<Vec<&'s str>> {
     let mut search =
         Search { deps, visited: BTreeMap::new(), stack: Vec::new(), components: Vec::new() };
@@ -32,8 +32,8 @@ struct Search<'n, 's> {
 }
 
 impl<'s> Search<'_, 's> {
-    /// Recursion depth is that of the longest chain; returns the lowest index reachable from
-    /// `file`.
+    /// Visits `file` and returns its low-link: the lowest index reachable from it. The recursion is
+    /// as deep as the longest chain of references.
     fn visit(&mut self, file: &'s str) -> usize {
         let index = self.visited.len();
         self.visited.insert(file, NodeState { index, on_stack: true });

@@ -34,7 +34,8 @@ struct Rewriter<'r, 'v> {
 impl Rewriter<'_, '_> {
     /// Reads the rest of the current block.
     fn visit_block(&mut self, parser: &mut Parser<'_, '_>, context: StringContext) {
-        // The prelude of an at-rule, up to a semicolon or block, has its own rules.
+        // The at-rule whose prelude (up to a semicolon or block) is being read. URLs are treated
+        // differently there.
         let mut prelude: Option<AtRule> = None;
         loop {
             let start = parser.position().byte_index();
@@ -108,11 +109,11 @@ impl Rewriter<'_, '_> {
     }
 }
 
-/// What an at-rule does with its first string or URL.
+/// The kind of an at-rule, which determines the meaning of its first string or URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AtRule {
     Import,
-    /// Only a name, never loaded.
+    /// The URL is only an identifier, and is never loaded.
     Namespace,
     Other,
 }

@@ -16,7 +16,7 @@ use crate::site_url::is_external;
 use crate::srcset;
 use crate::url_ref::{Edits, Replacement, SyntaxError, UrlRef, UrlRole, Visitor};
 
-/// Values of `rel` for links that the page loads; others are for people and robots.
+/// Values of `rel` for links that the browser loads. Other links are for people and crawlers.
 const LOADED_LINKS: [&str; 9] = [
     "stylesheet",
     "icon",
@@ -63,7 +63,7 @@ pub(crate) fn rewrite(
                     attribute.value = Some((to_string(value), value_span(text, span.start)));
                 }
             }
-            // In HTML this slash has no meaning.
+            // The self-closing slash has a meaning in XML, but not in HTML.
             CallbackEvent::CloseStartTag { self_closing } => {
                 rewriter.visit_element(&element, span.end);
                 if self_closing && is_xml {
@@ -122,25 +122,25 @@ impl Element {
     }
 }
 
-/// Content between the tags of an element.
+/// The language of an element's inline content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Inline {
     Style,
     Script,
     ImportMap,
-    /// HTML for browsers without scripts; plain text for others.
+    /// `<noscript>`: HTML for browsers without scripts, plain text for others.
     NoScript,
 }
 
 struct Rewriter<'r, 'v> {
     base: String,
-    /// Only the first `<base>` applies.
+    /// Whether a `<base>` was seen: only the first one applies.
     has_base: bool,
     text: &'r str,
     integrity: bool,
     visit: &'r mut Visitor<'v>,
     edits: Edits,
-    /// The open element, and the start of its text.
+    /// The open element with inline content, and the offset at which that content starts.
     inline: Option<(Inline, usize)>,
     /// The first invalid inline script.
     error: Option<SyntaxError>,

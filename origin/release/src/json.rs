@@ -61,7 +61,7 @@ fn rewrite(
 
 struct Rewriter<'r, 'v> {
     base: &'r str,
-    /// The text in parentheses.
+    /// The JSON text, wrapped in parentheses.
     code: &'r str,
     visit: &'r mut Visitor<'v>,
     edits: Edits,
@@ -91,7 +91,8 @@ impl Rewriter<'_, '_> {
         }
     }
 
-    /// A key may be a path, as in an import. It is then rewritten in the same way.
+    /// Visits a key of an import map if it is a path, so that it is rewritten like the imports that
+    /// it matches.
     fn visit_key(&mut self, key: Node<'_>) {
         let is_path = |key: String| ["/", "./", "../"].iter().any(|start| key.starts_with(start));
         if self.string_value(key).is_some_and(is_path) {

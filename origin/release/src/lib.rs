@@ -5,10 +5,10 @@
 //! whose content never changes and can be cached for a year. References that are not rewritten
 //! still work with the original name.
 //!
-//! - [`site`] input and output · [`references`] the URLs in a response, for crawlers
-//! - `site_url` resolves URLs to files · `url_ref` URLs in texts, and their replacement
-//! - `html`, `srcset`, `css`, `script`, `json` one language each
-//! - `components` cyclic references · `naming` hashes and names
+//! - [`site`]: input and output; [`references`]: the URLs in a response, for crawlers
+//! - `site_url`: resolves URLs to files; `url_ref`: URLs in texts, and their replacement
+//! - `html`, `srcset`, `css`, `script`, `json`: one language each
+//! - `components`: cyclic references; `naming`: hashes and names
 //!
 //! # Invariants
 //! - Equal sites give equal releases.
@@ -17,7 +17,7 @@
 //!   or indirectly, and no others.
 //! - All bytes except references stay unchanged.
 //!
-//! Absent on purpose: networks, disks, clocks.
+//! This crate does no I/O and reads no clock.
 
 mod components;
 mod css;

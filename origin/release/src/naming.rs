@@ -19,7 +19,7 @@ use crate::site_url::{SiteUrl, versioned_path};
 use crate::url_ref::{Replacement, SyntaxError, UrlRef, UrlRole, Visitor};
 use crate::{css, html, json, script};
 
-/// Hexadecimal digits of the hash; more only if the shorter name exists.
+/// Hash lengths in hexadecimal digits. A longer one is used only if the shorter name is taken.
 const HASH_LENGTHS: [usize; 3] = [8, 16, 64];
 
 /// Names that robots and browsers request by themselves.
@@ -92,7 +92,7 @@ pub(crate) fn list_dependencies(path: &str, text: &str) -> BTreeSet<String> {
     paths
 }
 
-/// Assigns names, step by step.
+/// The state for assigning versioned names to the files of a site.
 pub(crate) struct Namer<'s> {
     site: &'s Site,
     options: &'s Options,
@@ -157,7 +157,7 @@ impl<'s> Namer<'s> {
         self.options.hashed.iter().any(|pattern| pattern.matches(path))
     }
 
-    /// Names all assets, each after those that it loads.
+    /// Assigns versioned names to all assets, dependencies first.
     pub(crate) fn name_assets(&mut self) {
         for members in find_components(&self.deps) {
             let is_acyclic = match members.as_slice() {
@@ -235,8 +235,8 @@ impl<'s> Namer<'s> {
         }
     }
 
-    /// The replacement for `url_ref`, or why it is not rewritten; `None` if there is nothing to
-    /// report.
+    /// The replacement for `url_ref`, or why it is not rewritten. `Err(None)` if there is nothing
+    /// to report.
     fn find_replacement(&self, url_ref: &UrlRef<'_>) -> Result<Replacement, Option<SkipReason>> {
         let UrlRef { base, url, role } = *url_ref;
         if role == UrlRole::Computed {

@@ -29,11 +29,11 @@ impl Syntax {
 /// A URL that a browser loads, or that a crawler may follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// What `url` is relative to: the path of the response, or its `<base>`.
+    /// The base for a relative `url`: the path of the response, or its `<base>`.
     pub base: String,
-    /// Without the quoting of its language.
+    /// The URL, unquoted and unescaped.
     pub url: String,
-    /// Whether it is a link, which a browser does not load by itself.
+    /// Whether the URL is a link, which a browser does not load by itself.
     pub is_link: bool,
 }
 

@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// The references of a site.
+/// Which references of a site were rewritten, and which were not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// References to versioned names.
+    /// Number of references that were rewritten to versioned names.
     pub rewritten: u64,
     /// Unchanged references and unreadable files. Links between pages and to other hosts are not
     /// included.
@@ -32,16 +32,16 @@ pub struct Skipped {
 pub enum SkipReason {
     /// The site has no file with this path: the reference is broken.
     Missing,
-    /// It is computed at run time.
+    /// The URL is computed at run time.
     Computed,
-    /// It is a bare module name, possibly from an import map.
+    /// A bare module specifier, possibly from an import map.
     Bare,
     /// A link, whose URL must stay stable.
     Link,
-    /// Its target keeps its name: a page, web manifest, service worker, directory, or excluded
+    /// The target keeps its name: a page, web manifest, service worker, directory, or excluded
     /// file.
     KeepsName,
-    /// The file does not match its extension.
+    /// The file cannot be parsed as the language that its extension indicates.
     Unreadable(String),
 }
 

@@ -27,27 +27,27 @@ pub enum Content {
 pub struct Options {
     /// Adds hashes to elements that load files (Subresource Integrity).
     pub integrity: bool,
-    /// Files without a versioned name.
+    /// Patterns of files that get no versioned name.
     pub keep: Vec<PathPattern>,
     /// Files whose names already contain a version: they are immutable and stay unchanged.
     pub hashed: Vec<PathPattern>,
 }
 
-/// A release.
+/// The files to publish, and a report on their references.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
-    /// By decoded path.
+    /// The files, by decoded path.
     pub files: BTreeMap<String, File>,
-    /// The references of the site.
+    /// Which references were rewritten, and which were not.
     pub report: Report,
 }
 
 /// A file of a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
-    /// Its source file in the site.
+    /// The path of the source file in the site.
     pub source: String,
-    /// Its text, if it differs from the source.
+    /// The rewritten text, if it differs from the source.
     pub text: Option<Arc<str>>,
     /// SHA-256 of its content.
     pub sha256: Digest,

@@ -12,8 +12,8 @@ pub(crate) enum UrlRole {
     Load,
     /// Imported by a module: a path, or a name from an import map.
     Import,
-    /// A link to a page, whose URL must stay stable. Crawlers do not `follow` metadata and
-    /// `nofollow`.
+    /// A link to a page, whose URL must stay stable. `follow` is false for metadata and `nofollow`
+    /// links, which crawlers skip.
     Link { follow: bool },
     /// Must keep its name: a service worker or web manifest.
     FixedName,
@@ -26,7 +26,7 @@ pub(crate) enum UrlRole {
 pub(crate) struct UrlRef<'a> {
     /// Base for relative URLs: a decoded path, or the URL of another host.
     pub(crate) base: &'a str,
-    /// Without the quoting of its language.
+    /// The URL, unquoted and unescaped.
     pub(crate) url: &'a str,
     pub(crate) role: UrlRole,
 }
@@ -35,7 +35,7 @@ pub(crate) struct UrlRef<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Replacement {
     pub(crate) url: String,
-    /// For `integrity` (Subresource Integrity §3.5) of the same element.
+    /// The hash for the element's `integrity` attribute (Subresource Integrity §3.5).
     pub(crate) integrity: Option<String>,
 }
 

@@ -50,7 +50,7 @@ type Cell = Arc<OnceCell<FileInfo>>;
 #[derive(Debug, Default)]
 struct Entries {
     cells: HashMap<PathBuf, (FileVersion, Cell)>,
-    /// From the oldest to the newest; each path once.
+    /// The eviction order, oldest first. Contains each path once.
     order: VecDeque<PathBuf>,
 }
 

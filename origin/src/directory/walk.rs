@@ -14,8 +14,8 @@ use crate::listing::PageCollector;
 use crate::private_key::{LoggedKeys, is_private_key_file};
 use crate::target::{SEGMENT_ESCAPES, is_hidden};
 
-/// Collects every file below `root` that `resolve` accepts, except private `keys`. Files that
-/// disappear meanwhile are skipped. Blocks.
+/// Collects every file below `root` that `resolve` accepts. Private keys are skipped and logged
+/// through `keys`. Files that disappear meanwhile are skipped. Blocks.
 pub(crate) fn walk(
     root: &Path,
     resolve: impl Fn(&Path) -> io::Result<Option<PathBuf>>,

@@ -29,7 +29,8 @@ impl ReopenableDatabase {
         Ok(Self { opener, database })
     }
 
-    /// Runs `begin` on the database. If an earlier error has left it unusable, opens it first.
+    /// Runs `begin` on the database. If an earlier I/O error has left the database unusable,
+    /// reopens it and retries.
     fn begin<T>(
         &self,
         begin: impl Fn(&Database) -> Result<T, TransactionError>,
@@ -54,7 +55,7 @@ impl ReopenableDatabase {
         self.begin(Database::begin_read)
     }
 
-    /// Begins the only write transaction.
+    /// Begins a write transaction. Only one can be open at a time.
     pub(crate) fn begin_write(&self) -> Result<WriteTransaction, redb::Error> {
         self.begin(Database::begin_write)
     }

@@ -33,7 +33,8 @@ const FORMAT: u64 = 1;
 
 /// Memory for redb's pages; its own default is 1 GiB.
 const PAGE_CACHE: usize = 4 << 20;
-/// Expired records removed by one transaction: more than it adds.
+/// Max expired records removed per transaction. Each transaction adds at most one, so pruning keeps
+/// up.
 const PRUNE_BATCH: usize = 16;
 /// After an order fails on a full disk, further orders are rejected without an attempt for this
 /// long.
@@ -53,7 +54,7 @@ pub(crate) struct OrderStore {
 /// A requested order.
 #[derive(Debug)]
 pub(crate) struct OrderRequest {
-    /// Its `Idempotency-Key`.
+    /// The request's `Idempotency-Key`.
     pub(crate) key: Option<String>,
     /// Hash of the request.
     pub(crate) fingerprint: String,
@@ -65,12 +66,12 @@ pub(crate) struct OrderRequest {
 }
 
 impl OrderRequest {
-    /// The same request at another time.
+    /// The same request with `now_ms` updated.
     pub(crate) fn with_time(self, now_ms: u64) -> Self {
         Self { now_ms, ..self }
     }
 
-    /// When its key expires.
+    /// When the idempotency key expires, in milliseconds since 1970.
     const fn key_expiry_ms(&self) -> u64 {
         self.now_ms.saturating_add(self.key_ttl_ms)
     }
@@ -82,7 +83,7 @@ pub(crate) struct Order {
     pub(crate) number: u64,
     pub(crate) order: Value,
     pub(crate) at_ms: u64,
-    /// When its key expires, if it has one.
+    /// When the order's idempotency key expires, if it has one.
     pub(crate) key_ends_ms: Option<u64>,
 }
 
@@ -91,7 +92,7 @@ pub(crate) struct Order {
 pub(crate) enum PlaceResult {
     /// The order was added.
     Created(Order),
-    /// An earlier request with this key added it.
+    /// An earlier request with this key added the order.
     Replayed(Order),
     /// The key was used with a different request.
     Mismatch,
@@ -110,16 +111,16 @@ struct KeyRecord {
 /// An error of the order store.
 #[derive(Debug, thiserror::Error)]
 pub enum OrderStoreError {
-    /// It is open in another process.
+    /// The file is open in another process.
     #[error("{0:?} is open in another process")]
     Locked(PathBuf),
-    /// A newer version wrote it.
+    /// The file was written by a newer version.
     #[error("it was written by a newer Meridian: it has format {found}, this one reads {FORMAT}")]
     Newer {
-        /// Its format.
+        /// The file's format version.
         found: u64,
     },
-    /// Its directory cannot be created.
+    /// The file's directory cannot be created.
     #[error("its folder cannot be created")]
     CreateDir(#[source] std::io::Error),
     /// The disk is full; nothing was ordered.
@@ -150,7 +151,7 @@ impl From<redb::Error> for OrderStoreError {
 }
 
 impl OrderStoreError {
-    /// How to get a usable file.
+    /// The remedy to suggest in the error message.
     pub(crate) fn remedy(&self) -> &'static str {
         match self {
             Self::Newer { .. } => "start the newer one, the file is unchanged",
@@ -215,7 +216,7 @@ impl OrderStore {
     pub(crate) fn place(&self, request: OrderRequest) -> Result<PlaceResult, OrderStoreError> {
         let _guard = self.writer.lock();
         let now_ms = request.now_ms;
-        // The clock may have been set back since.
+        // `abs_diff`, because the clock may have been set back since.
         if now_ms.abs_diff(self.full_at_ms.load(Ordering::Relaxed)) < DISK_FULL_BACKOFF_MS {
             return Err(OrderStoreError::DiskFull);
         }

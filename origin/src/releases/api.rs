@@ -53,7 +53,7 @@ struct SwitchRequest {
 #[derive(Debug, Serialize)]
 struct SwitchResponse {
     release: Option<String>,
-    /// Number of the switch; a retry returns the same number.
+    /// The sequence number of the switch. A retry returns the same number.
     switch: u64,
     before: Option<String>,
     /// Paths whose bytes have changed, without immutable ones.
@@ -227,7 +227,8 @@ impl Releases {
         }
     }
 
-    /// Runs changes one at a time. The result is on disk and being served when this returns.
+    /// Runs `work` as a transaction, one at a time. When this returns, the result is on disk and
+    /// being served.
     async fn transact<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Transaction<'_>) -> Result<T, Problem> + Send + 'static,
@@ -277,7 +278,8 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// The changed paths since the release `before`, and that release if they are all known.
+    /// Returns `before` and the paths that have changed since that release. The name is `None` if
+    /// the changes are unknown.
     fn changed_paths(
         &self,
         manifest: &Manifest,
@@ -289,7 +291,7 @@ impl Transaction<'_> {
         match self.store.read_manifest(&name) {
             Ok(old) => (Some(name), manifest.changed_paths(&old)),
             Err(_) => {
-                // A late retry: its release is no longer retained.
+                // A late retry may refer to a release that is no longer retained.
                 let is_late = !self.history.retained(self.keep).contains(name.as_str());
                 (is_late.then_some(name), manifest.changed_paths(&Manifest::default()))
             }

@@ -35,8 +35,8 @@ const MANIFESTS: &str = "manifests";
 
 /// The version of `history.json`.
 const HISTORY_VERSION: u64 = 1;
-/// The version of manifests. It is written only from version 2 on, because the first origins reject
-/// unknown fields.
+/// The format version of manifests. It will be written only from version 2 on, because the earliest
+/// origins reject unknown fields.
 const MANIFEST_VERSION: u64 = 1;
 
 /// `history.json` as written.
@@ -181,8 +181,9 @@ impl BlobStore {
         Ok(UploadStatus::Complete)
     }
 
-    /// Removes everything that `releases` do not need. Failed removals are retried next time.
-    /// Without `blobs`, the needed blobs are unknown, so all blobs are kept.
+    /// Removes the manifests that are not in `releases` and the blobs that are not in `blobs`.
+    /// Failed removals are retried next time. If `blobs` is `None`, the needed blobs are unknown,
+    /// so all are kept.
     pub(crate) fn remove_unused(&self, releases: &BTreeSet<&str>, blobs: Option<&BTreeSet<&str>>) {
         let prune = |dir: &str, is_needed: &dyn Fn(&str) -> bool| {
             for entry in fs::read_dir(self.root.join(dir)).into_iter().flatten().flatten() {

@@ -1,6 +1,6 @@
 //! The history of releases: prepared and published ones, with their idempotency keys.
 //!
-//! Pure; [`crate::releases::blob_store`] handles the disk.
+//! Does no I/O; [`crate::releases::blob_store`] handles the disk.
 //!
 //! # Invariants
 //! - A key belongs to one change: retrying it has no effect, and a different change is rejected. So
@@ -26,12 +26,13 @@ pub(crate) enum Action {
     Withdraw(Switch),
 }
 
-/// A switch to another release or to the content, with what a purge needs.
+/// A switch to another release or to the origin's own content, with the data for the purge that
+/// follows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Switch {
     /// Number of effective switches so far.
     pub(crate) number: u64,
-    /// The previous release; `None` if the content was served.
+    /// The previous release; `None` if the origin's own content was served.
     pub(crate) before: Option<String>,
 }
 
@@ -71,7 +72,7 @@ impl History {
         Some((release?, switch))
     }
 
-    /// The last switch, and its release unless it led back to the content.
+    /// The last switch and its release. The release is `None` if that switch was a withdrawal.
     fn last_switch(&self) -> Option<(Option<&str>, &Switch)> {
         self.orders.iter().rev().find_map(|change| match &change.act {
             Action::Switch(switch) => Some((Some(change.release.as_str()), switch)),
@@ -85,7 +86,7 @@ impl History {
         self.orders.iter().rev().find(|change| change.release == release)
     }
 
-    /// Whether `release` was ever published, as far as remembered.
+    /// Whether `release` was published, according to the remembered changes.
     pub(crate) fn was_published(&self, release: &str) -> bool {
         self.orders.iter().any(|change| change.release == release && change.act != Action::Prepare)
     }
@@ -117,7 +118,8 @@ impl History {
             };
         }
         let switch = match self.last_switch() {
-            // Nothing changes, but the purge after the original switch may not have been sent.
+            // Already current: return the original switch, because its purge may not have been
+            // sent.
             Some((current, last)) if current == release => last.clone(),
             Some((current, last)) => {
                 Switch { number: last.number + 1, before: current.map(str::to_owned) }
@@ -129,7 +131,7 @@ impl History {
         Ok((switch, false))
     }
 
-    /// The last `max` published releases, and as many that were prepared later or never published.
+    /// The last `max` published releases and the last `max` prepared ones.
     pub(crate) fn retained(&self, max: usize) -> BTreeSet<&str> {
         let newest = |filter: fn(&Action) -> bool| {
             let mut releases = BTreeSet::new();

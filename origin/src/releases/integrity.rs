@@ -17,7 +17,7 @@ use crate::version::FileVersion;
 /// Bytes per read when hashing a file.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// The results since startup, by the expected hash.
+/// Verification results since startup, by the expected hash.
 #[derive(Debug, Default)]
 pub(crate) struct IntegrityCache(Mutex<HashMap<String, (FileVersion, bool)>>);
 
@@ -48,7 +48,7 @@ impl IntegrityCache {
         self.lock().insert(sha256.to_owned(), (version, is_intact));
     }
 
-    /// Forgets all other blobs.
+    /// Drops the results for blobs that are not in `blobs`.
     pub(crate) fn retain(&self, blobs: &BTreeSet<&str>) {
         self.lock().retain(|sha256, _| blobs.contains(sha256.as_str()));
     }

@@ -37,7 +37,7 @@ impl Format {
         if let Self::Table(table) = self { table.finish() } else { ParsedLine::Empty }
     }
 
-    /// Whether it is a trace made for Meridian, in which every row should be valid.
+    /// Whether the file is a trace made for Meridian, in which every row should be valid.
     pub(crate) fn is_trace(&self) -> bool {
         matches!(self, Self::Table(table) if table.is_trace())
     }
@@ -120,7 +120,7 @@ fn parse_header(
     let tables = SEPARATORS.into_iter().filter_map(|separator| {
         let names = split_fields(line, separator);
         if names.iter().any(|name| name.contains('/')) {
-            return None; // a row with paths
+            return None; // a data row with paths, not a header
         }
         let columns: Vec<Option<Column>> = names.iter().map(|name| lookup(name)).collect();
         let known = columns.iter().flatten();
@@ -192,8 +192,8 @@ fn infer_column<'v>(mut values: impl Iterator<Item = &'v str>) -> Option<Column>
     values.all(|value| name(value) == Some(first)).then_some(first)
 }
 
-/// Suggests a header for these columns. A number is probably a time before the key, and a size
-/// after it.
+/// Suggests a header for these columns. An unidentified column is probably a time if it precedes
+/// the key, and a size if it follows it.
 fn suggest_header(columns: &[Option<Column>], separator: char) -> String {
     let mut numbers = ["t", "size"].map(Some);
     let mut is_after = false;

@@ -1,4 +1,4 @@
-//! Why a trace is unreadable.
+//! Errors from reading a trace.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ pub enum TraceError {
     Read {
         /// The file.
         file: PathBuf,
-        /// Error of the operating system, or of the compression.
+        /// The I/O or decompression error.
         source: io::Error,
     },
     /// The file is not a trace.
@@ -19,7 +19,7 @@ pub enum TraceError {
     Row {
         /// The file.
         file: PathBuf,
-        /// Its line, counted from 1.
+        /// The line number, counted from 1.
         line: u64,
         /// The violated rule, with the value.
         rule: String,

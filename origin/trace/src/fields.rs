@@ -35,7 +35,7 @@ pub(crate) enum Field {
 /// A field, and the rank of its name among the names for that field: the lowest rank wins.
 pub(crate) type Column = (Field, u8);
 
-/// The columns of a trace.
+/// Maps a column name of a trace to its field.
 pub(crate) fn trace_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "key" => (Field::Key, 0),
@@ -51,7 +51,8 @@ pub(crate) fn trace_column(name: &str) -> Option<Column> {
     })
 }
 
-/// The fields of logs: nginx's variables, Caddy, W3C names (CloudFront, IIS), OpenTelemetry, Meridian's edges.
+/// Maps a name in a log to its field. Covers nginx's variables, Caddy, W3C names (CloudFront, IIS),
+/// OpenTelemetry and Meridian's edges.
 pub(crate) fn log_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
@@ -93,7 +94,7 @@ impl<'a> Fields<'a> {
         named.min_by_key(|((_, rank), _)| *rank).map(|(_, value)| value.trim())
     }
 
-    /// The request in a row of a trace.
+    /// Parses these values as a row of a trace.
     pub(crate) fn parse_trace_row(&self) -> ParsedLine {
         match self.to_row() {
             Ok(row) => ParsedLine::Row(row),
@@ -130,7 +131,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// The request in an entry of a log.
+    /// Parses these values as a log entry.
     pub(crate) fn parse_log_entry(&self) -> ParsedLine {
         let (method, target) = match (self.get(Field::RequestLine), self.get(Field::Target)) {
             (Some(line), _) if !line.starts_with('/') => {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use crate::fields::{Column, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
 
-/// More deeply nested objects are ignored.
+/// Max nesting depth. Deeper objects are ignored.
 const MAX_DEPTH: usize = 3;
 
 /// Parses a line. Also accepts an array with one object per line.

@@ -6,10 +6,10 @@ use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 /// The characters that browsers escape in a path and in a query.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
-/// The path for a key: a number N means `/o/N`, a URL its path.
+/// Converts a trace key to a request path: a number N becomes `/o/N`, and a URL its path and query.
 ///
 /// # Errors
-/// What is wrong with the key, and how to write it.
+/// If the key is invalid. The message explains how to write it.
 pub fn key_to_path(key: &str) -> Result<PathAndQuery, String> {
     if key.bytes().all(|byte| byte.is_ascii_digit()) && !key.is_empty() {
         return parse_target(&format!("/o/{key}"))
@@ -25,7 +25,7 @@ pub fn key_to_path(key: &str) -> Result<PathAndQuery, String> {
         return Err(format!("key {key:?} must be a number or begin with '/'"));
     }
     if key.contains(char::is_whitespace) {
-        // It may also be two columns.
+        // The space may also separate two columns, so do not just escape it.
         return Err(format!("key {key:?} is not a path: write a space in it as %20"));
     }
     parse_target(key).ok_or_else(|| format!("key {key:?} is not a path"))

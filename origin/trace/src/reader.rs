@@ -31,7 +31,7 @@ pub struct SkippedLines {
     pub ignored: u64,
     /// Lines that are unreadable.
     pub unreadable: u64,
-    /// The first unreadable line, with its file and the rule.
+    /// The error message for the first unreadable line.
     pub first: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub struct Reader {
     file: PathBuf,
     rows: u64,
     skipped: SkippedLines,
-    /// The first unreadable line and its rule.
+    /// The number of the first unreadable line, and the rule that it violates.
     first_error: Option<(u64, String)>,
 }
 
@@ -101,6 +101,7 @@ impl Reader {
             text.rsplit_once('\n').filter(|_| is_truncated).map_or(&*text, |(lines, _)| lines);
         let (format, header_lines) = detect_format(lines)
             .map_err(|(line, rule)| TraceError::Row { file: file.into(), line, rule })?;
+        // Put the probed bytes back in front, because standard input cannot be rewound.
         let chained: Input<'static> = Box::new(Cursor::new(head.clone()).chain(input));
         let mut lines = Lines::new(chained, &head);
         for _ in 0..header_lines {
@@ -194,7 +195,7 @@ impl Reader {
     }
 }
 
-/// No server accepts longer requests. The rest of a longer line is skipped.
+/// Max line length: no server accepts longer requests. The rest of a longer line is skipped.
 const MAX_LINE_LEN: u64 = 1 << 20;
 
 /// Reads lines that end with LF, CRLF or, if the file has no other, CR.

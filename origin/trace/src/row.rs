@@ -20,6 +20,7 @@ pub struct Row {
     pub region: Option<String>,
     /// The client, if the trace has it.
     pub client: Option<String>,
-    /// The time in seconds since 1970 or, in a table, an arbitrary start; or why there is none.
+    /// Seconds since 1970 or, in a table, since an arbitrary start. `Err` has the reason why there
+    /// is no time.
     pub time: Result<f64, Cow<'static, str>>,
 }

@@ -15,12 +15,12 @@ const MAX_LINES: usize = 16;
 /// Splits lines into fields.
 pub(crate) struct Splitter {
     csv: Reader,
-    /// The fields of the row without separators, and where each ends.
+    /// The row's fields, concatenated. `ends` has the end offset of each.
     text: Vec<u8>,
     ends: Vec<usize>,
     written: usize,
     fields: usize,
-    /// Lines of an unfinished row.
+    /// Number of lines read for the unfinished row.
     lines: usize,
 }
 
@@ -71,7 +71,7 @@ impl Splitter {
             let field = self.text.get(start..*end).unwrap_or_default();
             start = *end;
             let field = str::from_utf8(field).unwrap_or_default().trim();
-            // With a space before it, a quote is part of the field.
+            // The CSV reader keeps the quotes of a field that has a space before them.
             let inner = field.strip_prefix('"').and_then(|field| field.strip_suffix('"'));
             inner.unwrap_or(field)
         })
@@ -90,7 +90,7 @@ impl Table {
         Self { splitter: Splitter::new(separator), separator, columns }
     }
 
-    /// Whether it is a trace made for Meridian.
+    /// Whether the table is a trace made for Meridian, which has a `key` column.
     pub(crate) fn is_trace(&self) -> bool {
         self.columns.iter().flatten().any(|(field, _)| *field == Field::Key)
     }

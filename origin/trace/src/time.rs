@@ -3,7 +3,8 @@
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
-/// No log is from the year 5138: larger numbers count milliseconds, microseconds or nanoseconds.
+/// The largest timestamp that is read as seconds (the year 5138). Larger numbers are milliseconds,
+/// microseconds or nanoseconds.
 const MAX_SECONDS: f64 = 1e11;
 
 /// Parses a time in a log: a Unix timestamp, or a format of [`parse_datetime`].
@@ -75,7 +76,7 @@ fn parse_utc_offset(zone: &str) -> Option<f64> {
 
 /// Days from 1 January 1970 in the Gregorian calendar.
 fn days_since_epoch(year: i32, month: u32, day: u32) -> f64 {
-    // Years that begin in March have the leap day at their end.
+    // Count years from March, so that the leap day is at their end.
     let year = f64::from(if month > 2 { year } else { year - 1 });
     let months = f64::from((month + 9) % 12);
     let leaps = (year / 4.0).floor() - (year / 100.0).floor() + (year / 400.0).floor();

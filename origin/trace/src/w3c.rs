@@ -4,7 +4,7 @@
 use crate::fields::{Column, Fields, log_column};
 use crate::log_entry::ParsedLine;
 
-/// The line that names the columns.
+/// The prefix of the line that names the columns.
 const HEADER: &str = "#Fields:";
 
 /// Parses the lines after the header; a later header replaces it, as in concatenated files.

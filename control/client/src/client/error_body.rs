@@ -2,22 +2,23 @@
 
 use serde_json::Value;
 
-/// Characters of a body that is no problem document: enough to recognize an error page.
+/// Max characters quoted from a body that is not a problem document: enough to recognize an error
+/// page.
 const MAX_EXCERPT: usize = 200;
 
-/// What an error response says.
+/// The parsed body of an error response.
 #[derive(Debug)]
 pub struct ErrorBody {
-    /// The code for programs, if it is a problem document.
+    /// The machine-readable error code, if the body is a problem document.
     pub code: Option<String>,
-    /// The message for people, or the start of any other body.
+    /// The human-readable message, or the start of the body if it is not a problem document.
     pub detail: String,
     /// One line for each invalid value.
     pub violations: Vec<String>,
 }
 
 impl ErrorBody {
-    /// Accepts any body.
+    /// Parses an error body. Never fails.
     pub fn parse(body: &[u8]) -> Self {
         let problem: Value = serde_json::from_slice(body).unwrap_or_default();
         let violations = problem.get("violations").and_then(Value::as_array);

@@ -21,11 +21,11 @@ const MAX_SERVERS: usize = 1_024;
 /// connection, or it may have received the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// The caller decides, by [`CallError::was_sent`].
+    /// Never retries. The caller can decide with [`CallError::was_sent`].
     Never,
-    /// `GET` and `HEAD`, if the connection broke. Other methods always get a new connection.
+    /// Retries `GET` and `HEAD` if the connection broke. Other methods always get a new connection.
     SafeMethods,
-    /// After any error.
+    /// Retries after any error.
     Always,
 }
 
@@ -35,7 +35,7 @@ pub struct Pool {
     retry: Retry,
     max_per_server: usize,
     idle_timeout: Duration,
-    /// Oldest first.
+    /// Each server's idle connections, oldest first.
     idle: Mutex<BTreeMap<String, Vec<IdleConnection>>>,
 }
 
@@ -46,7 +46,7 @@ struct IdleConnection {
 }
 
 impl Default for Pool {
-    /// For requests that may be sent twice.
+    /// A pool for requests that are safe to send twice.
     fn default() -> Self {
         Self::new(Retry::Always)
     }
@@ -134,7 +134,8 @@ impl Pool {
     fn put(&self, key: &str, connection: Connection) {
         let mut servers = self.idle.lock();
         if servers.len() >= MAX_SERVERS || !connection.is_open() {
-            // Makes room: nobody takes the connections of servers that are gone.
+            // Evicts servers whose connections are all closed: `take` may never be called for them
+            // again.
             servers.retain(|_, all| all.iter().any(|idle| idle.connection.is_open()));
             return;
         }

@@ -8,7 +8,7 @@ use http::{HeaderName, Request};
 /// The consistency that a read requires, or the durability of a write.
 pub const CONSISTENCY: HeaderName = HeaderName::from_static("consistency");
 
-/// More methods for the request builder of `http`.
+/// Extension methods for the request builder of `http`.
 pub trait BuilderExt {
     /// Adds the header if there is a value.
     #[must_use]

@@ -24,12 +24,13 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// Repeats a request elsewhere, with this `Range` if it can.
 pub type Refetch<B> = Box<dyn FnOnce(HeaderValue) -> Boxed<Option<Response<B>>> + Send>;
 
-/// The body is incomplete.
+/// Error: the edge hung, and the body could not be completed from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the edge stopped responding, and the response could not be resumed")]
 pub struct NotResumed;
 
-/// `B`: the body of the second response.
+/// Watches a response body for a hung edge. `B` is the body of the second response, which resumes
+/// it.
 pub struct BodyWatch<B> {
     liveness: Liveness,
     can_fail_over: bool,
@@ -40,7 +41,7 @@ pub struct BodyWatch<B> {
 }
 
 enum Step<B> {
-    /// The first response is read. `silence` runs while it has no data.
+    /// Reading the first response. `silence` is the timeout that runs while no data arrives.
     Reading {
         refetch: Option<Refetch<B>>,
         silence: Option<Boxed<Duration>>,
@@ -57,7 +58,8 @@ impl<B> fmt::Debug for BodyWatch<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
-    /// `can_fail_over`: another node can serve the request, so that the client gains from an early end.
+    /// `can_fail_over`: whether another node can serve the request, so that aborting early helps
+    /// the client.
     pub fn new(liveness: Liveness, can_fail_over: bool) -> Self {
         let step = Mutex::new(Step::Reading { refetch: None, silence: None });
         Self { liveness, can_fail_over, remainder: None, is_abandoned: false, step }
@@ -89,7 +91,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
         }
     }
 
-    /// Call it while the first response has no data. Ready, with the limit that applied, when the edge hangs.
+    /// Polls for a hang; call it while the first response has no data. Once the edge hangs, returns
+    /// the timeout that applied.
     pub fn poll_abandoned(&mut self, context: &mut Context<'_>) -> Poll<Duration> {
         let Step::Reading { refetch, silence } = self.step.get_mut() else {
             return Poll::Ready(Duration::ZERO);

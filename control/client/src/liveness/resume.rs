@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-/// What identifies the bytes of a representation.
+/// The header values that identify a representation byte for byte.
 #[derive(Debug, PartialEq, Eq)]
 struct Representation {
     validator: HeaderValue,
@@ -21,12 +21,14 @@ struct Representation {
 pub struct Remainder {
     representation: Representation,
     missing: Range<u64>,
-    /// Bytes at the start of the second response that the first one has delivered.
+    /// Bytes to skip at the start of the second response, because the first one already delivered
+    /// them.
     skip: u64,
 }
 
 impl Remainder {
-    /// The complete body of a response to a GET. `None`: it cannot be resumed.
+    /// Starts with the entire body of a response to a GET. `None` if the response cannot be
+    /// resumed.
     pub fn from_response(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
         let (missing, length) = match status {
             StatusCode::OK => {
@@ -70,7 +72,8 @@ impl Remainder {
             && second.missing.end >= self.missing.end
     }
 
-    /// The missing bytes among the next ones of the second response.
+    /// Trims the next chunk of the second response to the missing bytes, and records them as
+    /// received.
     pub(super) fn select_missing(&mut self, mut data: Bytes) -> Bytes {
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(data.len());
         self.skip -= skipped as u64;
@@ -85,13 +88,16 @@ impl Remainder {
 fn parse_range(value: &HeaderValue) -> Option<(Range<u64>, u64)> {
     let (range, length) = value.to_str().ok()?.strip_prefix("bytes ")?.split_once('/')?;
     let (first, last) = range.split_once('-')?;
+    // The last position in `Content-Range` is inclusive.
     let end = last.parse::<u64>().ok()?.checked_add(1)?;
     Some((first.parse().ok()?..end, length.parse().ok()?))
 }
 
-/// A strong `ETag`. Without any, a `Last-Modified` that is earlier than `Date` (RFC 9110 §8.8.2.2).
+/// The `ETag`, if it is strong. Without an `ETag`, a `Last-Modified` that is earlier than `Date`
+/// (RFC 9110 §8.8.2.2).
 fn find_strong_validator(headers: &HeaderMap) -> Option<&HeaderValue> {
     if let Some(tag) = headers.get(header::ETAG) {
+        // A weak tag starts with `W/`.
         return tag.as_bytes().starts_with(b"\"").then_some(tag);
     }
     let parse = |value: &HeaderValue| httpdate::parse_http_date(value.to_str().ok()?).ok();

@@ -22,7 +22,7 @@ use crate::client::pool::{Pool, Retry};
 use crate::client::{ApiClient, CallError};
 use crate::retry_after::parse_retry_after;
 
-/// Time limit of a request, including the connection: what OpenTelemetry recommends.
+/// Timeout of a request, including connecting, as OpenTelemetry recommends.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Max size of a response, which is normally almost empty.
@@ -41,7 +41,7 @@ pub(super) struct Failure {
     pub(super) retry_after: Option<Duration>,
 }
 
-/// Shared with the exporter, to which the library does not pass the cause on.
+/// Shared with the exporter, because the OTLP library does not pass on the cause of a failure.
 pub(super) type LastFailure = Arc<Mutex<Option<Failure>>>;
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Collector {
         Arc::clone(&self.failure)
     }
 
-    /// The library's request, with the headers of this client.
+    /// Rewrites the OTLP library's request to use this client's path and headers.
     fn build_request(&self, original: Request<Bytes>) -> Request<Bytes> {
         let (mut head, body) = original.into_parts();
         let original = std::mem::replace(&mut head.headers, self.headers.clone());
@@ -118,7 +118,7 @@ fn is_retryable(status: StatusCode) -> bool {
     )
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of causes.
 fn format_error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -45,7 +45,7 @@ impl Collector for SpanMetrics {
 }
 
 impl SpanCounters {
-    /// Sent and lost.
+    /// Returns `(sent, lost)`.
     pub(super) fn read(&self) -> (u64, u64) {
         (self.sent.load(Ordering::Relaxed), self.lost.load(Ordering::Relaxed))
     }

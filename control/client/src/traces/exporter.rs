@@ -34,13 +34,14 @@ use crate::traces::span::SpanQueue;
 /// Max queued spans, as OpenTelemetry recommends.
 const QUEUE_SIZE: usize = 2_048;
 
-/// Spans in a batch.
+/// Max spans in a batch.
 const BATCH_SIZE: usize = 512;
 
 /// How long the first span of a batch waits for others.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// Attempts to send a batch, and the pause after the first; it doubles.
+/// Max attempts to send a batch. `PAUSE` is the delay before the first retry, and doubles after
+/// each.
 const ATTEMPTS: u32 = 4;
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -189,7 +190,7 @@ impl Worker {
             let requested = failure.retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
             if is_last || !failure.is_retryable {
                 self.counts.lost.fetch_add(count, Ordering::Relaxed);
-                // It applies to the next batch too.
+                // `Retry-After` also delays the next batch.
                 shutdown.run_until_cancelled(sleep(requested)).await;
                 return;
             }

@@ -12,7 +12,7 @@ use meridian_control_tls::error::TlsError;
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::Resource;
 
-/// The share of new traces that is recorded by default: enough to see what is slow, and cheap.
+/// Default sampling rate of new traces: enough to see what is slow, and cheap.
 const DEFAULT_SAMPLE_RATE: f64 = 0.01;
 
 /// Max size of a file with a header value, in bytes.
@@ -20,7 +20,7 @@ const MAX_FILE: u64 = 16_384;
 
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
 
-/// Variables for traces, each with the one for all signals that it overrides.
+/// Pairs of environment variables: the trace-specific one, then the general one that it overrides.
 const ENDPOINT: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
 const PROTOCOL: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"];
 const HEADERS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
@@ -32,7 +32,7 @@ pub struct ProcessInfo<'a> {
     pub service: &'a str,
     /// The name of the node, if it is one.
     pub node: Option<&'a str>,
-    /// Its region, if it has one.
+    /// The node's region, if it has one.
     pub region: Option<&'a str>,
     /// The version of the program.
     pub version: &'a str,
@@ -46,7 +46,7 @@ pub enum TracesError {
     HeaderFile {
         /// The name of the header.
         name: String,
-        /// Its file.
+        /// The file with the header's value.
         file: PathBuf,
         /// The error, without the value.
         why: String,
@@ -54,15 +54,15 @@ pub enum TracesError {
     /// An environment variable is invalid.
     #[error("{name}: {why}")]
     Variable {
-        /// Its name.
+        /// The name of the variable.
         name: &'static str,
         /// The rule that it violates.
         why: String,
     },
-    /// The certificate of the collector could not be checked.
+    /// TLS to the collector cannot be set up.
     #[error("telemetry.endpoint: {0}")]
     Tls(#[from] TlsError),
-    /// The exporter does not start.
+    /// The exporter failed to start.
     #[error("cannot start to export traces: {0}")]
     Exporter(String),
 }
@@ -86,7 +86,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// `None`: traces are off.
+    /// Resolves the settings from the configuration and the environment. `None` if tracing is off.
     pub(super) fn resolve(
         config: &Traces,
         process: &ProcessInfo<'_>,
@@ -146,7 +146,7 @@ fn resolve_endpoint(
     }
     let mut endpoint: Endpoint = text.parse().map_err(|rule| invalid(name, rule))?;
     if name == ENDPOINT[0] {
-        // This one is the full URL, not a base for `/v1/traces`.
+        // The trace-specific variable is the full URL, not a base for `/v1/traces`.
         endpoint.path = format!("/{}", text.splitn(4, '/').nth(3).unwrap_or_default());
     }
     Ok(Some(endpoint))
@@ -160,7 +160,8 @@ fn find_variable(
     names.into_iter().find_map(|name| Some((name, variable(name)?)))
 }
 
-/// Every sampler follows the decision of a parent span, whatever its name.
+/// The sampling rate from `OTEL_TRACES_SAMPLER` and its argument. Every sampler follows the
+/// decision of a parent span, with or without the `parentbased_` prefix.
 fn env_sample_rate(variable: impl Fn(&str) -> Option<String>) -> Result<f64, TracesError> {
     const NAME: &str = "OTEL_TRACES_SAMPLER_ARG";
     let sampler = variable("OTEL_TRACES_SAMPLER").map(|name| name.to_ascii_lowercase());
@@ -209,7 +210,7 @@ fn insert_header(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
     true
 }
 
-/// `name=value,name=value`, with percent-encoded values.
+/// Adds the headers from the environment: `name=value,name=value`, with percent-encoded values.
 fn add_env_headers(
     headers: &mut HeaderMap,
     variable: impl Fn(&str) -> Option<String>,

@@ -30,7 +30,7 @@ pub(super) struct SpanQueue {
     pub(super) counts: Arc<SpanCounters>,
 }
 
-/// What a span is about.
+/// The OpenTelemetry span kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// A request that this process serves.

@@ -16,7 +16,7 @@ use std::fmt::Write;
 /// Suffixes of samples that classic types do not have.
 const SPLIT_SUFFIXES: [&str; 3] = ["_created", "_gcount", "_gsum"];
 
-/// The same metrics in the classic format.
+/// Converts OpenMetrics text to the classic format.
 pub(super) fn from_open_metrics(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + open_metrics.len() / 8);
     let mut family = Family::default();
@@ -46,11 +46,11 @@ pub(super) fn from_open_metrics(open_metrics: &str) -> String {
 #[derive(Default)]
 struct Family<'t> {
     name: &'t str,
-    /// Its type in OpenMetrics.
+    /// The family's OpenMetrics type.
     kind: &'t str,
     help: &'t str,
     has_metadata: bool,
-    /// Samples that follow as families of their own, each with its suffix.
+    /// Samples to write afterwards as separate families, each with its suffix.
     split_off: Vec<(&'static str, Sample<'t>)>,
 }
 
@@ -117,7 +117,7 @@ struct Sample<'t> {
     /// The name with its labels.
     series: &'t str,
     value: &'t str,
-    /// In seconds.
+    /// Timestamp in seconds.
     time: Option<&'t str>,
 }
 
@@ -139,7 +139,8 @@ impl<'t> Sample<'t> {
     }
 }
 
-/// The length of a name with its labels. Values of labels are in quotes, and may hold spaces.
+/// The length of the name and labels at the start of `line`. Label values are quoted, and may
+/// contain spaces.
 fn series_length(line: &str) -> usize {
     let mut is_quoted = false;
     let mut is_escaped = false;

@@ -44,7 +44,7 @@ mod system {
     }
 
     impl DatagramSocket {
-        /// Takes a non-blocking socket.
+        /// Wraps `socket`, which must be non-blocking.
         pub fn from_std(socket: std::net::UdpSocket) -> io::Result<Self> {
             if socket.local_addr()?.is_ipv6() {
                 setsockopt(&socket, Ipv6RecvPacketInfo, &true)?; // covers IPv4, too
@@ -55,7 +55,7 @@ mod system {
             Ok(Self { _offer: offer, socket: UdpSocket::from_std(socket)? })
         }
 
-        /// Receives a datagram into `buffer`, and returns its length and route.
+        /// Receives a datagram into `buffer`, and returns its length and reply path.
         pub async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, ReplyPath)> {
             self.socket
                 .async_io(Interest::READABLE, || receive_with_path(&self.socket, buffer))
@@ -86,7 +86,7 @@ mod system {
         let socket = socket.as_raw_fd();
         let flags = MsgFlags::empty();
         let message = recvmsg::<SockaddrStorage>(socket, &mut buffer, Some(&mut space), flags)?;
-        // The system chooses the interface for replies.
+        // Interface index 0 lets the kernel choose the interface for replies.
         let to = message.cmsgs()?.find_map(|reported| match reported {
             ControlMessageOwned::Ipv4PacketInfo(to) => {
                 // macOS reports the local address only in `ipi_addr`.

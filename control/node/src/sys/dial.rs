@@ -34,7 +34,7 @@ pub(super) async fn dial(
     let (host, port) = parts.ok_or_else(invalid)?;
     let mut cached = resolver.resolve(host, limit).await.map_err(io::Error::other)?;
     cached.truncate(MAX_ADDRESSES);
-    // One more share is for the addresses of a new lookup.
+    // Divides `limit` among the cached addresses, plus one share for those of a new lookup.
     let shares = u32::try_from(cached.len() + 1).unwrap_or(u32::MAX);
     let delay = ATTEMPT_DELAY.min(limit / shares);
     let mut race = Race { port, delay, check, attempts: JoinSet::new(), error: None };
@@ -64,7 +64,7 @@ pub(super) async fn dial(
     stream.ok_or_else(|| race.error.unwrap_or_else(|| io::ErrorKind::NotConnected.into()))
 }
 
-/// Connection attempts, which end when this is dropped.
+/// Concurrent connection attempts, aborted on drop.
 struct Race<'c> {
     check: AddressCheck<'c>,
     port: u16,

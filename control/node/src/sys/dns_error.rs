@@ -16,7 +16,7 @@ impl DnsError {
         Self { host: host.to_owned(), cause: cause.into() }
     }
 
-    /// Whether connecting failed with this error.
+    /// Whether the connect error `error` wraps a `DnsError`.
     pub fn is_cause_of(error: &io::Error) -> bool {
         matches!(error.get_ref(), Some(cause) if cause.is::<Self>())
     }

@@ -29,9 +29,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// Copies of the sockets that this process uses, in the order in which it opened them.
+/// Duplicates of this process's sockets, offered to its successor, in the order in which they were
+/// opened.
 static OFFERED: Mutex<BTreeMap<u64, OwnedFd>> = Mutex::new(BTreeMap::new());
-/// Number of the next offer.
+/// The next key for `OFFERED`.
 static NEXT_OFFER: AtomicU64 = AtomicU64::new(0);
 /// Set if this process replaces another one.
 static TAKEOVER: OnceLock<Takeover> = OnceLock::new();
@@ -43,7 +44,7 @@ static ANNOUNCERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
 /// The progress of a new process that replaces an old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// It could accept now.
+    /// The new process is ready to accept connections.
     Ready,
     /// The old process has stopped accepting.
     OldStopped,
@@ -95,8 +96,8 @@ impl Inherited {
         sockets.into_iter().map(describe).collect::<io::Result<_>>().map(Self)
     }
 
-    /// A copy of one of the sockets at `address`, round-robin. With more listeners than before,
-    /// some share one.
+    /// Duplicates one of the sockets at `address`, round-robin. If this process has more listeners
+    /// than the old one, some share a socket.
     fn next_socket(&mut self, address: SocketAddr, kind: Type) -> Option<io::Result<OwnedFd>> {
         let is_match = |socket: &Socket| (socket.address, socket.kind) == (address, kind);
         let found = self.0.iter().position(is_match).and_then(|at| self.0.remove(at))?;
@@ -163,8 +164,8 @@ pub fn is_preparing() -> bool {
     TAKEOVER.get().is_some_and(|takeover| !takeover.step(Step::Ready).is_cancelled())
 }
 
-/// How many listeners the old process has at `address`, until this one is ready. Each needs a
-/// counterpart here: a client that waits at a closed listener is lost.
+/// The number of listeners that the old process has at `address`; 0 once this process is ready.
+/// Each needs a counterpart here, because closing a listener drops the connections in its backlog.
 pub fn listeners_at(address: SocketAddr) -> usize {
     TAKEOVER.get().map_or(0, |takeover| takeover.sockets.lock().listeners_at(address))
 }
@@ -201,8 +202,8 @@ pub async fn wait_for(step: Step) {
     }
 }
 
-/// For a node that is prepared, and may accept as soon as the old process has stopped accepting.
-/// Ends with `stop`.
+/// Marks this process as ready, and lets it accept as soon as the old process has stopped
+/// accepting. Returns when `stop` is cancelled.
 pub async fn take_over(stop: CancellationToken) {
     advance_to(Step::Ready);
     stop.run_until_cancelled(wait_for(Step::OldStopped)).await;

@@ -1,4 +1,4 @@
-//! What differs between operating systems, for this crate and all that depend on it.
+//! OS-specific code, for this crate and all that depend on it.
 //!
 //! `linux` has the fast paths. [`portable`] has the same items for macOS; the feature `portable`
 //! selects it on Linux. It is always compiled, so that tests can compare both.

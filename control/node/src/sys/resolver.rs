@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sys::dns_error::DnsError;
 
-/// Older addresses are refreshed in the background when they are used.
+/// Addresses older than this are refreshed in the background when they are used.
 pub(super) const REFRESH_AGE: Duration = Duration::from_secs(5);
-/// Older addresses are used only after their refresh has had [`GRACE`] to finish.
+/// Addresses older than this are used only after their refresh has had [`GRACE`] to finish.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(10);
-/// How long after its start a lookup may delay callers that could do without it.
+/// Max time, from its start, that a lookup may delay callers that already have cached addresses.
 const GRACE: Duration = Duration::from_millis(250);
 /// Min time between lookups of a name that fails to resolve or to connect.
 pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,7 +61,7 @@ struct Entry {
     /// Why the last lookup failed.
     error: Option<String>,
     lookup: Option<Lookup>,
-    /// How often the addresses were handed out.
+    /// Round-robin counter: how often the addresses were returned.
     rotation: usize,
 }
 
@@ -74,7 +74,8 @@ pub(super) struct Lookup {
 
 /// Queries the system's resolver. Blocks.
 pub(super) fn query_system(host: &str) -> io::Result<Vec<SocketAddr>> {
-    // The standard library passes on only the text of `gai_strerror`. These are of glibc and musl.
+    // The standard library exposes only the text of `gai_strerror`. These are the messages of glibc
+    // and musl.
     const NO_SUCH_NAME: [&str; 4] =
         ["not known", "No address associated", "does not resolve", "no usable address"];
     (host, 0).to_socket_addrs().map(Iterator::collect).map_err(|error| {
@@ -94,7 +95,7 @@ impl Resolver {
     }
 
     /// The addresses of `host` in the order to try them, without a port. Fails shortly before
-    /// `limit`, so that the caller reports DNS and not its own timeout.
+    /// `limit`, so that the caller reports a DNS error and not its own timeout.
     pub(super) async fn resolve(
         self: &Arc<Self>,
         host: &str,
@@ -125,7 +126,7 @@ impl Resolver {
         ))
     }
 
-    /// How much longer a caller with an alternative should wait for `lookup`.
+    /// How much longer a caller that has cached addresses should wait for `lookup`.
     pub(super) fn grace_left(&self, lookup: &Lookup) -> Duration {
         (lookup.started_at + GRACE).saturating_duration_since((self.clock)())
     }
@@ -205,7 +206,8 @@ impl State {
         Some(entry)
     }
 
-    /// Evicts many names at once, so that the scan is rare.
+    /// Evicts the least recently used half of the idle names, so that the scan is rare. `None` if
+    /// no name is idle.
     fn evict_idle_half(&mut self) -> Option<()> {
         let idle = self.names.values().filter(|entry| entry.lookup.is_none());
         let mut times: Vec<Instant> = idle.map(|entry| entry.used_at).collect();

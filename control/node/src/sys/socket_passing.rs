@@ -11,7 +11,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 
-/// Sockets in one message. Linux allows 253.
+/// Max sockets in one message. Linux allows 253.
 pub const MAX_PASSED: usize = 64;
 
 /// Sends the byte `mark` with copies of up to [`MAX_PASSED`] sockets.

@@ -12,17 +12,18 @@ use std::collections::VecDeque;
 
 use crate::ap::vector::{Dot, Vector};
 
-/// Distance between positions with a stored vector.
+/// Positions between two checkpoints of the version vector.
 const STRIDE: u64 = 512;
 
-/// Number of operations of each replica, by its index here.
+/// A compact version vector: the operation count of each replica, indexed like
+/// `Arrivals::replicas`.
 type Counts = Vec<u64>;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals {
     /// Replica IDs, in the order of their first operation here.
     replicas: Vec<String>,
-    /// The position before the first stored one, and the version vector there.
+    /// The last dropped position. `base` is the version vector there.
     low: u64,
     base: Counts,
     /// The replica of each operation after `low`.
@@ -140,8 +141,8 @@ impl Arrivals {
         Some(position)
     }
 
-    /// The last position up to which the vector includes every operation. `None` if it is missing
-    /// an operation before the first stored position.
+    /// The last position up to which `vector` includes every operation. `None` if `vector` lacks an
+    /// operation before the first stored position.
     pub(crate) fn position_for(&self, vector: &Vector) -> Option<u64> {
         let vector: Counts = self.replicas.iter().map(|replica| vector.get(replica)).collect();
         self.last_where(|counts| counts.iter().zip(&vector).all(|(count, vector)| count <= vector))

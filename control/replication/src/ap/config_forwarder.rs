@@ -59,8 +59,8 @@ pub async fn forward(consensus: Arc<dyn ControlStore>, ap: Arc<ApStore>, stop: C
             match forward_next(&*consensus, &ap).await {
                 Ok(true) => {}
                 Ok(false) => wait_for_change(&mut consensus_last).await,
-                // This replica was down for a long time: other replicas have the entries, or a
-                // snapshot.
+                // This replica was down so long that the entries were compacted. Waits for other
+                // replicas to send them, or a snapshot.
                 Err(OperationError::Compacted { .. }) => wait_for_change(&mut ap_last).await,
                 Err(denied) => {
                     tracing::warn!(%denied, "could not forward the configuration to edges; retrying");
@@ -75,7 +75,7 @@ pub async fn forward(consensus: Arc<dyn ControlStore>, ap: Arc<ApStore>, stop: C
 
 async fn wait_for_change(last: &mut watch::Receiver<u64>) {
     if last.changed().await.is_err() {
-        std::future::pending::<()>().await; // its store is closed, and this task will end too
+        std::future::pending::<()>().await; // the store is closed, and this task will end too
     }
 }
 

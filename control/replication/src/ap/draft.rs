@@ -29,22 +29,22 @@ use crate::machine::tables::{KeyRow, TxnError, WriteTables};
 use crate::store::{EntryChange, is_sent_to_edges};
 use crate::version;
 
-/// Max keys that one batch expires and entries that it folds, which bounds its duration.
+/// Max idempotency keys expired and log entries compacted per batch, which bounds its duration.
 const MAX_CLEANUP_STEPS: usize = 5_000;
 
 /// Common parameters of all operations in a batch.
 #[derive(Debug, Clone)]
 pub(crate) struct BatchParams {
     pub(crate) bounds: StateLimits,
-    /// Retained beyond `bounds` for an absent replica.
+    /// How much log is retained beyond `bounds` for an absent replica.
     pub(crate) absent: LogSize,
-    /// Keys expire by this time, which never goes back.
+    /// The time used to expire idempotency keys. Never goes backwards.
     pub(crate) now_ms: u64,
     /// Wall-clock time, for display.
     pub(crate) date_ms: u64,
     /// The operations that every replica has; `None` for a single replica.
     pub(crate) common: Option<Vector>,
-    /// Every replica has everything up to this entry.
+    /// The last log position that every replica has reached.
     pub(crate) replicated_upto: u64,
     pub(crate) rules: Arc<MergeRules>,
 }
@@ -54,13 +54,13 @@ impl BatchParams {
         self.common.as_ref().is_none_or(|common| common.contains(dot))
     }
 
-    /// Older keys have expired.
+    /// Idempotency keys older than this time have expired.
     pub(crate) fn keys_since_ms(&self) -> u64 {
         self.now_ms.saturating_sub(self.bounds.key_expiry_ms)
     }
 }
 
-/// The condition of a register change.
+/// The precondition of a register write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteCondition {
     Any,
@@ -88,13 +88,13 @@ pub(crate) enum LocalChange {
     Drain {
         region: Region,
         intent: Intent,
-        /// The region may have no edge yet.
+        /// Allows the change even if the region has no edge yet.
         ahead: bool,
     },
 }
 
 impl LocalChange {
-    /// The version required to read its operation: see `version`.
+    /// The format version needed to read the resulting operation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
             Self::Purge(request) => {
@@ -110,7 +110,7 @@ impl LocalChange {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ChangeResult {
     Purged(AcceptedPurge),
-    /// The new register, and its entry.
+    /// The updated register, and the log position of the write.
     Written(Arc<Register>, u64),
     /// Whether the edge was already registered, or the region already had this intent.
     Existed(bool),
@@ -121,9 +121,9 @@ pub(crate) enum ChangeResult {
 /// Why a change has no effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChangeRejection {
-    /// The key was used with another request.
+    /// The idempotency key was used with another request.
     Mismatch,
-    /// The register does not exist as required, or exists although it must not.
+    /// The precondition failed: the register is missing, or has changed since the client read it.
     Missing,
     AlreadyExists,
     /// There is nothing to remove.
@@ -133,11 +133,11 @@ pub(crate) enum ChangeRejection {
     UnknownRegion,
 }
 
-/// The state in memory after the transaction.
+/// The pending in-memory state of a transaction, published once it commits.
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(crate) data: ReplicaData,
-    /// New entries: the index of their replica, and the change for edges.
+    /// New log entries: the index of the originating replica, and the change to send to edges.
     pub(crate) appended: Vec<(u16, EntryChange)>,
     pub(crate) events: Vec<EdgeEvent>,
 }
@@ -280,8 +280,8 @@ impl Draft {
         {
             return Err(ChangeRejection::Full);
         }
-        // A missing register has no unseen values to overwrite, and a deletion covers all local
-        // values.
+        // Without a client-supplied `seen`: a write to a missing register has no unseen values to
+        // overwrite, and a deletion covers all local values.
         let seen = seen.unwrap_or_else(|| match (&value, exists) {
             (_, false) => self.data.vector(),
             (None, true) => register.seen().clone(),
@@ -306,7 +306,7 @@ impl Draft {
     ) -> Result<u64, TxnError> {
         let record = LogRecord { dot: self.next_dot(), by, at_ms: params.date_ms, what };
         let line = record.to_line();
-        // Parses the logged line again, so that the stored bytes decide.
+        // Re-parses the serialized line, so that this replica applies exactly what its peers will.
         let record = match &record.what {
             Mutation::Write { .. } => LogRecord::parse(&line).unwrap_or(record),
             _ => record,
@@ -330,6 +330,7 @@ impl Draft {
         if record.dot.n <= count {
             return Ok(Ok(()));
         }
+        // A replica's operations must arrive without gaps, and replica indexes must fit a `u16`.
         if record.dot.n != count + 1 || self.data.sources.len() >= usize::from(u16::MAX) {
             return Ok(Err(ApplyError::Missing { dot: record.dot, known: count }));
         }
@@ -504,8 +505,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Expires keys, compacts the log, and writes the batch's shared data. Returns whether anything
-    /// changed.
+    /// Expires idempotency keys, compacts the log, and writes the changed sources and watermarks.
+    /// Returns whether anything changed.
     pub(crate) fn finish(
         &mut self,
         disk: &mut WriteTables<'_>,
@@ -534,8 +535,8 @@ impl Draft {
         Ok(has_expired || self.data.marks != before.marks)
     }
 
-    /// Folds entries beyond the log's limits: those that every replica has, and the others if there
-    /// are too many.
+    /// Compacts log entries beyond the retention limits into `FoldedPurges`. Entries that a replica
+    /// still lacks are kept up to the larger limit for absent replicas.
     fn compact(
         &mut self,
         disk: &mut WriteTables<'_>,
@@ -576,7 +577,7 @@ impl Draft {
         disk.put_base(&self.data.base)
     }
 
-    /// Drops a tombstone that every replica has, once the registers take more than half of their
+    /// Drops one tombstone that every replica has, once the number of registers exceeds half its
     /// limit.
     fn drop_tombstone(
         &mut self,

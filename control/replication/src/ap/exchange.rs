@@ -40,7 +40,7 @@ use crate::net::replica_client::{CallError, ReplicaClient};
 use crate::store::OperationError;
 use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
 
-/// Minimum time between two reports about edges.
+/// Min time between two reports of edge acknowledgements to a peer.
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Operations without a waiting client are batched for this time. So a burst causes a few hundred
@@ -73,7 +73,7 @@ pub struct Exchange {
     pub inbox: WriteQueue,
     pub(crate) peers: Arc<ReplicaClient>,
     pub(crate) limits: Ap,
-    /// The replicas' secret; without one they must share a machine.
+    /// Fingerprint of the replicas' shared secret. Without one, they must run on the same machine.
     pub secret: Option<Fingerprint>,
     bearer: Option<HeaderValue>,
     peer_table: Mutex<PeerTable>,
@@ -154,7 +154,7 @@ impl Exchange {
         self.peer_table.lock()
     }
 
-    /// The versions that the replicas can read.
+    /// The newest format version that each replica can read.
     pub(crate) fn member_versions(&self) -> MemberVersions {
         let peer_table = self.peer_table();
         let peers = peer_table.peers().map(|(name, peer)| (name.clone(), peer.max_version));
@@ -164,12 +164,12 @@ impl Exchange {
         )
     }
 
-    /// There are new operations, but no client waits: send them soon.
+    /// Schedules an exchange after the batching delay, for new operations that no client waits for.
     pub(crate) fn schedule_sync(&self) {
         notify(&self.new_operations);
     }
 
-    /// A client waits: contact the other replicas immediately.
+    /// Triggers an immediate exchange with all peers, because a client is waiting.
     pub fn sync_now(&self) {
         notify(&self.urgent);
     }
@@ -241,8 +241,8 @@ impl Exchange {
         }
     }
 
-    /// Runs one exchange. Returns whether both sides are up to date. `gossip` tracks the reports
-    /// about edges.
+    /// Runs one exchange. Returns whether both sides are up to date. `gossip` tracks the edge
+    /// acknowledgements reported to this peer.
     async fn exchange_once(
         &self,
         name: &NodeName,
@@ -275,7 +275,7 @@ impl Exchange {
         Ok(sent_all && (is_complete || needs_copy))
     }
 
-    /// Max size of a message: every single operation fits.
+    /// Max size of a message, large enough for any single operation.
     pub fn max_message_size(&self) -> usize {
         self.limits.message_size.to_usize().saturating_mul(2).saturating_add(8 << 20)
     }
@@ -284,7 +284,8 @@ impl Exchange {
     pub async fn build_message(&self, peer_vector: Vector) -> Result<Message, ExchangeError> {
         let log = Arc::clone(&self.log);
         let size = self.limits.message_size.to_usize();
-        // The chains are read before the operations, so that they never claim too much.
+        // The hash chains are read before the operations, so that the header never claims
+        // operations that arrived after the read.
         let chains = self.log.chains();
         let missing = if self.log.vector().count_ahead_of(&peer_vector) == 0 {
             Some((Vec::new(), true))
@@ -350,8 +351,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Takes a new id if other replicas have more operations of this replica than it has itself. It
-    /// then runs on an older copy of its files, and would reuse sequence numbers.
+    /// Switches to a new replica id if a peer has more of this replica's operations than it has
+    /// itself. That means it runs on an old copy of its files, and would reuse sequence numbers.
     async fn renew_id_if_stale(&self, peer_vector: &Vector) -> Result<(), ExchangeError> {
         let id = self.log.id();
         if peer_vector.get(&id) <= self.log.vector().get(&id) {
@@ -368,9 +369,9 @@ impl Exchange {
         Ok(())
     }
 
-    /// Fetches a copy of the state of `name`, whose log no longer has the missing operations. It
-    /// replaces the local state if it includes all of that. Otherwise both are joined, if `peer_needs_copy`
-    /// says that the other replica cannot catch up either.
+    /// Fetches a full copy of the state of `name`, whose log no longer has the operations missing
+    /// here. The copy replaces the local state if it includes every local operation. If
+    /// `peer_needs_copy` says that the peer cannot catch up either, the two states are merged.
     async fn fetch_copy(
         &self,
         name: &NodeName,
@@ -417,8 +418,8 @@ impl Exchange {
         Err(ExchangeError::Status { name: name.clone(), status, what })
     }
 
-    /// Waits until every other replica was contacted once or found unreachable. Only then can this
-    /// replica rule out reused numbers as far as possible.
+    /// Waits until every peer has been contacted once or found unreachable, so that a stale local
+    /// log is detected, if possible, before sequence numbers are reused.
     pub(crate) async fn wait_for_first_contact(&self) {
         let is_probed =
             |peer_table: &PeerTable| peer_table.peers().all(|(_, peer)| peer.reachable.is_some());

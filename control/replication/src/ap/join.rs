@@ -62,7 +62,7 @@ pub(crate) fn merge_states(
         if let Some(other) = find_conflicting_purge(disk, params.keys_since_ms(), &id)? {
             record_mismatches(disk, &mut local, [Mismatch::new([other, id], params.date_ms)])?;
         }
-        last = last.saturating_add(1); // keys expire by time and entry, which must be unique
+        last = last.saturating_add(1); // the expiry index is by time and `seq`, so `seq` must be unique
         disk.put_key(&key, &KeyRow { seq: last, ..row })?;
     }
     last = last.saturating_add(1);
@@ -92,7 +92,7 @@ pub(crate) fn merge_states(
     disk.put_marks(local.marks)
 }
 
-/// Folds all purges of both logs, as if they had happened at `seq`.
+/// Folds all purges of both logs into `folded`, as if they had happened at `seq`.
 fn fold_all(
     disk: &mut WriteTables<'_>,
     params: &BatchParams,
@@ -144,7 +144,8 @@ fn join_registers(
     vectors: &SideVectors,
 ) -> Result<(), TxnError> {
     let empty = Arc::new(Register::default());
-    // A received write may have replaced one that was never received.
+    // Includes the register's own `seen`: a received write may have superseded one that was never
+    // received.
     let extend = |vectors: &Vector, register: &Register| {
         let mut vectors = vectors.clone();
         vectors.join(register.seen());

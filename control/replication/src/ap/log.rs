@@ -55,7 +55,7 @@ const PAGE_BYTES: usize = 2 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Limits {
     pub(crate) bounds: StateLimits,
-    /// Retained beyond `bounds` for an absent replica.
+    /// How much log is retained beyond `bounds` for an absent replica.
     pub(crate) absent: LogSize,
     pub(crate) rules: Arc<MergeRules>,
 }
@@ -78,8 +78,8 @@ struct State {
     data: ReplicaData,
     arrivals: Arrivals,
     recent: FrameCache,
-    /// Incremented when a copy replaces all entries, and again when memory has been reloaded. While
-    /// it is odd, disk and memory differ.
+    /// Generation of the entry numbers, like a seqlock: incremented when a copy replaces all
+    /// entries, and again when memory has been reloaded. While it is odd, disk and memory differ.
     numbering: u64,
     /// The operations that all replicas have; `None` for a single replica.
     common: Option<Vector>,
@@ -99,7 +99,7 @@ pub(crate) enum Work {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Applied(ChangeResult),
-    /// All operations were applied, or only those before the first error.
+    /// `Ok` if all operations were applied. Otherwise only those before the first error were.
     Remote(Result<(), ApplyError>),
 }
 
@@ -173,8 +173,8 @@ impl Log {
         (state.data.clone(), params)
     }
 
-    /// Executes `work` in one write, and returns the results. It is on disk when this returns, or the
-    /// error tells whether it had an effect. Blocks.
+    /// Executes `work` in one transaction, and returns the results once it is on disk. An error
+    /// tells whether the write may have had an effect. Blocks.
     pub(crate) fn write(&self, work: Vec<Work>) -> Result<Vec<Outcome>, WriteError> {
         let _guard = self.lock_writer();
         self.reopen_if_broken().map_err(WriteError::before_start)?;
@@ -285,7 +285,8 @@ impl Log {
         self.lock_state().data.id.clone()
     }
 
-    /// Changes the id of this replica, because others use its old dots. Blocks.
+    /// Changes the id of this replica, because peers already have operations under the sequence
+    /// numbers it would use next. Blocks.
     pub(crate) fn set_id(&self, id: &str) -> Result<(), StoreError> {
         let _guard = self.lock_writer();
         self.reopen_if_broken()?;
@@ -294,7 +295,8 @@ impl Log {
         Ok(())
     }
 
-    /// The version that all replicas can read, and the one that the operations require.
+    /// The format version that all replicas can read, and the version that the stored operations
+    /// require.
     pub(crate) fn versions(&self) -> (u64, u64) {
         let marks = self.lock_state().data.marks;
         (marks.agreed_version, marks.required_version)
@@ -320,7 +322,7 @@ impl Log {
         self.lock_state().arrivals.vector_at(seq)
     }
 
-    /// Records states of edges, only in memory: each replica receives heartbeats itself.
+    /// Records edge health states, in memory only: each replica receives heartbeats itself.
     pub(crate) fn record_edge_states(&self, states: Vec<EdgeRecord>) {
         let position = self.lock_state().data.marks.position;
         let recorded =
@@ -340,8 +342,8 @@ impl Log {
         self.lock_state().common = common;
     }
 
-    /// The operations that a peer with this version vector is missing, in the order of arrival: at
-    /// most `size` bytes, and whether that is everything. `None` if some have left the log. Blocks.
+    /// The operations that a peer with this version vector is missing, in arrival order and up to
+    /// `size` bytes, and whether that is all of them. `None` if some have been compacted. Blocks.
     pub(crate) fn read_missing(
         &self,
         peer_vector: &Vector,
@@ -404,8 +406,8 @@ impl Log {
         })
     }
 
-    /// Joins the local state with another replica's verified copy. Afterwards the log is empty:
-    /// readers get the folded state. Blocks.
+    /// Merges the local state with another replica's verified copy. Afterwards the log is empty,
+    /// and readers get a snapshot of the folded purges. Blocks.
     pub(crate) fn merge_copy(&self, input: impl Read) -> Result<(), StoreError> {
         let _guard = self.lock_writer();
         self.reopen_if_broken()?;
@@ -469,7 +471,7 @@ impl Log {
         existing.map(|(key, one)| (key.clone(), Arc::clone(one))).collect()
     }
 
-    /// The entry of its last change; 0 if that has left the log.
+    /// The log position of the last write to `register`; 0 if that has been compacted.
     pub fn revision(&self, register: &Register) -> u64 {
         let state = self.lock_state();
         let positions =
@@ -489,7 +491,7 @@ impl Log {
         conflicting.map(|(key, one)| (key.clone(), Arc::clone(one))).collect()
     }
 
-    /// Keys that were used with two requests.
+    /// Idempotency keys that were used with two different requests.
     pub fn mismatches(&self) -> Arc<Vec<Mismatch>> {
         Arc::clone(&self.lock_state().data.mismatches)
     }
@@ -554,7 +556,7 @@ impl Log {
         entries.into_iter().map(entry).collect()
     }
 
-    /// Frames after `after`.
+    /// The cached frames of the entries after `after`.
     pub(crate) fn recent(&self, after: u64) -> RecentFrames {
         let state = self.lock_state();
         state.recent.frames_after(after, state.data.marks.last)
@@ -576,7 +578,8 @@ impl Log {
         sites.map(|(key, one)| (key.clone(), self.effective_value(key, one))).collect()
     }
 
-    /// Judges a cursor. If it names no known replica, it belongs to another cluster.
+    /// Resolves a cursor to a local position. A cursor that names no known replica belongs to
+    /// another cluster.
     pub fn cursor_state(&self, cursor: &Cursor) -> CursorState {
         let Some(CursorData { at: CursorPosition::Vv(vector), .. }) = cursor.decode() else {
             return CursorState::Foreign;
@@ -586,19 +589,19 @@ impl Log {
         if !vector.0.is_empty() && !state.arrivals.has_any_replica(&vector) {
             return CursorState::Foreign;
         }
-        // A reader that is missing compacted entries gets the folded state, from the beginning.
+        // A reader that is missing compacted entries restarts at 0, and gets a snapshot.
         CursorState::Known(state.arrivals.position_for(&vector).unwrap_or_default())
     }
 
-    /// The cursor of a reader that has everything up to an entry. For a compacted entry the cursor
-    /// is empty, which leads to the folded state.
+    /// The cursor of a reader that has everything up to entry `seq`. For a compacted entry it is
+    /// the empty vector, which leads to a snapshot.
     pub fn cursor(&self, seq: u64) -> Cursor {
         let state = self.lock_state();
         let is_retained = seq >= state.data.marks.low_water;
         to_cursor(if is_retained { state.arrivals.vector_at(seq) } else { Vector::default() })
     }
 
-    /// How many times entries were renumbered.
+    /// The generation of the entry numbers. Changes whenever entries are renumbered.
     pub fn numbering(&self) -> u64 {
         self.lock_state().numbering
     }
@@ -621,7 +624,8 @@ fn is_numbering_valid(numbering: u64, state: &State) -> bool {
     numbering.is_multiple_of(2) && numbering == state.numbering
 }
 
-/// A vector identifies its log by itself.
+/// Encodes a vector as a cursor. It needs no cluster id, since the replica ids in the vector
+/// identify the log.
 fn to_cursor(vector: Vector) -> Cursor {
     CursorData { cluster: [0; 16], incarnation: 0, at: CursorPosition::Vv(vector.0) }.encode()
 }

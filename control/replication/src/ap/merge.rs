@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 use crate::ap::siblings::Register;
 
-/// Words for [`MergeRule::Safest`], the safest first.
+/// The string values that [`MergeRule::Safest`] ranks, safest first.
 const SAFEST: [&str; 8] =
     ["drained", "down", "deny", "fail_closed", "revalidate", "degraded", "allow", "active"];
 
@@ -41,7 +41,7 @@ fn merge_register(register: &Register, rules: &MergeRules) -> Option<Value> {
     merge_values(&values, before, &mut Vec::new(), rules)
 }
 
-/// The rule of the field at `path`: the longest matching pattern; `*` matches one name.
+/// The rule for the field at `path`: the most specific matching pattern. `*` matches one name.
 fn find_rule(path: &[&str], rules: &MergeRules) -> Option<MergeRule> {
     let is_match = |pattern: &str| {
         let names = pattern.split('.');
@@ -49,7 +49,7 @@ fn find_rule(path: &[&str], rules: &MergeRules) -> Option<MergeRule> {
             && names.zip(path).all(|(name, field)| name == "*" || name == *field)
     };
     let found = rules.iter().filter(|(pattern, _)| is_match(pattern));
-    // Fewer stars win, then the order of the table.
+    // The pattern with the fewest `*` wins; ties go to the first in key order.
     found.min_by_key(|(pattern, _)| pattern.matches('*').count()).map(|(_, rule)| *rule)
 }
 
@@ -92,7 +92,7 @@ fn merge_values<'v>(
     }
 }
 
-/// A number, duration or size, for comparisons.
+/// Converts a number, duration or size to a comparable number.
 fn to_number(value: &Value) -> Option<f64> {
     match value {
         Value::Number(number) => number.as_f64(),
@@ -117,8 +117,8 @@ fn pick_extreme(values: &[&Value], wanted: Ordering) -> Option<Value> {
     best.map(|(_, value)| value.clone())
 }
 
-/// The most restrictive value: by word, `false` before `true`, else the shortest duration or
-/// smallest number.
+/// The most restrictive value: by rank in `SAFEST`, `false` before `true`, else the shortest
+/// duration or smallest number.
 fn pick_safest(values: &[&Value]) -> Option<Value> {
     let word = |value: &&&Value| {
         let text = value.as_str()?;

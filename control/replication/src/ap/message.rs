@@ -27,18 +27,18 @@ pub struct MessageHeader {
     pub has: Vector,
     /// A short hash of each replica's operations.
     pub(crate) chains: BTreeMap<String, String>,
-    /// With these operations the receiver is up to date.
+    /// Whether this message has all the operations that the receiver is missing.
     pub(crate) whole: bool,
-    /// The receiver is missing operations that have left the log: it needs a copy.
+    /// Whether the receiver is missing operations that were compacted, and so needs a full copy.
     #[serde(default)]
     pub(crate) far: bool,
-    /// The newest version that the sender can read: see `version`.
+    /// The newest format version that the sender can read: see `version`.
     #[serde(default = "first")]
     pub(crate) reads: u64,
-    /// The version that its operations require.
+    /// The format version that the sender's operations require.
     #[serde(default = "first")]
     pub(crate) holds: u64,
-    /// New positions of edges.
+    /// Edge acknowledgements that have changed since the last report.
     #[serde(default, rename = "heard")]
     pub(crate) received: Vec<EdgeAck>,
 }

@@ -10,8 +10,8 @@ use crate::machine::tables::{TxnError, WriteTables};
 /// Max recorded mismatches.
 const MAX_MISMATCHES: usize = 1_000;
 
-/// The purge of a different request with the same key as `id`, if that key is from `since_ms` or
-/// later.
+/// The id of a purge with the same idempotency key as `id` but a different request, if it was
+/// recorded at `since_ms` or later.
 pub(crate) fn find_conflicting_purge(
     disk: &WriteTables<'_>,
     since_ms: u64,

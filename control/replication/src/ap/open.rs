@@ -20,7 +20,8 @@ use crate::log_retention::LogSize;
 use crate::machine::engine::Engine;
 use crate::net::replica_client::ReplicaClient;
 
-/// The engine that owns the replica's file. A replica keeps the data classes that it started with.
+/// The `Engine` that marks the replica's file, by which data classes are AP. A replica keeps the
+/// choice that it started with.
 fn select_engine(classes: Consistency) -> Engine {
     match (classes.purges, classes.config, classes.health) {
         (Choice::Ap, Choice::Ap, Choice::Ap) => Engine::Ap,
@@ -33,7 +34,7 @@ fn select_engine(classes: Consistency) -> Engine {
     }
 }
 
-/// Opens its log. It contacts other replicas only after [`Exchange::run`].
+/// Opens the AP store of a replica. It contacts other replicas only after [`Exchange::run`].
 pub async fn open(
     config: &Control,
     watcher: Arc<dyn EdgeWatcher>,

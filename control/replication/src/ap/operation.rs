@@ -28,7 +28,7 @@ use crate::version;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogRecord {
     pub(crate) dot: Dot,
-    /// Name of the token.
+    /// Name of the token that requested the change.
     pub(crate) by: String,
     /// Milliseconds since 1970, for display.
     pub(crate) at_ms: u64,
@@ -76,7 +76,7 @@ pub(crate) enum Mutation {
 }
 
 impl Mutation {
-    /// The version required to read it: see `version`.
+    /// The format version needed to read this mutation: see `version`.
     pub(crate) fn required_version(&self) -> u64 {
         match self {
             Self::Purge(operation) => {
@@ -91,7 +91,7 @@ impl Mutation {
 }
 
 impl LogRecord {
-    /// Serialises it without a line end.
+    /// Serialises the record as JSON, without a newline.
     pub(crate) fn to_line(&self) -> Bytes {
         serde_json::to_vec(self).expect("cannot fail: keys are strings").into()
     }
@@ -118,7 +118,7 @@ impl HashChain {
     }
 }
 
-/// First character of the ids of purges with a key.
+/// Prefix of the id of a purge that has an idempotency key.
 const KEYED_PREFIX: char = 'k';
 
 /// The id of a purge with `key`.
@@ -130,7 +130,7 @@ pub(crate) fn keyed_id(key: &IdempotencyKey) -> String {
     format!("{KEYED_PREFIX}{}-{}", hex::encode(name), hex::encode(request))
 }
 
-/// The part of an id that identifies the key, if there is one.
+/// The part of a purge id that identifies its idempotency key, if it has one.
 pub fn parse_key_part(id: &str) -> Option<&str> {
     let (key, request) = id.strip_prefix(KEYED_PREFIX)?.split_once('-')?;
     (key.len() == 32 && request.len() == 16).then_some(key)

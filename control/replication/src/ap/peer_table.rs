@@ -37,7 +37,7 @@ pub(crate) struct PeerTable {
 }
 
 impl PeerTable {
-    /// Nothing is known about `peers` yet.
+    /// Creates a table with no information about `peers` yet.
     pub(crate) fn new(peers: impl IntoIterator<Item = NodeName>) -> Self {
         Self { peers: peers.into_iter().map(|name| (name, PeerState::default())).collect() }
     }
@@ -100,7 +100,7 @@ impl PeerTable {
         1 + self.peers.values().filter(|peer| peer.vector.covers(wanted)).count()
     }
 
-    /// Number of replicas whose data at `since` is completely here, including this one.
+    /// Number of replicas, including this one, whose data as of `since` has been fully received.
     pub(crate) fn count_synced_since(&self, since: Instant) -> usize {
         let is_synced =
             |peer: &&PeerState| peer.synced_at.is_some_and(|synced_at| synced_at >= since);

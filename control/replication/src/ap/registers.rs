@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::ap::siblings::Register;
 use crate::shared_map::SharedMap;
 
-/// Clones share their entries.
+/// All registers by key. Clones share their entries.
 #[derive(Debug, Clone, Default)]
 pub struct Registers {
     all: SharedMap<String, Arc<Register>>,

@@ -1,6 +1,8 @@
-//! Tables of an AP replica: those of `machine/tables.rs`, with some other rows.
+//! The tables of an AP replica: the same as in `machine/tables.rs`, but with some different row
+//! formats.
 //!
-//! A log row begins with its replica and number, so that readers can skip the rest.
+//! A log row begins with its replica index and sequence number, so that readers can filter without
+//! parsing the rest.
 //!
 //! # Invariants
 //! - All data of an operation is written in one transaction.
@@ -37,7 +39,7 @@ const BASE: &str = "base";
 const SOURCES: &str = "source/";
 const MISMATCHES: &str = "mismatch/";
 
-/// A replica with known operations, possibly this one.
+/// A replica, possibly this one, whose operations have been applied here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Source {
     pub(crate) id: String,
@@ -82,21 +84,21 @@ impl Mismatch {
 /// The state apart from the log. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaData {
-    /// This replica; empty before it has an id.
+    /// The id of this replica; empty until it has one.
     pub(crate) id: String,
     pub(crate) marks: Watermarks,
-    /// By index.
+    /// The replicas that originated operations. Log entries refer to them by index.
     pub(crate) sources: Vec<Source>,
     /// The version vector before the first entry of the log.
     pub(crate) base: Vector,
-    /// The bytes of the entries in the log.
+    /// Total size of the log entries, in bytes.
     pub(crate) log_bytes: u64,
     pub(crate) registers: Registers,
     pub(crate) edges: Arc<BTreeMap<NodeName, Vec<EdgeRegistration>>>,
     /// Drain requests that were not cancelled.
     pub(crate) drains: Arc<BTreeMap<Region, Vec<Dot>>>,
     pub(crate) folded: Arc<FoldedPurges>,
-    /// The oldest first.
+    /// Reused idempotency keys, oldest first.
     pub(crate) mismatches: Arc<Vec<Mismatch>>,
 }
 
@@ -107,7 +109,7 @@ impl ReplicaData {
         Vector(sources.map(|source| (source.id.clone(), source.n)).collect())
     }
 
-    /// The edges, for their watcher.
+    /// A snapshot of the registered edges, for the `EdgeWatcher`.
     pub(crate) fn edges_snapshot(&self) -> EdgesSnapshot {
         let last = self.edges.values().filter_map(|all| all.last());
         let edge = |one: &EdgeRegistration| EdgeRow {
@@ -134,19 +136,19 @@ impl ReplicaData {
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
-    /// A duplicate under another dot: it has no effect.
+    /// The same purge was already logged under another dot, so this entry has no effect.
     pub(crate) is_duplicate: bool,
-    /// The index of its replica, and its number there.
+    /// The index of the originating replica. `n` is the operation's sequence number there.
     pub(crate) source: u16,
     pub(crate) n: u64,
     pub(crate) line: Bytes,
 }
 
-/// Bytes before the line.
+/// Size of the row header before the JSON line: duplicate flag, replica index and sequence number.
 const HEADER_LEN: usize = 11;
 
 impl LogEntry {
-    /// The length of its row.
+    /// The size of the encoded row, in bytes.
     pub(crate) fn encoded_len(&self) -> u64 {
         u64::try_from(HEADER_LEN.saturating_add(self.line.len())).unwrap_or(u64::MAX)
     }
@@ -160,7 +162,7 @@ impl LogEntry {
         bytes
     }
 
-    /// The index of its replica, and its number there.
+    /// Reads the replica index and the sequence number from a row's header.
     pub(crate) fn decode_dot(row: &[u8]) -> Option<(u16, u64)> {
         let source = row.get(1..3)?.first_chunk()?;
         let n = row.get(3..HEADER_LEN)?.first_chunk()?;
@@ -311,7 +313,7 @@ pub(crate) fn read_entries(
     Ok((found, position))
 }
 
-/// The log position of the purge `id`, which has a key.
+/// The log position of the purge `id`, which has an idempotency key.
 pub(crate) fn keyed_position(
     transaction: &ReadTransaction,
     id: &str,
@@ -346,7 +348,7 @@ impl WriteTables<'_> {
         Ok(Some((seq.value(), arrival)))
     }
 
-    /// A purge whose id begins with `prefix`.
+    /// The first purge id in the idempotency key table that begins with `prefix`.
     pub(crate) fn find_key_by_prefix(&self, prefix: &str) -> Result<Option<String>, TxnError> {
         let Some(row) = self.keys.range(prefix.as_bytes()..)?.next() else { return Ok(None) };
         let (id, _) = row?;
@@ -398,10 +400,11 @@ impl WriteTables<'_> {
     }
 
     pub(crate) fn put_source(&mut self, index: usize, source: &Source) -> Result<(), TxnError> {
+        // Zero-padded, so that key order equals index order when the rows are loaded.
         self.put_notes(&vec![(format!("{SOURCES}{index:05}"), to_json(source))])
     }
 
-    /// Replaces the list of reused keys.
+    /// Replaces the list of reused idempotency keys.
     pub(crate) fn put_mismatches(&mut self, all: &[Mismatch]) -> Result<(), TxnError> {
         let mut notes = self.transaction.open_table(NOTES)?;
         notes.retain(|name, _| !name.starts_with(MISMATCHES))?;

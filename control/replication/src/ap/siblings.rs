@@ -31,12 +31,12 @@ pub struct Write {
     /// Writes that the client had observed: the causal context.
     #[serde(default)]
     pub seen: Vector,
-    /// Higher than the rank of every write known at its replica.
+    /// Higher than the rank of every write to this register that the accepting replica knew.
     pub rank: u64,
-    /// The last value without conflict that all replicas had, as known at its replica.
+    /// The last conflict-free value that all replicas had, as far as the accepting replica knew.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<Arc<StableWrite>>,
-    /// Name of the token.
+    /// Name of the token that made the write.
     pub by: String,
     /// Milliseconds since 1970, for display.
     pub at_ms: u64,
@@ -60,7 +60,7 @@ pub struct StableWrite {
 pub struct Register {
     /// All applied writes, and those that their clients had seen.
     seen: Vector,
-    /// Ordered by dot.
+    /// The concurrent writes, ordered by dot.
     siblings: Vec<Arc<Write>>,
 }
 
@@ -76,7 +76,7 @@ impl Register {
         self.seen.join(&write.seen);
     }
 
-    /// The joined register of two replicas, with the remaining `siblings`.
+    /// Merges the registers of two replicas. `siblings` are the writes that survive.
     pub(crate) fn merge(&self, other: &Self, mut siblings: Vec<Arc<Write>>) -> Self {
         siblings.sort_by(|one, other| one.dot.cmp(&other.dot));
         let mut seen = self.seen.clone();

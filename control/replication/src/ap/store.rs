@@ -42,7 +42,7 @@ pub enum WriteLevel {
     All,
 }
 
-/// On how many disks a change is, and how many were required.
+/// How many replicas have stored a change, and how many were required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteAcks {
     pub required: usize,
@@ -98,7 +98,7 @@ impl ApStore {
         level: WriteLevel,
     ) -> WriteAcks {
         let wanted = self.log.vector_at(position.seq);
-        // If entries were renumbered, wait for everything known here, which includes it.
+        // If entries were renumbered, waits for all local operations, which include this entry.
         let is_valid = self.log.numbering() == position.numbering;
         let wanted = if is_valid { wanted } else { self.log.vector() };
         let total = self.exchange.peer_table().replica_count();
@@ -119,7 +119,7 @@ impl ApStore {
     }
 
     fn barrier_now(&self, basis: &'static str) -> Barrier {
-        // The age is read before the data, so that it never claims too much.
+        // Staleness is read before the position, so that the data is at least as fresh as reported.
         let staleness = self.staleness();
         let seq = self.log.state().last;
         Barrier { seq, basis, term: None, staleness }
@@ -177,8 +177,8 @@ impl ControlStore for ApStore {
         })
     }
 
-    /// Changes a register whose current value is known, for internal callers. The API handles
-    /// siblings itself.
+    /// Changes a register, superseding all siblings known here. For internal callers: the API
+    /// handles siblings itself.
     fn change_register(&self, change: RegisterChange) -> StoreFuture<'_, Arc<Revision>> {
         Box::pin(async move {
             let RegisterChange { key, value, condition, by } = change;
@@ -313,7 +313,7 @@ impl ControlStore for ApStore {
             if let known @ CursorState::Known(_) = self.log.cursor_state(cursor) {
                 return Ok(known);
             }
-            self.catch_up().await?; // a new disk does not know what an edge has received
+            self.catch_up().await?; // with a new disk, this replica may not yet know the replicas in the cursor
             Ok(self.log.cursor_state(cursor))
         })
     }

@@ -34,9 +34,9 @@ pub(crate) fn replica_disk_id(id: &str) -> &str {
 /// Identifies an operation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// The replica that accepted it.
+    /// The id of the replica that accepted the operation.
     pub at: String,
-    /// Its number there, starting at 1.
+    /// The operation's sequence number at that replica, starting at 1.
     pub n: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The writing task: all queued work shares one sync.
+//! The writer task, with group commit: all queued work shares one fsync.
 //!
 //! # Invariants
 //! - Work is acknowledged only after it is on disk. Work queued before the shutdown is still
@@ -27,7 +27,7 @@ type QueueItem = Option<(Work, Reply)>;
 #[derive(Debug, Clone)]
 pub struct WriteQueue(mpsc::Sender<QueueItem>);
 
-/// The writing task, before it runs.
+/// The writer task; `run` starts it.
 #[derive(Debug)]
 pub struct Writer {
     queue: mpsc::Receiver<QueueItem>,

@@ -21,7 +21,7 @@ const BLOCK: usize = 4_096;
 /// ID of the last file that was created.
 static LAST_FILE_ID: AtomicU64 = AtomicU64::new(0);
 
-/// Files by name. Clones are the same disk.
+/// An in-memory disk with fault injection. Clones share its files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FaultyDisk {
     files: Arc<Mutex<BTreeMap<String, SharedFile>>>,
@@ -37,7 +37,8 @@ pub(crate) struct FaultState {
     /// Syncs are reported as successful, but do nothing.
     pub(crate) ignores_syncs: bool,
     pub(crate) off: bool,
-    /// Files get no new blocks. They keep those that they have, as in most file systems.
+    /// The disk is full: writes to new blocks fail, but allocated blocks can be overwritten, as in
+    /// most file systems.
     pub(crate) full: bool,
     /// Replicas can see that space is low before a write fails.
     pub(crate) is_low: bool,
@@ -55,12 +56,12 @@ impl SharedFile {
 
 #[derive(Debug, Default)]
 struct Content {
-    /// Content for readers.
+    /// The content that reads return, including unsynced writes.
     visible: Vec<u8>,
     /// Content after a crash, without pending writes.
     durable: Vec<u8>,
     pending: Vec<Write>,
-    /// The blocks that the file has.
+    /// Indexes of the file's allocated blocks.
     blocks: BTreeSet<usize>,
     /// ID of the file, in place of its creation time.
     file_id: u64,
@@ -91,7 +92,8 @@ impl FaultyDisk {
         Self { faults: Arc::new(Mutex::new(power)), ..Self::default() }
     }
 
-    /// Fills the disk, or frees space; `is_low` if that can be seen before a write fails.
+    /// Marks the disk as full or not. With `is_low`, replicas can detect low space before a write
+    /// fails.
     pub(crate) fn set_full(&self, full: bool, is_low: bool) {
         let mut faults = self.faults.lock();
         (faults.full, faults.is_low) = (full, is_low);

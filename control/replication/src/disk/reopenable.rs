@@ -31,7 +31,7 @@ impl ReopenableDb {
         Ok(Self { disk: disk.clone_handle(), name, file, database: RwLock::new(Some(database)) })
     }
 
-    /// Its path, for messages.
+    /// The path of the database file, for messages.
     pub(crate) fn file(&self) -> &Path {
         &self.file
     }
@@ -61,7 +61,7 @@ impl ReopenableDb {
         if crate::fault_injection::is_active(crate::fault_injection::InjectedFault::NeverReopened) {
             return Ok(());
         }
-        drop(database.take()); // it holds the lock of the file
+        drop(database.take()); // closed first, because it holds the file lock
         *database = Some(disk::open(&*self.disk, self.name)?.0);
         Ok(())
     }

@@ -22,11 +22,11 @@ use crate::error::StoreError;
 /// Delay before a write that failed for lack of space is retried.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// For this time after such a write, changes are rejected without an attempt. Longer than any retry
-/// delay.
+/// After a write fails for lack of space, changes are rejected without an attempt for this long.
+/// Longer than any retry delay.
 const REJECT_PERIOD: Duration = Duration::from_secs(2);
 
-/// Clones share the disk.
+/// Tracks whether a disk is full. Clones share the state.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskSpace(Arc<dyn Disk>);
 
@@ -110,7 +110,7 @@ pub(crate) fn is_transient(error: &(dyn Error + 'static)) -> bool {
     if let Some(error) = error.downcast_ref::<redb::Error>() {
         return match error {
             redb::Error::Io(error) => is_transient(error),
-            // Its cause was reported to an earlier caller.
+            // The original error was reported to an earlier caller.
             redb::Error::PreviousIo | redb::Error::DatabaseClosed => true,
             _ => false,
         };

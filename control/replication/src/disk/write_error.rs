@@ -9,7 +9,7 @@ use crate::store::OperationError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteEffect {
     NotApplied,
-    /// It is on disk, although the disk reported an error.
+    /// The write is on disk, although the disk reported an error.
     Applied,
     Unknown,
 }

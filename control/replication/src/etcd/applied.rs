@@ -17,12 +17,12 @@ pub(crate) struct AppliedPosition {
 }
 
 impl AppliedPosition {
-    /// The position stored last.
+    /// Loads the last stored position.
     pub(crate) fn load(machine: &Machine) -> Self {
         machine.get_note(NOTE).and_then(|note| Self::parse(&note)).unwrap_or_default()
     }
 
-    /// The note to store.
+    /// Encodes the position as `EngineNotes`, to be stored with the state.
     pub(crate) fn to_notes(self) -> EngineNotes {
         vec![(NOTE.to_owned(), serde_json::to_vec(&self).unwrap_or_default())]
     }

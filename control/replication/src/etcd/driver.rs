@@ -39,7 +39,7 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_secs(10);
 /// How long a confirmation by a majority of etcd stays valid.
 const CONFIRMATION_TTL: Duration = Duration::from_millis(50);
 
-/// The task.
+/// The task that appends commands to the etcd log, and applies its entries.
 #[derive(Debug)]
 pub(crate) struct Driver {
     pub(crate) name: NodeName,
@@ -48,7 +48,7 @@ pub(crate) struct Driver {
     pub(crate) limits: Limits,
     pub(crate) bounds: StateLimits,
     pub(crate) clock: SteadyClock,
-    /// The term for which an incarnation was begun.
+    /// The observer term for which this replica last began an incarnation.
     pub(crate) incarnation_term: Option<u64>,
     /// When the last request that a majority of etcd confirmed was sent.
     pub(crate) confirmed_at: Option<Instant>,
@@ -94,7 +94,7 @@ impl Driver {
         }
     }
 
-    /// Waits before it follows the log again; if the disk is full, until there is space.
+    /// Waits before the next attempt to follow the log; if the disk is full, until there is space.
     async fn back_off(&self) {
         tokio::time::sleep(RETRY_DELAY).await;
         if self.history.shared.space.is_write_blocked(sys::now()) {
@@ -117,7 +117,7 @@ impl Driver {
         }
         let mut tail = self.history.log.watch_entries(revision.saturating_add(1)).await?;
         let mut term_changes = self.history.shared.watch_term();
-        term_changes.mark_changed(); // it may have become the observer while it caught up
+        term_changes.mark_changed(); // this replica may have become the observer while catching up
         let mut wanted = self.history.shared.known_head.subscribe();
         loop {
             // All branches are cancel safe: commands and responses stay in their queues.
@@ -223,7 +223,7 @@ impl Driver {
         let started_at = sys::now();
         let is_fresh = |at: Instant| started_at.saturating_duration_since(at) < CONFIRMATION_TTL;
         if !self.confirmed_at.is_some_and(is_fresh) {
-            // Without a majority the write would hang with an unknown result.
+            // Checks for a quorum first: without one, the write would hang with an unknown result.
             let head = self.history.log.head(deadline).await?;
             self.history.shared.advance_head(head);
             self.confirmed_at = Some(started_at);
@@ -264,6 +264,7 @@ impl Driver {
         };
         if is_new_term {
             self.incarnation_term = term;
+            // Drops the outcome of the inserted `Begin` command, which no caller waits for.
             outcomes.drain(..1.min(outcomes.len()));
         }
         Ok(outcomes)
@@ -272,7 +273,7 @@ impl Driver {
     /// Applies the entry `index`, which was just written.
     async fn apply_written(&mut self, index: u64, bytes: Bytes) -> Result<Vec<Outcome>, EtcdError> {
         let outcomes = self.history.apply(vec![(index, bytes)]).await;
-        // It is in the log already, so it will take effect whatever fails here.
+        // The entry is in the log already, so it will take effect whatever fails here.
         let outcomes = outcomes.map_err(|fault| match fault {
             EtcdError::Foreign(why) => {
                 self.history.shared.set_broken(&why);
@@ -283,7 +284,7 @@ impl Driver {
         Ok(outcomes.into_iter().next().unwrap_or_default())
     }
 
-    /// The observer makes a snapshot when the log has grown enough.
+    /// Starts a snapshot if this replica is the observer and the log has grown enough.
     fn snapshot_if_due(&mut self) {
         let now = sys::now();
         let base = self.history.base.as_ref().map_or(0, |base| base.index);
@@ -328,7 +329,7 @@ impl Driver {
     }
 }
 
-/// Marks an error that happened before any write.
+/// Turns `Unknown` into `NoEffect`, for an error that happened before any write.
 fn assume_no_effect(fault: EtcdError) -> EtcdError {
     match fault {
         EtcdError::Unknown(why) => EtcdError::NoEffect(why),

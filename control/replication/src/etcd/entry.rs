@@ -18,7 +18,7 @@ pub(crate) struct Proposal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotRef {
     pub(crate) index: u64,
-    /// Name of its chunks under `snapshot/`.
+    /// The name under `snapshot/` where the chunks are stored.
     pub(crate) name: String,
     pub(crate) pieces: u32,
 }
@@ -27,6 +27,6 @@ pub(crate) struct SnapshotRef {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Observer {
     pub(crate) name: NodeName,
-    /// Distinguishes this run of the replica from earlier ones.
+    /// Random; distinguishes this process from earlier runs of the same replica.
     pub(crate) run: u64,
 }

@@ -25,7 +25,7 @@ use crate::etcd::snapshot;
 use crate::machine::Machine;
 use crate::store::OperationError;
 
-/// Entries between two syncs. After a crash the rest is read again.
+/// Entries applied between two fsyncs. After a crash, unsynced entries are read from etcd again.
 const SYNC_EVERY: u64 = 512;
 
 /// The state machine, driven by the log.
@@ -38,7 +38,7 @@ pub(crate) struct History {
     pub(crate) dir: PathBuf,
     pub(crate) position: AppliedPosition,
     pub(crate) base: Option<SnapshotRef>,
-    /// Bytes of the entries applied since the last change of the base.
+    /// Bytes of the entries applied since the snapshot `base` last changed.
     pub(crate) bytes: usize,
     /// The last entry that is certainly on disk.
     pub(crate) synced: u64,
@@ -100,7 +100,7 @@ impl History {
         let Some(position) =
             snapshot::fetch_and_install(&self.log, &self.machine, &self.dir, &base).await?
         else {
-            return Ok(()); // it was replaced meanwhile
+            return Ok(()); // a newer snapshot has replaced it
         };
         tracing::info!(from, index, "installed a snapshot from etcd");
         (self.position, self.synced) = (position, position.index);
@@ -110,7 +110,7 @@ impl History {
 
     async fn reload_after_error(&mut self) {
         let machine = Arc::clone(&self.machine);
-        // If it cannot be opened yet, the next entry fails too.
+        // If the file cannot be reopened yet, the next entry fails too.
         if let Ok(Ok(())) = sys::blocking(move || machine.reopen_if_broken()).await {
             self.position = AppliedPosition::load(&self.machine);
             self.synced = self.position.index;
@@ -118,7 +118,8 @@ impl History {
         }
     }
 
-    /// Applies the next of `entries`, and returns the results of their commands.
+    /// Applies those `entries` that directly continue the log, and returns the results of their
+    /// commands.
     pub(crate) async fn apply(
         &mut self,
         entries: Vec<(u64, Bytes)>,
@@ -131,7 +132,7 @@ impl History {
                 continue; // already applied
             }
             if index != position.index + 1 {
-                break; // too early: the log will be read
+                break; // a gap: the caller reads the missing entries from the log
             }
             let proposal: Proposal = serde_json::from_slice(&bytes)
                 .map_err(|why| EtcdError::Foreign(format!("entry {index} of the log: {why}")))?;

@@ -36,10 +36,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Why a request to etcd failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EtcdError {
-    /// It certainly had no effect.
+    /// The request certainly had no effect.
     #[error("no effect in etcd: {0}")]
     NoEffect(String),
-    /// Its effect is unknown.
+    /// The request may have had an effect.
     #[error("effect in etcd unknown: {0}")]
     Unknown(String),
     /// The request was too large, and had no effect.
@@ -57,7 +57,7 @@ pub(crate) struct Page {
     pub(crate) base: Option<SnapshotRef>,
     /// Entries after the requested position: all, unless the page is full.
     pub(crate) entries: Vec<(u64, Bytes)>,
-    /// The revision of etcd at that time.
+    /// The etcd revision of the read.
     pub(crate) revision: i64,
 }
 
@@ -70,16 +70,16 @@ pub(crate) enum AppendResult {
     Conflict,
 }
 
-/// The current observer of the edges.
+/// The result of an attempt to become the observer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ObserverClaim {
-    /// The caller, since this revision.
+    /// The caller is the observer, since this revision.
     Won(i64),
-    /// Another replica or an earlier run, since this revision.
+    /// Another replica, or an earlier run of this one, is the observer, since this revision.
     HeldBy(Observer, i64),
 }
 
-/// etcd, as used by the replicas of one cluster.
+/// The etcd client for the replicated log of one cluster.
 pub(crate) struct Log {
     client: OnceCell<Client>,
     endpoints: Vec<String>,
@@ -136,10 +136,11 @@ impl Log {
     }
 
     fn entry_key(&self, index: u64) -> String {
+        // Zero-padded, so that etcd's key order equals entry order.
         format!("{}/log/{index:020}", self.prefix)
     }
 
-    /// Runs one transaction. It is repeated only if it had no effect.
+    /// Runs one transaction with a timeout, without retries.
     async fn run_txn(&self, txn: Txn, limit: Duration) -> Result<TxnResponse, EtcdError> {
         let request = async {
             self.kv_client().await?.txn(txn).await.map_err(|error| classify_error(&error))
@@ -154,7 +155,8 @@ impl Log {
     async fn read(&self, reads: Vec<TxnOp>, deadline: Instant) -> Result<TxnResponse, EtcdError> {
         loop {
             let left = deadline.saturating_duration_since(sys::now());
-            // The member may be cut off, so half of the time is kept for another one.
+            // The etcd member may be partitioned, so half of the time is reserved for trying
+            // another one.
             let limit = left.min((self.timeout / 2).max(RETRY_DELAY));
             match self.run_txn(Txn::new().and_then(reads.clone()), limit).await {
                 Ok(response) => return Ok(response),
@@ -175,7 +177,7 @@ impl Log {
         parse_head(get_responses(&response).first())
     }
 
-    /// The entries after `after`, with the base.
+    /// Reads a page of entries after `after`, with the head and the current snapshot reference.
     pub(crate) async fn read_page(&self, after: u64, deadline: Instant) -> Result<Page, EtcdError> {
         let range = GetOptions::new()
             .with_range(self.entry_key(u64::MAX))
@@ -251,7 +253,7 @@ impl Log {
                         // An earlier attempt succeeded, but its response was lost.
                         Some(pair) if pair.value() == &bytes[..] => Ok(AppendResult::Done),
                         Some(_) => Ok(AppendResult::Conflict),
-                        // A snapshot has replaced it, so its content is unknown.
+                        // A snapshot has replaced the entry, so its content is unknown.
                         None => match uncertain {
                             Some(why) => Err(EtcdError::Unknown(why)),
                             None => Ok(AppendResult::Conflict),
@@ -320,8 +322,9 @@ impl Log {
         format!("{}/snapshot/{name}/{n:08}", self.prefix)
     }
 
-    /// Replaces the base `old` with `new`, and deletes entries up to `upto`. Returns the revision
-    /// that did it; `None`, and does nothing, if the base has changed.
+    /// Replaces the snapshot reference `old` with `new`, and deletes entries up to `upto`. Returns
+    /// the etcd revision of that change, or `None`, without effect, if the reference is no longer
+    /// `old`.
     pub(crate) async fn rebase(
         &self,
         old: Option<&SnapshotRef>,
@@ -477,8 +480,8 @@ fn parse_observer(found: Option<&GetResponse>) -> Result<Option<(Observer, i64)>
     Ok(Some((observer, pair.mod_revision())))
 }
 
-/// Whether a failed request had an effect. Only errors that etcd reports before it proposes
-/// anything, or after undoing it, are certain.
+/// Classifies an error by whether the request may have had an effect. Only errors that etcd reports
+/// before it proposes anything, or after undoing it, rule that out.
 fn classify_error(error: &Error) -> EtcdError {
     const NO_EFFECT_ERRORS: [&str; 7] = [
         "etcdserver: no leader",

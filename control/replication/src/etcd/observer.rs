@@ -22,7 +22,8 @@ use crate::etcd::shared::Shared;
 /// Number of checks within one lease.
 const CHECKS_PER_LEASE: u32 = 8;
 
-/// Part of the lease for which the replica acts as observer.
+/// Fraction of the lease TTL during which the replica acts as observer; the rest is a margin for
+/// clock drift.
 const SAFE_LEASE_FRACTION: f64 = 0.75;
 
 /// Tries to become and remain the observer.
@@ -31,7 +32,7 @@ pub(crate) struct Candidate {
     pub(crate) log: Arc<Log>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) name: NodeName,
-    /// The configured lease.
+    /// The configured lease TTL.
     pub(crate) lease: Duration,
 }
 
@@ -66,7 +67,7 @@ impl Candidate {
                 break;
             }
         }
-        // Another replica can take over immediately.
+        // Revokes the lease, so that another replica can take over immediately.
         self.shared.set_observing(None);
         if let Some(lease) = lease
             && let Err(fault) = self.log.revoke_lease(lease.id).await

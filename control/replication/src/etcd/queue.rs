@@ -15,7 +15,7 @@ use crate::command::{Command, Outcome};
 use crate::disk::space::DiskSpace;
 use crate::store::OperationError;
 
-/// Max commands in a batch, which bounds the wait of the first.
+/// Max commands in a batch, which bounds the latency of the first one.
 const MAX_BATCH: usize = 1_024;
 
 const WAITING: u8 = 0;
@@ -67,7 +67,7 @@ impl CommandQueue {
     /// Executes `command`. Dropping the future does not cancel it.
     pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, OperationError> {
         if self.space.is_full(sys::now()) {
-            return Err(OperationError::DiskFull); // its result would be known only when there is space
+            return Err(OperationError::DiskFull); // otherwise its result would be unknown until there is space
         }
         let (reply, mut response) = oneshot::channel();
         let deadline = sys::now() + self.timeout;
@@ -83,6 +83,7 @@ impl CommandQueue {
         if let Ok(result) = tokio::time::timeout(left, &mut response).await {
             return result.unwrap_or(Err(OperationError::Unknown));
         }
+        // Still queued: once abandoned, the command can never run, so it certainly had no effect.
         if state.compare_exchange(WAITING, ABANDONED, Ordering::AcqRel, Ordering::Acquire).is_ok() {
             return Err(OperationError::NoQuorum);
         }

@@ -23,9 +23,9 @@ pub(crate) struct Shared {
     confirmed_at: Mutex<Option<Instant>>,
     /// The last entry covered by the snapshot in etcd.
     pub(crate) base: AtomicU64,
-    /// All entries that existed at the start are applied.
+    /// Whether all entries that existed at startup have been applied.
     pub(crate) caught_up: AtomicBool,
-    /// An error that needs an operator.
+    /// Set after an error that needs an operator.
     pub(crate) broken: AtomicBool,
     pub(crate) space: DiskSpace,
 }

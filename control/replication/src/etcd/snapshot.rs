@@ -30,8 +30,8 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Replaces the snapshot `old`, and deletes all but the last `keep` entries before it. `None`
-    /// if another replica was faster.
+    /// Stores a new snapshot in place of `old`, and deletes the entries that it covers, except the
+    /// last `keep`. `None` if another replica replaced `old` first.
     pub(crate) async fn build(
         self,
         old: Option<SnapshotRef>,

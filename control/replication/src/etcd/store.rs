@@ -136,7 +136,8 @@ impl EtcdStore {
                 Ok(Some(observer)) if observer.name != self.name => {
                     return Ok(LeaderLocation::Remote(observer.name));
                 }
-                // There is none, or it is an earlier run of this replica: an election will follow.
+                // There is no observer, or it is an earlier run of this replica: an election will
+                // follow.
                 Ok(_) => {}
                 Err(fault) => {
                     tracing::debug!(%fault, "observer unknown");

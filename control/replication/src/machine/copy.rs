@@ -14,7 +14,7 @@ use crate::machine::tables::{
     REGISTERS,
 };
 
-/// Start of a stream.
+/// Magic bytes at the start of a stream, including the format version.
 const MAGIC: &[u8; 8] = b"MRDNSNP1";
 
 /// Marks the end in place of a table number.
@@ -51,7 +51,7 @@ macro_rules! tables {
     }};
 }
 
-/// Passes bytes on and computes their checksum.
+/// A reader or writer that hashes all bytes passing through it.
 struct ChecksumStream<S> {
     stream: S,
     sum: Sha256,
@@ -160,6 +160,7 @@ fn empty<K: Key + 'static, V: Value + 'static>(
     table: TableDefinition<'_, K, V>,
     transaction: &WriteTransaction,
 ) -> io::Result<()> {
+    // Clears the table by recreating it, since reads expect every table to exist.
     transaction.delete_table(table).map_err(db_error)?;
     transaction.open_table(table).map_err(db_error)?;
     Ok(())

@@ -26,17 +26,17 @@ use crate::machine::tables::{KeyRow, TxnError, WriteTables};
 use crate::machine::watermarks::Watermarks;
 use crate::store::{Entry, EntryChange, LogRow};
 
-/// Max keys that one batch expires and entries that it folds, which bounds its duration.
+/// Max idempotency keys expired and log entries compacted per batch, which bounds its duration.
 const MAX_CLEANUP_STEPS: usize = 5_000;
 
-/// The state in memory after the transaction.
+/// The pending in-memory state of a transaction, published once it commits.
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
     pub(crate) marks: Watermarks,
     pub(crate) incarnations: Arc<Incarnations>,
     pub(crate) registers: Registers,
     pub(crate) folded: Arc<FoldedPurges>,
-    /// The bytes of the entries in the log.
+    /// Total size of the log entries, in bytes.
     pub(crate) log_bytes: u64,
     /// New entries of the log.
     pub(crate) entries: Vec<Entry>,
@@ -50,21 +50,21 @@ pub(crate) struct Draft {
 #[derive(Debug, Clone, Copy)]
 struct BatchParams {
     bounds: StateLimits,
-    /// Keys expire by this time, which never goes back.
+    /// The time used to expire idempotency keys. Never goes backwards.
     now_ms: u64,
     /// Wall-clock time, for display.
     date_ms: u64,
 }
 
 impl BatchParams {
-    /// Older keys have expired.
+    /// Idempotency keys older than this time have expired.
     fn keys_since_ms(&self) -> u64 {
         self.now_ms.saturating_sub(self.bounds.key_expiry_ms)
     }
 }
 
 impl Draft {
-    /// Applies `batch`.
+    /// Applies `batch`, and returns the outcome of each command.
     pub(crate) fn apply(
         &mut self,
         disk: &mut WriteTables<'_>,
@@ -109,7 +109,8 @@ impl Draft {
         Ok(outcomes)
     }
 
-    /// Records the version that all members can read, and the one that these rows require.
+    /// Records the format version that all members can read, and the version that `commands`
+    /// require.
     fn record_versions(&mut self, agreed: u64, commands: &[Command]) {
         let before = self.marks;
         let needed = commands.iter().map(Command::required_version).max().unwrap_or_default();
@@ -200,7 +201,8 @@ impl Draft {
         LogSize { entries, bytes: self.log_bytes }
     }
 
-    /// Removes entries beyond the log's limits, in batches, so that this is rare and short.
+    /// Compacts entries beyond the log's limits into `FoldedPurges`, in bounded batches, so that
+    /// compaction is rare and short.
     fn compact(&mut self, disk: &mut WriteTables<'_>, bounds: StateLimits) -> Result<(), TxnError> {
         let limit = LogSize { entries: bounds.keep.into(), bytes: bounds.keep_size };
         let retention = Retention::new(limit);
@@ -232,7 +234,8 @@ fn to_usize(bound: u32) -> usize {
     usize::try_from(bound).unwrap_or(usize::MAX)
 }
 
-/// The id of the purge in entry `seq`: it names the entry and, with `nonce`, the history.
+/// The id of the purge in entry `seq`. `nonce` distinguishes it from the same entry in another
+/// history.
 fn purge_id(seq: u64, nonce: u64) -> String {
     format!("{seq:x}-{nonce:016x}")
 }

@@ -1,6 +1,6 @@
 //! The engine that owns a file. A replica keeps the engine and data classes that it began with.
 
-/// The owner of a file; another engine must not continue it.
+/// The engine that owns a state file. No other engine may open the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Engine {
     /// A single replica.
@@ -27,7 +27,7 @@ pub(crate) enum Engine {
 }
 
 impl Engine {
-    /// Whether changes wait for the engine's own log, not for this file, which is synced rarely.
+    /// Whether the engine's own log makes changes durable, so that this file is synced only rarely.
     pub(crate) fn has_own_log(self) -> bool {
         match self {
             Self::Raft => true,

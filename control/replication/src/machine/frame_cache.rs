@@ -13,7 +13,7 @@ const MAX_BYTES: usize = 8 << 20;
 /// Max frames returned by one call.
 const MAX_PAGE: usize = 1_000;
 
-/// The frames, the oldest first.
+/// The newest encoded frames with their entry numbers, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct FrameCache {
     frames: VecDeque<(u64, Bytes)>,

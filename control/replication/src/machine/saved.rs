@@ -20,7 +20,7 @@ use crate::machine::watermarks::Watermarks;
 pub(crate) struct SavedState {
     pub(crate) incarnations: Incarnations,
     pub(crate) marks: Watermarks,
-    /// The bytes of the entries in the log.
+    /// Total size of the log entries, in bytes.
     pub(crate) log_bytes: u64,
     pub(crate) folded: Vec<(PurgeTarget, u64)>,
     pub(crate) registers: Vec<(String, Arc<Revision>)>,

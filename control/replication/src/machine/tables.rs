@@ -46,10 +46,11 @@ const PAGE_BYTES: usize = 2 << 20;
 pub(crate) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 pub(crate) const FOLDED: TableDefinition<'_, &[u8], u64> = TableDefinition::new("folded");
 pub(crate) const REGISTERS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("registers");
-/// Fingerprint of the request, entry, time and id, by key.
+/// Maps an idempotency key to the request's fingerprint, the entry number, the time and the purge
+/// id.
 pub(crate) const KEYS: TableDefinition<'_, &[u8], (&[u8], u64, u64, &str)> =
     TableDefinition::new("keys");
-/// Keys by time and entry.
+/// Expiry index: idempotency keys by time and entry number.
 pub(crate) const KEY_TIMES: TableDefinition<'_, (u64, u64), &[u8]> =
     TableDefinition::new("key_times");
 pub(crate) const INCARNATIONS: TableDefinition<'_, u64, u64> = TableDefinition::new("lives");
@@ -77,10 +78,10 @@ impl From<(&[u8], u64, u64, &str)> for KeyRow {
     }
 }
 
-/// Names and values that the engine stores.
+/// Engine-specific key-value pairs, such as its log position, stored atomically with the state.
 pub(crate) type EngineNotes = Vec<(String, Vec<u8>)>;
 
-/// The open file.
+/// The open redb file of the state machine.
 pub(crate) struct Tables {
     /// A transaction that is not committed yet.
     pending: Mutex<Option<WriteTransaction>>,
@@ -123,7 +124,7 @@ impl Tables {
             let found = {
                 let mut file = transaction.open_table(FILE_META)?;
                 let format = file.get("format")?.map(|format| format.value());
-                // The first format stored it there.
+                // The first file format stored its version in `META`.
                 let meta = transaction.open_table(META)?;
                 let first = meta.get("format")?.map(|format| format.value());
                 let needed = meta.get(NEEDED)?.map_or(0, |needed| needed.value());
@@ -266,7 +267,7 @@ impl Tables {
         let synced = || {
             let mut pending = self.lock_pending();
             let transaction = self.resume_or_begin(&mut pending)?;
-            self.commit(transaction, true) // immediate: includes everything before it
+            self.commit(transaction, true) // a durable commit, which also persists all earlier ones
         };
         synced().map_err(|error| self.store_error(error))
     }
@@ -296,7 +297,7 @@ impl Tables {
         self.needs_checkpoint.load(Ordering::Relaxed)
     }
 
-    /// Commits `transaction`, which is on disk then.
+    /// Commits `transaction` durably. `quick` enables redb's quick repair.
     fn commit(&self, mut transaction: WriteTransaction, quick: bool) -> Result<(), TxnError> {
         transaction.set_quick_repair(quick);
         transaction.commit()?;
@@ -447,8 +448,8 @@ impl<'t> WriteTables<'t> {
         Ok(())
     }
 
-    /// Removes keys from before `since_ms` and those beyond `max`, the oldest first, but at most
-    /// `steps`. Returns whether there were any.
+    /// Removes idempotency keys older than `since_ms` and those beyond `max`: oldest first, and at
+    /// most `steps`. Returns whether any were removed.
     pub(crate) fn expire_keys(
         &mut self,
         since_ms: u64,
@@ -462,6 +463,7 @@ impl<'t> WriteTables<'t> {
             else {
                 return Ok(step > 0);
             };
+            // An expired key may have been used again; its newer row has another `seq`, and stays.
             let key = self.key_times.remove((at_ms, seq))?.map(|key| key.value().to_owned());
             if let Some(key) = key
                 && self.get_key(&key)?.is_some_and(|row| row.seq == seq)

@@ -2,10 +2,10 @@
 
 use redb::{ReadableTable, StorageError, Table};
 
-/// Key of the version that is required to read the rows.
+/// Row key of the format version needed to read the rows.
 pub(crate) const NEEDED: &str = "needed";
 
-/// Positions and counters.
+/// The log positions, clocks and format versions of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Watermarks {
     pub(crate) last: u64,
@@ -13,24 +13,25 @@ pub(crate) struct Watermarks {
     pub(crate) low_water: u64,
     /// The folded purges are complete after this entry.
     pub(crate) floor: u64,
-    /// The latest time of a batch that changed something.
+    /// The latest `SteadyClock` time of a batch that changed something.
     pub(crate) clock_ms: u64,
-    /// The latest date of such a batch, until keys from before it have expired; 0 in files of
-    /// earlier versions.
+    /// The highest wall-clock time of such a batch, kept until the idempotency keys from before it
+    /// have expired; 0 in files of earlier versions.
     pub(crate) date_ms: u64,
-    /// `clock_ms` of the batch with that date.
+    /// The `clock_ms` of the batch that set `date_ms`.
     pub(crate) date_clock_ms: u64,
     /// Number of changes of edges and intents so far.
     pub(crate) position: u64,
-    /// All members can read this version: see `version`.
+    /// The format version that all members can read: see `version`.
     pub(crate) agreed_version: u64,
     /// The version required to read the rows.
     pub(crate) required_version: u64,
 }
 
 impl Watermarks {
-    /// Records the time and the date of a batch that changed something. A date far ahead is kept
-    /// until all keys from before it have expired, `expiry_ms` later.
+    /// Records the steady and wall-clock times of a batch that changed something. If the wall clock
+    /// went back, the higher value is kept until all idempotency keys from before it have expired,
+    /// `expiry_ms` later.
     pub(crate) fn advance_clock(&mut self, now_ms: u64, date_ms: u64, expiry_ms: u64) {
         self.clock_ms = now_ms;
         if date_ms >= self.date_ms || now_ms.saturating_sub(self.date_clock_ms) > expiry_ms {

@@ -59,7 +59,8 @@ impl CallError {
 }
 
 impl ReplicaClient {
-    /// For the replicas in `addresses`; reuses connections that were idle for less than `idle_timeout`.
+    /// Creates a client for the replicas in `addresses`. Reuses connections that were idle for less
+    /// than `idle_timeout`.
     pub fn new(addresses: Addresses, identity: Identity, idle_timeout: Duration) -> Self {
         let pool = Pool::with_limits(Retry::Never, MAX_IDLE, idle_timeout);
         Self { addresses: Mutex::new(addresses), identity, pool }
@@ -101,7 +102,7 @@ impl ReplicaClient {
                     CallError::ConnectionLost { name, sent, source }
                 }
                 client::CallError::TimedOut { sent } => {
-                    // The link may be cut: other idle connections would only time out, too.
+                    // The link may be down, so the other idle connections would time out too.
                     self.pool.remove(name.as_str());
                     CallError::TimedOut { name, sent, limit }
                 }

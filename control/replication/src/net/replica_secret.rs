@@ -22,7 +22,7 @@ pub fn authenticate_replica(
         None if !client_ip.to_canonical().is_loopback() => {
             "without raft.secret, replicas must run on one machine"
         }
-        // Browsers add it to every POST, and a web page could reach this listener.
+        // Browsers add `Origin` to every POST, and a web page could reach this listener.
         None if headers.contains_key(ORIGIN) => "requests from browsers are not allowed",
         Some(_) | None => return Ok(()),
     };

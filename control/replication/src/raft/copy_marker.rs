@@ -14,10 +14,10 @@ use crate::disk::Disk;
 /// Two files, used alternately: the previous one stays until the log has recorded the new one.
 const MARKER_FILES: [&str; 2] = ["raft.mark-1", "raft.mark-2"];
 
-/// The marker of this start.
+/// The marker file created at this startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CopyMarker {
-    /// The directory is a copy.
+    /// Whether the data directory was restored from a copy.
     pub(super) is_copy: bool,
     /// The creation time of the new marker; 0 if the file system does not report it.
     pub(super) created_ns: u64,

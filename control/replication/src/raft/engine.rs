@@ -32,7 +32,7 @@ use crate::raft::{log_limit, recovery};
 /// Limit of entries in a message, in addition to the byte limit.
 const MAX_PAYLOAD_ENTRIES: u64 = 16;
 
-/// A new member gets a vote when it lags by at most this many entries.
+/// A learner becomes a voter once it lags by at most this many entries.
 const MAX_LEARNER_LAG: u64 = 1_000;
 
 /// The Raft engine of this replica.
@@ -42,11 +42,11 @@ pub struct Replication {
     pub client: Arc<PeerClient>,
     pub(crate) listener: Arc<RaftListener>,
     pub store: Arc<RaftStore>,
-    /// The log, to limit it.
+    /// Read access to the log, for enforcing its size limit.
     pub(crate) entries: EntryReader,
     /// The configured replicas.
     pub(crate) replicas: Vec<NodeName>,
-    /// Membership changes, which continue after the client has left.
+    /// Tasks of membership changes, which continue after the client disconnects.
     pub(crate) tasks: TaskTracker,
 }
 
@@ -190,6 +190,7 @@ impl Replication {
             let replicated = metrics.replication.iter().flatten();
             let others =
                 replicated.filter(|(node, _)| **node != self.client.node && voters.contains(node));
+            // Prefers the voter with the most complete log.
             others.max_by_key(|(_, log)| log.map(|log| log.index)).map(|(node, _)| *node)
         };
         let Some(successor) = successor else { return };
@@ -209,7 +210,8 @@ impl Replication {
         members::list_members(&self.raft)
     }
 
-    /// Like [`Self::change_members`], but unlogged, and dropping the future stops the change.
+    /// Like [`Self::change_members`], but does not log the result, and dropping the future stops
+    /// the change.
     ///
     /// # Errors
     /// If this replica is not the leader, or the change is not possible now.

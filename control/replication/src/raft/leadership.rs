@@ -5,10 +5,10 @@ use openraft::raft::Leader;
 use crate::raft::state::{Raft, StateMachine};
 use crate::raft::types::TypeConfig;
 
-/// The current leadership of this replica.
+/// The leader handle, if this replica currently leads.
 ///
-/// `as_leader` alone relies on the vote on disk, which names a restarted leader until the next
-/// election.
+/// `as_leader` alone is not enough: it relies on the vote on disk, which still names a restarted
+/// leader until the next election.
 pub(super) fn leadership(raft: &Raft) -> Option<Leader<TypeConfig, StateMachine>> {
     if raft.is_leader() { raft.as_leader().ok() } else { None }
 }

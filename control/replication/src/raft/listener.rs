@@ -61,17 +61,17 @@ pub struct RaftListener {
     pub(crate) secret: Option<Fingerprint>,
     /// Directory for received snapshots.
     pub(crate) dir: PathBuf,
-    /// Limit of a body.
+    /// Max size of a request body.
     pub(crate) body_size: usize,
     /// The leader that last sent a message, and when.
     pub(crate) last_leader_contact: Mutex<Option<(u64, Instant)>>,
     pub(crate) receiving: tokio::sync::Mutex<Option<IncomingSnapshot>>,
     pub(crate) space: DiskSpace,
-    /// Entries committed before the restart are applied again.
+    /// Whether the entries committed before the restart have been applied again.
     pub(crate) recovered: AtomicBool,
     /// Cancelled when this replica shuts down.
     pub(crate) shutdown: CancellationToken,
-    /// Its engine has stopped.
+    /// Set when the Raft engine is being stopped.
     pub(crate) is_stopped: AtomicBool,
 }
 
@@ -118,7 +118,7 @@ impl RaftListener {
             && rpc != Rpc::Transfer
             && self.space.is_write_blocked(sys::now())
         {
-            // openraft would keep it in memory, and the sender retries it.
+            // Rejected, because openraft would buffer the entries in memory. The sender retries.
             return Err(ApiError::new(ErrorCode::DiskFull, "the disk of this replica is full"));
         }
         let result = match rpc {
@@ -169,7 +169,7 @@ impl RaftListener {
         if parse_node_header(headers, &rpc::FROM).is_none() {
             return Err(ApiError::new(ErrorCode::BadRequest, "sender missing"));
         }
-        static LOGGED: Once = Once::new(); // the leader repeats its messages
+        static LOGGED: Once = Once::new(); // logged once, since the leader repeats its messages
         let holds = version::parse_header(headers, &version::HOLDS);
         let reads = version::VERSION;
         if holds > reads {
@@ -369,7 +369,7 @@ fn json_response<T: Serialize>(
     }
 }
 
-/// The engine stopped, or its disk failed.
+/// Converts a fatal openraft error: the engine stopped, or its disk failed.
 fn fatal_error(error: Fatal<TypeConfig>) -> ApiError {
     if !matches!(error, Fatal::Stopped) {
         tracing::warn!(%error, "raft stopped on this replica");

@@ -44,27 +44,28 @@ const FILE: &str = "raft.redb";
 const WAL_FILE: &str = "raft.wal";
 const FORMAT: u64 = 5;
 
-/// Limit of waiting writes.
+/// Max queued writes.
 const QUEUE_SIZE: usize = 1_024;
 
-/// Limit of entries in one sync.
+/// Max entries in one sync.
 const MAX_BATCH: usize = 1_024;
 
-/// Limit of entries that are only in the write-ahead log, which bounds the wait of the next one.
+/// Max entries that are only in the write-ahead log, which bounds the latency of moving them to the
+/// database.
 const MAX_WAL_ENTRIES: usize = 1_024;
 
 type Entry = EntryOf<TypeConfig>;
 type LogId = LogIdOf<TypeConfig>;
 type Vote = VoteOf<TypeConfig>;
 
-/// The log. Clones share it.
+/// A handle to the Raft log. Clones share it.
 #[derive(Debug, Clone)]
 pub struct RaftLog {
     shared: Arc<Shared>,
     jobs: mpsc::Sender<Job>,
 }
 
-/// The writing task, before it runs.
+/// The log's writer task; `run` starts it.
 #[derive(Debug)]
 pub struct LogWriter {
     shared: Arc<Shared>,
@@ -73,19 +74,19 @@ pub struct LogWriter {
     /// Entries that are not in the database yet.
     wal_rows: Vec<WalRow>,
     space: DiskSpace,
-    /// The last transaction failed: the database must be reopened, and the valid epoch is known
-    /// only after the next one.
+    /// The last transaction failed: the database must be reopened, and the valid WAL epoch is
+    /// unknown until a transaction succeeds.
     broken: bool,
-    /// The creation time of this start's copy marker.
+    /// The creation time of the `CopyMarker` file made at this startup.
     marker: u64,
 }
 
-/// Reads entries. Unlike the log, it does not keep the writer running.
+/// A read-only handle to the log. Unlike `RaftLog`, it does not keep the writer running.
 #[derive(Debug, Clone)]
 pub(crate) struct EntryReader(Arc<Shared>);
 
 impl EntryReader {
-    /// The entries from `from` to before `to`.
+    /// The entries in `from..to`.
     pub(crate) fn read(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         self.0.entries(from, to)
     }
@@ -104,8 +105,8 @@ struct Shared {
     node: u64,
     /// The directory was restored from a copy: see `recovery`.
     is_copy: bool,
-    /// A write is running or waits for disk space. After it has failed, redb rejects reads until it
-    /// succeeds.
+    /// A write is running or waiting for disk space. After a failed write, redb rejects reads until
+    /// the retry succeeds.
     is_writing: AtomicBool,
     state: Mutex<MemoryState>,
 }
@@ -121,7 +122,8 @@ impl RaftLog {
         let file = database.file().to_owned();
         let file_error = |source| StoreError::File { file: file.clone(), source };
         let wal_file = file.with_file_name(WAL_FILE);
-        // Made before the first transaction: later it can only be missing if it was removed.
+        // The WAL is created before the first transaction, so for an existing log it can only be
+        // missing if it was removed.
         let wal_existed = disk.metadata(WAL_FILE).is_some();
         let wal = disk.open_raw(WAL_FILE)?;
         let meta = LogMeta::read(&database, FORMAT, node, create_tables).map_err(file_error)?;
@@ -307,7 +309,7 @@ impl LogWriter {
         if self.broken {
             self.shared.database.reopen().map_err(io::Error::other)?;
         }
-        self.broken = true; // until it has succeeded
+        self.broken = true; // reset on success
         self.shared.is_writing.store(true, Ordering::SeqCst);
         self.transact(job)?;
         self.broken = false;
@@ -376,15 +378,15 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Stores this start's marker, so that the directory is recognised as having all acknowledged
-    /// entries.
+    /// Stores the `CopyMarker` of this startup, which records that the directory has all
+    /// acknowledged entries.
     fn mark_recovered(&mut self) -> io::Result<()> {
         let marker = self.marker;
         self.write(|transaction| put_marker(transaction, marker))
     }
 
-    /// Drops all entries, and begins after `upto`, which the state machine has. Only before
-    /// [`Self::run`].
+    /// Drops all entries, so that the log continues after `upto`, which the state machine already
+    /// has. Call only before [`Self::run`].
     pub(crate) fn skip_to(&mut self, upto: LogId) -> io::Result<()> {
         self.purge(&upto)?;
         *self.shared.lock_state() = load_state(&self.shared.database)?;
@@ -437,7 +439,7 @@ impl LogWriter {
         (WriteBatch::Append(self.buffer_rows(rows), callbacks), next)
     }
 
-    /// Does `work`, possibly again after an error.
+    /// Executes `work`. Safe to repeat after an error.
     fn perform(&mut self, work: &WriteBatch) -> io::Result<()> {
         match work {
             WriteBatch::Append(new, _) => self.append(*new),
@@ -499,7 +501,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // It is stored with the next entries.
+        // Persisted together with the next appended entries.
         self.shared.lock_state().committed = committed;
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::raft::types::TypeConfig;
 type LogId = LogIdOf<TypeConfig>;
 type Vote = VoteOf<TypeConfig>;
 
-/// A write.
+/// A write request for the log writer.
 pub(crate) enum Job {
     Append(Vec<(u64, Vec<u8>)>, IOFlushed<TypeConfig>),
     Vote(Vote, oneshot::Sender<io::Result<()>>),
@@ -26,7 +26,7 @@ pub(crate) enum Job {
 
 /// The jobs that share one sync, with their completion callbacks.
 pub(crate) enum WriteBatch {
-    /// The buffered rows from this offset on.
+    /// Appends the buffered rows from this offset on.
     Append(usize, Vec<IOFlushed<TypeConfig>>),
     Vote(Vote, oneshot::Sender<io::Result<()>>),
     Truncate(Option<u64>, oneshot::Sender<io::Result<()>>),

@@ -37,7 +37,8 @@ pub(crate) async fn enforce_limit(raft: &Raft, log: &EntryReader, limit: u64) {
     let mut metrics = raft.metrics();
     let mut requested = None;
     while metrics.changed().await.is_ok() {
-        // Half of it stays, for replicas that were down for a short time.
+        // Purges down to half the limit. The rest stays for replicas that were down for a short
+        // time.
         let Some(purge_point) = log.purge_point(limit).and_then(|_| log.purge_point(limit / 2))
         else {
             requested = None;
@@ -53,7 +54,8 @@ pub(crate) async fn enforce_limit(raft: &Raft, log: &EntryReader, limit: u64) {
                 index(&now.purged),
             )
         };
-        // openraft may take a while, and a snapshot covers more than was requested.
+        // Avoids repeating a request: openraft may take a while, and a snapshot covers more than
+        // was requested.
         let is_requested = match (next, requested) {
             (Some(Step::Snapshot(_)), Some(Step::Snapshot(_))) => true,
             (next, requested) => next == requested,

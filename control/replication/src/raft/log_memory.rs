@@ -19,7 +19,7 @@ use crate::raft::types::TypeConfig;
 pub(super) const LOG: TableDefinition<'_, u64, (u64, &[u8])> = TableDefinition::new("entries");
 pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// Limit of entries that stay in memory after they are on disk.
+/// Max entries that stay in memory after they are on disk.
 const MAX_CACHED: usize = 1_024;
 const MAX_CACHED_BYTES: usize = 16 << 20;
 
@@ -32,7 +32,7 @@ type Vote = VoteOf<TypeConfig>;
 pub(super) struct MemoryState {
     /// The newest entries without gaps, and their sizes.
     pub(super) cached: BTreeMap<u64, (Entry, usize)>,
-    /// Size of these entries.
+    /// Total size of the `cached` entries.
     cached_bytes: usize,
     /// Size of each entry in the log.
     pub(super) sizes: EntrySizes,
@@ -97,7 +97,8 @@ pub(super) fn load_state(database: &ReopenableDb) -> io::Result<MemoryState> {
         Some((_, row)) => (Some(id_of(row.value().1)?), row.value().0),
         None => (None, 0),
     };
-    // An entry that has left the log was applied and is on disk, so it is not needed here.
+    // If the committed entry has been purged, it was already applied and synced, so `None` is
+    // enough.
     let committed = match commit_end.checked_sub(1) {
         Some(index) => {
             log.get(index).map_err(db_error)?.map(|row| id_of(row.value().1)).transpose()?

@@ -57,12 +57,12 @@ impl LogMeta {
     }
 }
 
-/// Makes `epoch` the valid one.
+/// Stores `epoch` as the valid epoch of the write-ahead log.
 pub(super) fn begin_epoch(transaction: &WriteTransaction, epoch: u64) -> io::Result<()> {
     put(transaction, EPOCH, epoch)
 }
 
-/// Stores the creation time of this start's copy marker.
+/// Stores the creation time of the `CopyMarker` file made at this startup.
 pub(super) fn put_marker(transaction: &WriteTransaction, created_ns: u64) -> io::Result<()> {
     put(transaction, MARK, created_ns)
 }
@@ -73,7 +73,7 @@ fn put(transaction: &WriteTransaction, name: &str, number: u64) -> io::Result<()
     Ok(())
 }
 
-/// An error of the database.
+/// Converts a redb error to an I/O error.
 pub(super) fn db_error(error: impl Into<redb::Error>) -> io::Error {
     io::Error::other(error.into())
 }

@@ -103,13 +103,13 @@ pub(crate) async fn bootstrap(
     stop.run_until_cancelled(bootstrapping).await;
 }
 
-/// While this replica leads, restores members that lost their disk.
+/// While this replica leads, re-adds members that lost their disk.
 pub(crate) async fn readd_wiped_members(
     raft: Raft,
     client: Arc<PeerClient>,
     stop: CancellationToken,
 ) {
-    let patience = client.limits.snapshot_timeout.get(); // the time in which it gets a snapshot
+    let patience = client.limits.snapshot_timeout.get(); // long enough to transfer a snapshot
     let checking = async {
         loop {
             tokio::time::sleep(sys::jittered(CHECK_INTERVAL)).await;
@@ -205,7 +205,7 @@ pub(super) async fn fetch_identity(client: &PeerClient, name: &NodeName) -> Opti
     (identity.name == *name).then_some(identity)
 }
 
-/// Makes `change` on the leader. If the future is dropped, a new member may remain without a vote;
+/// Applies `change` on the leader. If the future is dropped, a new member may remain a learner;
 /// repeating the request completes the change.
 pub(crate) async fn apply_change(
     raft: &Raft,
@@ -253,7 +253,7 @@ pub(crate) async fn apply_change(
     }
 }
 
-/// Adds `name` without a vote, waits until it has the log, and returns its node ID.
+/// Adds `name` as a learner, waits until it has caught up, and returns its node ID.
 async fn add_learner(
     raft: &Raft,
     client: &PeerClient,
@@ -278,7 +278,7 @@ async fn add_learner(
     Ok(identity.node)
 }
 
-/// Removes `nodes`, and their votes if they are among `voters`.
+/// Removes `nodes` from the cluster, voters first.
 async fn remove_nodes(
     raft: &Raft,
     nodes: BTreeSet<u64>,

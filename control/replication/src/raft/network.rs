@@ -44,15 +44,16 @@ use crate::version::{self, PeerVersions};
 /// Max size of a response.
 const MAX_RESPONSE_SIZE: usize = 64 << 10;
 
-/// How long a new committed index waits for further entries. A separate message would cost both
-/// sides as much as another purge, and a client that sends one purge after the other sends the next
-/// within this time.
+/// How long a new committed index waits to be sent along with further entries. A separate message
+/// would cost both sides as much as another purge, and a client that purges sequentially sends the
+/// next one within this time.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(1);
 
 /// How long a call may continue on a busy machine after its caller has given up.
 const LATE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Max number of such calls; further ones end with their callers.
+/// Max calls that continue after their caller has given up; further ones are cancelled with their
+/// callers.
 const MAX_LATE_CALLS: usize = 32;
 
 /// Sends messages to other replicas.
@@ -121,11 +122,12 @@ impl PeerClient {
         result
     }
 
-    /// Sends a request, and waits for the response for `limit`.
+    /// Sends a request, and waits up to `limit` for the response.
     ///
     /// A timeout closes the connection, and on a busy machine a new TLS handshake takes longer than
-    /// a heartbeat may: no message would ever arrive again. So there the call continues in the
-    /// background, which delivers the message and keeps the connection for the next one.
+    /// the heartbeat timeout, so no message would ever arrive again. On a busy machine the call
+    /// therefore continues in the background, which delivers the message and keeps the connection
+    /// for the next one.
     async fn exchange(
         &self,
         name: &NodeName,
@@ -225,7 +227,7 @@ impl PeerConnection {
         result.map_err(|error| self.map_error(error, action))
     }
 
-    /// Reports an error to openraft, which then pauses for this member.
+    /// Converts an error for openraft, which then backs off from this member.
     fn map_error(&self, error: RpcError, action: RPCTypes) -> RaftRpcError {
         match error {
             RpcError::Call(CallError::TimedOut { limit, .. }) => {
@@ -342,12 +344,13 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RaftRpcError> {
         let limits = &self.client.limits;
-        // A late heartbeat is useless, but entries may wait for the other disk.
+        // A late heartbeat is useless, but entries may have to wait for the follower's disk.
         let limit =
             if request.entries.is_empty() { option.soft_ttl() } else { limits.rpc_timeout.get() };
         let max_size = limits.message_size.to_usize();
         let mut truncated_at: Option<LogIdOf<TypeConfig>> = None;
         let mut body = rpc::encode_body(&request);
+        // Halves the entries until the message fits. `PartialSuccess` makes openraft send the rest.
         while body.len() > max_size && request.entries.len() > 1 {
             request.entries.truncate(request.entries.len() / 2);
             truncated_at = request.entries.last().map(|entry| entry.log_id);

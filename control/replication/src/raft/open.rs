@@ -161,12 +161,12 @@ enum LogAlignment {
     /// The state machine has entries that the log never got: a crash came after a snapshot was
     /// installed, or the log was restored from an older copy.
     Behind,
-    /// They are of different histories.
+    /// The log and the state machine belong to different histories.
     Diverged,
 }
 
-/// Compares the last entries of the log and the state machine, each as ID and index. `has_voted`:
-/// the log is not a new one.
+/// Compares the last entries of the log and the state machine, each given as ID and index.
+/// `has_voted` is false for a newly created log.
 fn compare_ends<Id: Ord>(
     log: Option<(Id, u64)>,
     applied: Option<(Id, u64)>,
@@ -184,7 +184,8 @@ fn compare_ends<Id: Ord>(
     }
 }
 
-/// Lets a log that is behind the state machine, which ends with `applied`, continue after it.
+/// If the log is behind the state machine, skips it forward to `applied`. Fails if they have
+/// diverged.
 fn align_log(
     log: &RaftLog,
     writer: &mut LogWriter,
@@ -207,7 +208,7 @@ fn align_log(
     }
 }
 
-/// Limit of a message: every single entry fits.
+/// Max size of a message body, large enough for any single entry.
 fn max_body_size(config: &Control) -> usize {
     let entry = config.raft.batch_size.to_usize() + config.limits.body_size.to_usize();
     config.raft.message_size.to_usize().max(entry).saturating_mul(2)

@@ -34,13 +34,13 @@ use crate::steady_clock::SteadyClock;
 use crate::store::OperationError;
 use crate::version::{FIRST_VERSION, MemberVersions, VERSION};
 
-/// Limit of commands in a batch, which bounds the wait of the first.
+/// Max commands in a batch, which bounds the latency of the first one.
 const MAX_BATCH: usize = 1_024;
 
 /// How often a leader checks whether all members can read a later version.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// openraft may exceed a time limit by this.
+/// Extra time allowed for openraft to exceed a timeout.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(100);
 
 /// A waiting command, and where to send its result.
@@ -59,7 +59,7 @@ pub(crate) struct CommandQueue {
     timeout: Duration,
 }
 
-/// The proposing task.
+/// The task that proposes batches to Raft.
 #[derive(Debug)]
 pub struct Proposer {
     raft: Raft,
@@ -68,7 +68,7 @@ pub struct Proposer {
     space: DiskSpace,
     bounds: StateLimits,
     clock: SteadyClock,
-    /// The leadership for which an incarnation was begun.
+    /// The leader ID under which this replica last began an incarnation.
     incarnation_leader: Option<CommittedLeaderIdOf<TypeConfig>>,
 }
 
@@ -277,7 +277,7 @@ impl Proposer {
         })?;
         let min_timeout = self.client.limits.quorum_timeout.get() / 4;
         let timeout = deadline.saturating_duration_since(incarnation_leader).max(min_timeout);
-        // Dropped at the timeout: it may still take effect, so the result is unknown.
+        // After a timeout the batch may still take effect, so the result is unknown.
         let response = tokio::time::timeout(timeout, response).await;
         let mut outcomes = match response {
             Ok(Ok(Ok(applied))) => applied.data,
@@ -295,6 +295,7 @@ impl Proposer {
             .record_commit(count, sys::now().saturating_duration_since(incarnation_leader));
         if is_new_term {
             self.incarnation_leader = Some(leadership);
+            // Drops the outcome of the inserted `Begin` command, which no caller waits for.
             outcomes.drain(..1.min(outcomes.len()));
         }
         Ok(outcomes)

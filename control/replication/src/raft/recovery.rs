@@ -37,8 +37,8 @@ pub(crate) async fn recover(raft: Raft, client: &PeerClient, log: RaftLog) {
     }
 }
 
-/// Queries until all have reported or this replica may vote, whichever is first. It votes only
-/// after the duration of a lease anyway.
+/// Queries the peers until all have reported, or until the lease from before the restart has
+/// expired. This replica cannot vote before then anyway.
 async fn check_peers(raft: &Raft, client: &PeerClient) -> Result<(), Fatal<TypeConfig>> {
     let others = other_voters(raft, client).await?;
     let mut reports = PeerReports::default();
@@ -55,7 +55,8 @@ async fn check_peers(raft: &Raft, client: &PeerClient) -> Result<(), Fatal<TypeC
     Ok(())
 }
 
-/// Queries until enough have reported, and waits until this replica has all entries that they had.
+/// Queries the peers until enough have reported, then waits until this replica has all entries that
+/// they had.
 async fn recover_from_copy(
     raft: &Raft,
     client: &PeerClient,
@@ -88,7 +89,8 @@ async fn recover_from_copy(
         }
     }
     if let Some(vote) = reports.vote {
-        // It may have given its vote to that replica, and then must not follow an earlier leader.
+        // Adopts the highest reported vote: this replica may have granted it, and then must not
+        // follow an earlier leader.
         let request = VoteRequest::new(Vote { committed: false, ..vote }, log.last());
         if let Err(RaftError::Fatal(error)) = raft.vote(request).await {
             return Err(error);
@@ -103,7 +105,7 @@ async fn recover_from_copy(
             flushed.as_ref().and_then(|flushed| flushed.last_log_id) >= reports.last
         });
         if has_all.await.is_err() {
-            return Ok(()); // the engine has ended
+            return Ok(()); // the engine has stopped
         }
     }
     match log.mark_recovered().await {
@@ -118,7 +120,8 @@ async fn recover_from_copy(
     Ok(())
 }
 
-/// Queries the replicas in `others` that have not reported yet, until `is_done` after a report.
+/// Queries the replicas in `others` that have not reported yet. Stops early if `is_done` returns
+/// true after a report.
 async fn collect_reports(
     client: &PeerClient,
     others: &BTreeSet<NodeName>,

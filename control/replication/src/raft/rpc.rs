@@ -17,10 +17,10 @@ use crate::raft::types::TypeConfig;
 use crate::raft::vote_guard::LogReport;
 use crate::version;
 
-/// The recipient.
+/// The recipient's node ID.
 pub(crate) const TO: HeaderName = HeaderName::from_static("meridian-to-node");
 
-/// The sender.
+/// The sender's node ID.
 pub(crate) const FROM: HeaderName = HeaderName::from_static("meridian-from-node");
 
 /// The cluster, as 32 hexadecimal digits; absent while the sender knows none.
@@ -84,7 +84,7 @@ pub(crate) struct Envelope<'s> {
     pub(crate) to: Option<u64>,
     pub(crate) from: u64,
     pub(crate) cluster: Option<[u8; 16]>,
-    /// The version required to read the sender's rows.
+    /// The format version needed to read the sender's state.
     pub(crate) required_version: u64,
     /// The replicas' secret.
     pub(crate) bearer: Option<&'s HeaderValue>,
@@ -142,9 +142,9 @@ pub(crate) fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_
 /// A request to install a received snapshot.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct InstallRequest {
-    /// Number of the transfer.
+    /// Random ID of the snapshot transfer.
     pub(crate) transfer: u64,
-    /// Its size.
+    /// Size of the snapshot, in bytes.
     pub(crate) length: u64,
     pub(crate) vote: VoteOf<TypeConfig>,
     pub(crate) meta: SnapshotMetaOf<TypeConfig>,
@@ -190,14 +190,14 @@ fn first() -> u64 {
 pub(crate) struct Identity {
     pub(crate) name: NodeName,
     pub(crate) node: u64,
-    /// It does not belong to a cluster yet.
+    /// Whether the replica does not belong to a cluster yet.
     pub(crate) pristine: bool,
-    /// The leader that it knows.
+    /// The node ID of the leader, if the replica knows one.
     pub(crate) leader: Option<u64>,
-    /// The newest version that it can read: see `version`.
+    /// The newest format version that the replica can read: see `version`.
     #[serde(default = "first")]
     pub(crate) reads: u64,
-    /// Its vote and log position; `None` from an earlier version.
+    /// The replica's vote and log position; `None` if it runs an earlier version.
     #[serde(default)]
     pub(crate) held: Option<LogReport>,
 }

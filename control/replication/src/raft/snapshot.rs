@@ -34,17 +34,17 @@ impl SnapshotFile {
         Ok(Self { file: Arc::new(file), path: Arc::new(path) })
     }
 
-    /// Its path at the time of creation.
+    /// The path at which the file was opened or created.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its size.
+    /// The file size, in bytes.
     pub(crate) fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }
 
-    /// At most `max` bytes from `offset` on; none at the end.
+    /// Reads at most `max` bytes from `offset`; empty at the end of the file.
     pub(crate) fn read(&self, offset: u64, max: usize) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.len()?.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut bytes = vec![0; max.min(left)];

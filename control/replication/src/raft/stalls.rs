@@ -28,7 +28,7 @@ const MAX_LATENESS: Duration = Duration::from_millis(50);
 /// After a stall, the leader must be silent for this many times `raft.election_max`.
 const SILENCE_FACTOR: u32 = 4;
 
-/// How long a stall has that effect: a busy machine usually stays busy.
+/// How long the process counts as busy after a stall: a busy machine usually stays busy.
 const BUSY_FOR: Duration = Duration::from_secs(10);
 
 /// This replica takes no part in a pre-vote yet.
@@ -36,7 +36,8 @@ const BUSY_FOR: Duration = Duration::from_secs(10);
 #[error("not voting yet: this replica is short of CPU, and the leader may only be late")]
 pub(crate) struct Stalled;
 
-/// The stalls of this process, and the leader's silence in running time.
+/// Tracks stalls of this process, and how long the leader has been silent while the process was
+/// running.
 #[derive(Debug)]
 pub(crate) struct Stalls {
     election_max: Duration,
@@ -47,7 +48,8 @@ pub(crate) struct Stalls {
 struct State {
     last_tick: Option<Instant>,
     last_stall: Option<Instant>,
-    /// One [`TICK`] for each tick since the last contact; `None` before the first leader.
+    /// The leader's silence, counted as one [`TICK`] per tick since the last contact; `None` before
+    /// the first leader.
     silence: Option<Duration>,
 }
 
@@ -101,7 +103,8 @@ impl Stalls {
     pub(crate) async fn run(&self, raft: &Raft) {
         loop {
             self.record_tick(sys::now());
-            // The leader gets no heartbeats, but its pre-vote would complete a majority.
+            // The leader receives no heartbeats, so a quorum acknowledgement counts as contact.
+            // Otherwise its own pre-vote could complete a majority.
             let acked = leadership(raft).and_then(|leader| leader.last_quorum_acked());
             if acked.is_some_and(|at| openraft::Instant::elapsed(&at) < self.election_max) {
                 self.record_contact();

@@ -60,7 +60,7 @@ type LogId = LogIdOf<TypeConfig>;
 type Membership = StoredMembershipOf<TypeConfig>;
 type Meta = SnapshotMetaOf<TypeConfig>;
 
-/// Limit of entries in one transaction.
+/// Max entries in one transaction.
 const MAX_BATCH: usize = 64;
 
 /// Entries between two syncs, which limits the replay after a restart.
@@ -72,10 +72,10 @@ const MAX_INLINE_COMMANDS: usize = 8;
 /// Name of the snapshot file.
 const SNAPSHOT: &str = "snapshot";
 
-/// Name of the note with the last applied index.
+/// Key of the `AppliedState` in the `EngineNotes`.
 const APPLIED: &str = "applied";
 
-/// Position of the state machine.
+/// The last applied entry and the membership of the state machine.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct AppliedState {
     last: Option<LogId>,
@@ -175,7 +175,7 @@ impl StateMachine {
 }
 
 impl StateMachine {
-    /// The last entry that it has applied, or that a newer snapshot includes.
+    /// The last entry that the machine has applied, or that a newer snapshot includes.
     pub(crate) fn last(&self) -> Option<LogId> {
         let state = self.0.state();
         let snapshot = state.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
@@ -232,7 +232,8 @@ impl Shared {
         }
     }
 
-    /// Whether applying `run` needs no disk access and is quicker than switching threads.
+    /// Whether applying the entries in `run` needs no disk access and is quicker than switching
+    /// threads.
     fn can_apply_inline(&self, run: &[PendingEntry]) -> bool {
         let commands = run.iter().filter_map(|(content, _)| content.batch.as_ref());
         let commands: usize = commands.map(|batch| batch.orders.len()).sum();
@@ -240,8 +241,8 @@ impl Shared {
         commands <= MAX_INLINE_COMMANDS && !synced && self.machine.is_idle()
     }
 
-    /// Applies `batches` in one transaction, after `entries` of the log. Then the position is
-    /// `after`.
+    /// Applies `batches`, which come from `entries` log entries, in one transaction. `after` is the
+    /// resulting position.
     fn apply(
         &self,
         batches: Vec<Batch>,
@@ -258,12 +259,12 @@ impl Shared {
         Ok(outcomes)
     }
 
-    /// Applies the entries of the log from `first` on, after which the position is `after`. An
-    /// earlier try failed.
+    /// Retries a failed apply by re-reading the entries from `first` on from the log. `after` is
+    /// the resulting position.
     fn apply_logged(&self, first: u64, after: &AppliedState) -> io::Result<Vec<Vec<Outcome>>> {
         if load_applied(&self.machine)?.next_index() >= after.next_index() {
             self.state().applied = after.clone();
-            return Ok(Vec::new()); // it had succeeded, and the results are lost
+            return Ok(Vec::new()); // the failed attempt took effect after all; its results are lost
         }
         let contents = self.read_entries(first, after.next_index())?;
         let entries = contents.len();
@@ -274,7 +275,7 @@ impl Shared {
         )
     }
 
-    /// The entries from `first` to before `end`.
+    /// The entries in `first..end`.
     fn read_entries(&self, first: u64, end: u64) -> io::Result<Vec<EntryContent>> {
         let entries = self.log.read(first, end)?;
         if u64::try_from(entries.len()).ok() != end.checked_sub(first) {
@@ -423,7 +424,7 @@ async fn run_blocking<T: Send + 'static>(
 }
 
 impl StateMachine {
-    /// Applies `run` in one transaction, and reports the results.
+    /// Applies the consecutive entries in `run` in one transaction, and reports the results.
     async fn apply_run(&self, run: Vec<PendingEntry>) -> io::Result<()> {
         let is_quick = self.0.can_apply_inline(&run);
         let entries = run.len();

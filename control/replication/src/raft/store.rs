@@ -43,8 +43,8 @@ use crate::store::{
 /// Pause before looking for the leader again.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// Waits at most `pause`. Once raft has stopped, `changed` fails immediately, and a retry would
-/// spin.
+/// Waits for `changed`, at most for `pause`. Fails once Raft has stopped: `changed` then returns
+/// immediately, so a retry loop would spin.
 async fn wait_for_change<E>(
     pause: Duration,
     changed: impl Future<Output = Result<(), E>>,

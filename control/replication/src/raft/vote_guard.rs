@@ -3,15 +3,15 @@
 //! them.
 //!
 //! - If the directory is a copy (see `copy_marker`), the replica does not participate until enough
-//!   others have reported their logs: one of them has each entry that it may have acknowledged, and
-//!   knows each vote that took effect. From then on it votes only for a log that has everything
-//!   that theirs had.
-//! - In its original directory it waits for none of them, so that two of three replicas continue
-//!   when the third is lost. It votes only for a log that has what they knew to be committed, as
-//!   each valid leader does. This also detects the copy of a whole disk, if a replica with more
-//!   entries is up.
+//!   peers have reported their logs to cover every entry that it may have acknowledged, and every
+//!   vote that took effect. From then on it votes only for a candidate whose log has everything
+//!   that those peers had.
+//! - In its original directory the replica does not wait for reports, so that two of three replicas
+//!   continue when the third is lost. It votes only for a candidate whose log has what the
+//!   reporting peers knew to be committed, as every valid leader's does. This also detects the copy
+//!   of a whole disk, if a replica with more entries is up.
 //!
-//! `recovery` queries the others.
+//! `recovery` queries the peers.
 
 use std::collections::BTreeMap;
 
@@ -31,16 +31,16 @@ pub(crate) struct LogReport {
     pub(crate) vote: Vote,
     pub(crate) last: Option<LogId>,
     pub(crate) committed: Option<LogId>,
-    /// It may have lost log entries itself.
+    /// Whether the reporting replica may itself have lost log entries.
     pub(crate) forgetful: bool,
 }
 
 /// The reports received from other replicas since startup.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct PeerReports {
-    /// Whether the log of each of them is intact.
+    /// For each peer that has reported, whether its log is intact.
     intact: BTreeMap<NodeName, bool>,
-    /// The latest vote, last entry and committed entry of any.
+    /// The highest reported vote. `last` and `committed` are likewise the highest reported.
     pub(super) vote: Option<Vote>,
     pub(super) last: Option<LogId>,
     pub(super) committed: Option<LogId>,
@@ -64,8 +64,8 @@ impl PeerReports {
         self.intact.contains_key(name)
     }
 
-    /// Whether one of them has each entry that a majority of them and this replica acknowledged.
-    /// There is nothing to wait for when all `others` have reported.
+    /// Whether enough peers have reported to cover every entry that this replica may have helped
+    /// commit. Also true once all `others` have reported, since there is nothing more to wait for.
     pub(super) fn is_sufficient(&self, others: usize) -> bool {
         let intact = self.intact.values().filter(|intact| **intact).count();
         intact * 2 > others || self.intact.len() >= others
@@ -78,9 +78,9 @@ pub(super) enum LogIntegrity {
     /// Nothing was lost, as far as its files show.
     #[default]
     Intact,
-    /// Its directory is a copy, and too few other replicas have reported their logs.
+    /// The data directory is a copy, and too few peers have reported their logs.
     AwaitingReports,
-    /// Its directory is a copy, and it is missing at most the entries up to the required one.
+    /// The data directory is a copy, and entries up to `GuardState::required` may still be missing.
     Recovering,
 }
 
@@ -99,12 +99,13 @@ pub(crate) enum VoteRejection {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct GuardState {
     pub(super) integrity: LogIntegrity,
-    /// A leader must have this entry.
+    /// A candidate's log must reach this entry to get this replica's vote.
     pub(super) required: Option<LogId>,
 }
 
 impl GuardState {
-    /// Whether this replica may vote for a log that ends with `last`, its own or another.
+    /// Checks whether this replica may vote for a candidate, possibly itself, whose log ends with
+    /// `last`.
     fn check_vote(self, last: Option<LogId>) -> Result<(), VoteRejection> {
         match self.integrity {
             LogIntegrity::AwaitingReports => Err(VoteRejection::AwaitingReports),
@@ -138,7 +139,7 @@ impl VoteGuard {
         self.lock().integrity != LogIntegrity::Intact
     }
 
-    /// Whether it may participate in Raft at all.
+    /// Checks whether this replica may participate in Raft at all.
     pub(crate) fn check_participation(&self) -> Result<(), VoteRejection> {
         match self.lock().integrity {
             LogIntegrity::AwaitingReports => Err(VoteRejection::AwaitingReports),
@@ -146,7 +147,8 @@ impl VoteGuard {
         }
     }
 
-    /// Whether it may vote for a log that ends with `last`, its own or another.
+    /// Checks whether this replica may vote for a candidate, possibly itself, whose log ends with
+    /// `last`.
     pub(crate) fn check_vote(&self, last: Option<LogId>) -> Result<(), VoteRejection> {
         self.lock().check_vote(last)
     }

@@ -17,7 +17,7 @@ use std::io;
 use redb::StorageBackend;
 use sha2::{Digest, Sha256};
 
-/// Limit of the file size.
+/// Max file size.
 const MAX_BYTES: usize = 4 << 20;
 
 /// Step by which the file grows.
@@ -46,7 +46,7 @@ pub(crate) struct Wal {
 }
 
 impl Wal {
-    /// Opens the file. Returns its rows if `epoch` is still valid.
+    /// Opens the file, and returns its rows of `epoch`.
     pub(crate) fn open(
         file: Box<dyn StorageBackend>,
         epoch: u64,
@@ -62,6 +62,7 @@ impl Wal {
         }
         let rows = decode_rows(&bytes, epoch);
         let end = rows.iter().map(|row| HEADER_LEN + row.bytes.len()).sum();
+        // The file grows only in whole steps, so any other length means that it was truncated.
         if !length.is_multiple_of(GROWTH_STEP) || has_later_append(&bytes, end, epoch) {
             let text = "damaged: log entries are missing that other replicas rely on. Remove the \
                         folder `data` of this replica: it then copies everything from the others";
@@ -75,8 +76,7 @@ impl Wal {
         self.epoch
     }
 
-    /// Starts again at the beginning: the database has all rows, and accepts only `epoch` from now
-    /// on.
+    /// Restarts at the beginning of the file with a new `epoch`, once the database has all rows.
     pub(crate) fn restart(&mut self, epoch: u64) {
         (self.epoch, self.end) = (epoch, 0);
     }
@@ -96,8 +96,8 @@ impl Wal {
         if end > self.length {
             let length = end.next_multiple_of(GROWTH_STEP);
             self.file.set_len(length as u64)?;
-            self.file.sync_data()?; // a crash must not leave the rows without the length
-            self.length = length; // only now, so that it is retried after an error
+            self.file.sync_data()?; // the new length must be durable before any row relies on it
+            self.length = length; // updated last, so that growing is retried after an error
         }
         self.file.write(self.end as u64, &bytes)?;
         self.file.sync_data()?;
@@ -158,7 +158,8 @@ fn has_later_append(bytes: &[u8], end: usize, epoch: u64) -> bool {
     })
 }
 
-/// The first row, the start of its append, and the remaining bytes.
+/// Decodes the first row. Returns it with the file offset where its append began, and the remaining
+/// bytes.
 fn decode_row(bytes: &[u8], epoch: u64) -> Option<(WalRow, usize, &[u8])> {
     let (sum, covered) = bytes.split_first_chunk::<8>()?;
     let (row_epoch, rest) = covered.split_first_chunk::<8>()?;

@@ -179,7 +179,7 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let now = sys::wall().as_secs();
     let joining = joins.update(context.store(DataClass::Config), "join", |roster| {
         let (name, node) = roster.join(&token, &request, &existing, now)?;
-        // Before the write, so that an invalid key does not use up the invitation.
+        // Issued before the write, so that an invalid key does not use up the invitation.
         let certificate =
             joins.issue(&name, node.role, &request.credentials.public_key, node.issued)?;
         Ok((name, node, certificate))

@@ -28,7 +28,8 @@ use crate::api::route::{Call, Route};
 use crate::context::Context;
 use crate::joins::ROSTER;
 
-/// The prefix of the registers that mark drained edges. They outlast a registration, so a restart keeps a drain.
+/// Key prefix of the registers that mark drained edges. They outlive a registration, so an edge
+/// stays drained after a restart.
 const DRAINED: &str = "drained-edge/";
 
 pub(in crate::api) const LIST: Route = leader_route(
@@ -131,7 +132,8 @@ async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Returns `false`, and changes nothing, if the edge is neither registered nor drained.
+/// Drains or undrains `edge`. Returns `false`, and changes nothing, if the edge is neither
+/// registered nor drained.
 async fn write_intent(
     context: &Context,
     edge: &str,

@@ -81,7 +81,7 @@ pub(in crate::api) async fn check_write(
     Ok(())
 }
 
-/// The keys of a stored site that decide which requests it gets.
+/// The settings of a stored site that decide which requests are routed to it.
 #[derive(Deserialize)]
 struct Routing {
     hosts: Option<Vec<HostPattern>>,
@@ -110,7 +110,8 @@ pub(in crate::api) async fn confine_purge(
         let stored = context.store(DataClass::Config).register(&format!("{SITE}{name}")).await;
         match stored.map_err(store_error)?.and_then(|site| Routing::parse(site.value.as_ref())) {
             Some(routing) => sites.push((name.as_str(), routing)),
-            // The site may be in the config files of edges, where `all` would then miss its pages.
+            // The site may be defined in the config files of edges. Its hosts are then unknown
+            // here, and a purge of `all` would miss its pages.
             None => {
                 return Err(grant.deny(&format!("the control plane has no site {name}")).into());
             }
@@ -119,10 +120,12 @@ pub(in crate::api) async fn confine_purge(
     let own: Vec<_> =
         sites.iter().map(|(name, site)| AllowedSite { name, hosts: site.hosts() }).collect();
     let has_default = sites.iter().any(|(_, site)| site.default == Some(true));
-    // Reads all sites, which an exact host does not need.
+    // Lazy, since it reads all sites. An exact match with one of the token's hosts does not need
+    // it.
     let all_hosts = LazyCell::new(|| list_all_hosts(context));
     let is_own = |host: &str| {
         let wildcards = list_parents(host).map(|parent| format!("*{parent}"));
+        // The most specific matching pattern decides which site owns the host.
         for pattern in std::iter::once(host.to_owned()).chain(wildcards) {
             if own.iter().flat_map(|site| site.hosts).any(|own| own.as_str() == pattern) {
                 return true;
@@ -130,7 +133,7 @@ pub(in crate::api) async fn confine_purge(
                 return false;
             }
         }
-        // Any other name may belong to a site in the file of an edge.
+        // Any other host may belong to a site in the config file of an edge.
         has_default && (matches!(host, "" | DEFAULT_HOST) || is_address(host))
     };
     Ok(restrict_purge(purge, &own, is_own).map_err(|reason| grant.deny(&reason))?)

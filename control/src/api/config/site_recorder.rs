@@ -22,14 +22,14 @@ use crate::site_history::{History, prune_removed};
 pub(in crate::api) struct SiteRecorder<'c> {
     context: &'c Context,
     site: &'c str,
-    /// Includes the current value of the site.
+    /// The site's history, including its current value.
     pub(in crate::api) history: History<'c>,
     /// The current value is not in the stored history yet.
     is_unsaved: bool,
 }
 
 impl<'c> SiteRecorder<'c> {
-    /// Reads the history of `site`.
+    /// Locks `site` and reads its history.
     pub(in crate::api) async fn open(
         context: &'c Context,
         site: &'c str,
@@ -47,7 +47,8 @@ impl<'c> SiteRecorder<'c> {
         Ok(recorder)
     }
 
-    /// Call it before a write to the register `key`. `None`: that is not a site.
+    /// Opens a recorder and saves the current value. Call before a write to the register `key`.
+    /// `None`: `key` is not a site.
     pub(in crate::api) async fn begin(
         context: &'c Context,
         key: &'c str,
@@ -58,7 +59,8 @@ impl<'c> SiteRecorder<'c> {
         Ok(Some(recorder))
     }
 
-    /// Call it before a write, so that a crash afterwards does not lose the value to roll back to.
+    /// Adds the site's current value to the stored history if it is missing. Call before a write,
+    /// so that a crash afterwards does not lose the value to roll back to.
     pub(in crate::api) async fn save_current(&mut self) {
         if self.is_unsaved {
             self.save().await;
@@ -104,7 +106,8 @@ impl<'c> SiteRecorder<'c> {
         a == b || a.and_then(decrypt).is_some_and(|a| Some(a) == b.and_then(decrypt))
     }
 
-    /// Adds a revision unless it changes nothing, so that repeated deployments displace no history.
+    /// Adds a revision unless the value is unchanged, so that repeated deployments do not evict
+    /// older revisions. Returns whether it was added.
     fn add_revision(&mut self, value: Option<&Value>, record: Record) -> bool {
         let last = self.history.revisions.records.last().and_then(Record::parse_value);
         let is_new = !self.is_same(last.as_ref(), value);

@@ -91,7 +91,7 @@ pub(in crate::api) const ABORT: Route = Route {
     ..STATUS
 };
 
-/// The register of a rollout has secrets, and edges apply it.
+/// Rejects direct access to the register of a rollout: it contains secrets, and edges apply it.
 pub(super) fn reject_rollout_key(key: &str) -> Result<(), ApiError> {
     let Some(site) = key.strip_prefix(ROLLOUT_PREFIX) else { return Ok(()) };
     Err(ApiError::new(
@@ -212,7 +212,8 @@ fn plan_rollout(context: &Context, params: &RolloutRequest, by: &str) -> Result<
     })
 }
 
-/// Certificates, front doors and purges by host know only one version of a site.
+/// Rejects changes that cannot be staged: certificates, front doors and purges by host support only
+/// one version of a site.
 fn check_stageable(old: Option<&Site>, new: &Site) -> Result<(), ApiError> {
     let settings = [
         (

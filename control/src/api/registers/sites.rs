@@ -160,7 +160,7 @@ async fn compare_revisions(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(json(StatusCode::OK, &SiteDiff { from, to, diff }))
 }
 
-/// The hunks between two stored values of the site `name`.
+/// The diff between two stored values of the site `name`.
 pub(super) fn diff_sites(
     context: &Context,
     name: &str,
@@ -172,7 +172,8 @@ pub(super) fn diff_sites(
     Ok(format_diff(&print(old)?, &print(new)?))
 }
 
-/// A revision as a site file. Secrets get their number in `secrets`, which shows only whether they have changed.
+/// Formats a revision as a site file. Each secret is replaced by its number in `secrets`, so a diff
+/// shows only whether it has changed.
 fn format_revision(
     context: &Context,
     name: &str,
@@ -243,7 +244,8 @@ async fn restore_revision(
     let revisions = &recorder.history.revisions;
     let current_value = current.as_ref().and_then(|revision| revision.value.as_ref());
     let newest = revisions.newest;
-    // The rollback itself may have displaced the revision that a repeated request names.
+    // If the request is a retry, its first attempt may have evicted the target revision from the
+    // history.
     let repeated = revisions.records.last().filter(|last| last.restores == Some(to));
     let value = repeated.map_or_else(|| find_record(revisions, to), Ok)?.parse_value().ok_or_else(
         || {
@@ -276,7 +278,8 @@ async fn restore_revision(
     Ok((site, recorder.finish(Some(&value), &grant.name, Some(to)).await))
 }
 
-/// `PUT /v1/config/site_history/{site}`: the history from a backup. It never replaces an existing one.
+/// `PUT /v1/config/site_history/{site}`: imports a history from a backup. Never replaces an
+/// existing history.
 pub(in crate::api) async fn import_history(
     call: Call<'_>,
     site: &str,

@@ -19,7 +19,8 @@ const MAX_LAG: u64 = 1_000;
 /// Max nodes whose problems are listed in the status.
 const MAX_REPORTING_NODES: usize = 200;
 
-/// The problems that only this replica may know. Cheap enough for each observation.
+/// The problems that only this replica can detect. Cheap enough to compute for every
+/// `/v1/observations` request.
 pub(crate) fn list_local(context: &Context) -> Problems {
     let mut problems = Problems::default();
     if !context.stores.is_healthy() {
@@ -105,7 +106,7 @@ fn check_replication(view: &ReplicationView, silent: &[NodeName], problems: &mut
     let voters = || view.peers.iter().filter(|peer| peer.role != "learner");
     let unreachable = || voters().filter(|peer| peer.reachable == Some(false));
     let lacks_quorum = match view.role {
-        "peer" => false, // AP mode needs none
+        "peer" => false, // `ap` mode needs no quorum
         "leader" => unreachable().count() * 2 >= voters().count().max(1),
         _ => {
             view.leader.as_ref().is_none_or(|leader| unreachable().any(|peer| peer.name == *leader))

@@ -48,13 +48,13 @@ impl SiteTracker {
     }
 }
 
-/// Waits for possible changes; forever if the sites are in the log.
+/// Waits until sites may have changed. Never returns if the sites are in the log.
 ///
 /// Cancel safe.
 pub(crate) async fn wait_for_sites(tracker: &mut Option<SiteTracker>) {
     let Some(tracker) = tracker else { return pending().await };
     if tracker.last.changed().await.is_err() {
-        pending::<()>().await; // its store is closed, and this task will end too
+        pending::<()>().await; // the store is closed, and this task will end too
     }
 }
 

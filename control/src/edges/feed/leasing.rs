@@ -1,4 +1,5 @@
-//! Leases of edges together with their positions: which edges a purge waits for, and how long.
+//! Combines the leases of edges with their log positions, to decide which edges a purge waits for,
+//! and how long.
 
 use std::future::pending;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::edges::delivery::Member;
 use crate::edges::feed::Broadcaster;
 use crate::edges::leases::Leases;
 
-/// A lease counts as expired only after its end.
+/// Added to the sleep, since a lease expires only strictly after its end time.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1);
 
 impl Broadcaster {
@@ -23,7 +24,7 @@ impl Broadcaster {
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
         let term = self.store.leader_term();
         let mut leases = self.leases.lock();
-        // Checked at each access, so that nothing remains of an earlier leadership.
+        // Checked at each access, so that no lease of an earlier term survives.
         if !leases.is_for_term(term) {
             leases.reset(term, sys::random_u64(), sys::now());
         }
@@ -41,7 +42,8 @@ impl Broadcaster {
         self.leases().grant(edge, fail_closed, lease_by, sys::now())
     }
 
-    /// How far the purge of the entry `seq` was applied.
+    /// The delivery state of the purge at `seq`. Pending edges whose lease has expired are listed
+    /// as lapsed.
     pub(crate) fn delivery(&self, seq: u64, members: &[Member]) -> Delivery {
         let progress = self.progress();
         let logged_at = progress.logged_at(seq);

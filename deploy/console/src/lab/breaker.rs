@@ -35,7 +35,7 @@ use crate::lab::record::{Participant, Record, Step};
 
 const SLOW_DELAY: &str = "8s";
 
-/// With the breaker, with budgeted retries only, and with unlimited retries.
+/// The variants: with the breaker, with budgeted retries only, and with unlimited retries.
 pub(crate) const VARIANTS: [&str; 3] = ["breaker", "retries", "storm"];
 
 pub(crate) const NOTES: [&str; 7] = [
@@ -129,7 +129,7 @@ impl Experiment for Breaker {
         _cluster: &'a LabCluster,
         _record: &'a Record,
     ) -> StepFuture<'a> {
-        Box::pin(std::future::ready(Ok(()))) // its traffic adds the first row
+        Box::pin(std::future::ready(Ok(()))) // `Traffic` adds the first row
     }
 
     fn run_step<'a>(
@@ -153,6 +153,6 @@ impl Experiment for Breaker {
     }
 
     fn undo<'a>(&'a mut self, _cluster: &'a LabCluster) -> StepFuture<'a> {
-        Box::pin(std::future::ready(Ok(()))) // its private cluster stops
+        Box::pin(std::future::ready(Ok(()))) // nothing to undo: the private cluster is stopped
     }
 }

@@ -29,7 +29,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Max characters of the log that the error of a failed start shows.
 const MAX_LOG_CHARS: usize = 300;
 
-/// What is needed to start a private cluster.
+/// Settings and client for starting a private cluster.
 #[derive(Clone)]
 pub(crate) struct Launcher {
     pub(crate) program: PathBuf,
@@ -47,7 +47,7 @@ pub(crate) struct NodeResponse {
     /// 0 if there was no response.
     pub(crate) status: u16,
     pub(crate) body: Value,
-    /// The body, if it is not JSON.
+    /// The body as text, for responses that are not JSON.
     pub(crate) text: String,
     pub(crate) etag: Option<String>,
     pub(crate) consistency: String,
@@ -78,7 +78,8 @@ impl NodeResponse {
         (200..300).contains(&self.status)
     }
 
-    /// The node is down or still starting, which says nothing about how it would respond.
+    /// Whether the node is down or still starting, which implies nothing about how it would
+    /// respond.
     pub(crate) fn is_unavailable(&self) -> bool {
         let code = self.body.get("code").and_then(Value::as_str);
         self.status == 0 || code == Some("not_ready")
@@ -89,7 +90,7 @@ impl NodeResponse {
         self.is_unavailable() || self.status == 504
     }
 
-    /// For example `503 no_quorum`.
+    /// The status and error code, for example `503 no_quorum`.
     pub(crate) fn describe_error(&self) -> String {
         let code = self.body.get("code").and_then(Value::as_str).unwrap_or_default();
         if self.status == 0 {
@@ -118,7 +119,8 @@ impl LabCluster {
         Self { nodes, private: Mutex::default() }
     }
 
-    /// `prepare` may write files to the work directory, and returns more arguments for `up`.
+    /// Starts a private cluster. `prepare` may write files to the work directory, and returns more
+    /// arguments for `up`.
     pub(crate) async fn start_private(
         launcher: &Launcher,
         prepare: impl FnOnce(&Path) -> io::Result<Vec<String>>,
@@ -211,7 +213,7 @@ impl LabCluster {
         NodeResponse::new(response.ok(), sys::now().saturating_duration_since(started))
     }
 
-    /// Does nothing to the main cluster.
+    /// Stops a private cluster. Does nothing to the main cluster.
     pub(crate) async fn stop(&self) {
         let private = self.private.lock().take();
         if let Some(private) = private {

@@ -31,7 +31,7 @@ pub(crate) trait Experiment: Send {
         record: &'a Record,
     ) -> StepFuture<'a>;
 
-    /// Only called for an enabled step.
+    /// Runs `step`, which the caller has checked to be enabled.
     fn run_step<'a>(
         &'a mut self,
         cluster: &'a LabCluster,
@@ -47,7 +47,8 @@ pub(crate) trait Experiment: Send {
         Vec::new()
     }
 
-    /// What [`Self::undo`] would do, for the next console if this one is killed.
+    /// The actions equivalent to [`Self::undo`], saved for the next console in case this one is
+    /// killed.
     fn undo_actions(&self) -> Vec<UndoAction> {
         Vec::new()
     }

@@ -28,7 +28,7 @@ impl Faults {
         Ok(Self { origin: origin.clone(), saved })
     }
 
-    /// Puts `faults` before the saved ones: the first match wins.
+    /// Injects `faults` ahead of the saved ones, because the first match wins.
     pub(crate) async fn set(&self, cluster: &LabCluster, faults: &[Value]) -> Result<(), Problem> {
         let all: Vec<&Value> = faults.iter().chain(&self.saved).collect();
         let body = json!({ "faults": all });

@@ -1,9 +1,11 @@
-//! *Ordered twice*: a reply is lost, and the client orders again. With an idempotency key there is one order.
+//! *Ordered twice*: a response is lost, and the client orders again. With an idempotency key, only
+//! one order is created.
 //!
 //! # Invariants
-//! - The verdict compares the orders at the origin with those that clients intended. There is none
-//!   while the origin does not respond.
-//! - Faults that others have set at the origin stay, and only these are left at the end.
+//! - The verdict compares the orders at the origin with those that clients intended. There is no
+//!   verdict while the origin does not respond.
+//! - Faults that others have injected at the origin are preserved, and are the only ones left at
+//!   the end.
 
 use std::time::Duration;
 
@@ -80,9 +82,9 @@ impl Idempotency {
 
     /// Makes the origin process the next order, and drop its response.
     async fn lose_next_response(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
-        self.count_new_orders(cluster).await?; // orders of others must not count for this step
+        self.count_new_orders(cluster).await?; // orders from other clients must not be attributed to this step
         if !self.has_fault {
-            self.faults = Faults::save(cluster, &self.origin).await?; // others may have changed them
+            self.faults = Faults::save(cluster, &self.origin).await?; // the origin's faults may have changed since the start
         }
         let fault = json!({ "path": ORDERS, "method": "POST", "first": 1, "lose_reply": true });
         self.has_fault = true; // before the call, whose response may get lost
@@ -192,7 +194,8 @@ impl Idempotency {
         cluster.send_as_client(&self.edge, head, Some(&json!({ "item": item })), TIMEOUT).await
     }
 
-    /// Retries, because the origin may have been killed; the key makes that safe.
+    /// Sends an order until it succeeds, as the origin may have been killed. The key makes retries
+    /// safe.
     async fn order_with_retries(&self, cluster: &LabCluster, key: &str) -> NodeResponse {
         let started = sys::now();
         let send = || self.send_order(cluster, "book", Some(key));
@@ -209,7 +212,7 @@ impl Idempotency {
         Ok(new)
     }
 
-    /// Waits for the origin if it is restarting.
+    /// Fetches the origin's order count. Waits for the origin if it is restarting.
     async fn count_orders(&self, cluster: &LabCluster) -> Result<u64, Problem> {
         let send = || cluster.send_as_client(&self.origin, Request::get(ORDERS), None, TIMEOUT);
         let is_up = |response: &NodeResponse| !response.is_unavailable();
@@ -314,7 +317,7 @@ fn order_id(response: &NodeResponse) -> Option<String> {
     Some(id.as_str().map_or_else(|| Value::to_string(id), str::to_owned))
 }
 
-/// For example `order 7` or `502`.
+/// The order number or the error, for example `order 7` or `502`.
 fn describe_order(response: &NodeResponse) -> String {
     match order_id(response).filter(|_| response.is_success()) {
         Some(id) => format!("order {id}"),

@@ -34,13 +34,13 @@ use crate::view::ActiveFault;
 /// The register that is written. Edges ignore it.
 const KEY: &str = "lab/cap";
 
-/// The id of the fault while the links are cut.
+/// The ID of the active fault during the partition.
 pub(crate) const CUT: &str = "cap";
 
 /// The name of the step that heals the partition.
 pub(crate) const HEAL: &str = "heal";
 
-/// A rejection takes less than a second.
+/// Timeout of a call to a replica. A rejection takes less than a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for connected replicas to converge, even if one of them was killed.
@@ -53,13 +53,14 @@ pub(crate) const NOTES: [&str; 5] =
 
 #[derive(Debug)]
 pub(crate) struct Partition {
-    /// The first one is the near replica. The last one is the far replica, which gets cut off.
+    /// The control replicas. The first is the "near" replica, on the majority side. The last is the
+    /// "far" replica, which gets isolated.
     replicas: Vec<Node>,
     is_ap: bool,
     /// The version of the latest write attempt.
     newest: u64,
     /// Versions that were acknowledged and not overwritten: on the near side, on the far side, and
-    /// on both before the cut.
+    /// on both before the partition.
     near: BTreeSet<u64>,
     far: BTreeSet<u64>,
     common: BTreeSet<u64>,
@@ -67,11 +68,11 @@ pub(crate) struct Partition {
     indeterminate: BTreeSet<u64>,
     is_cut: bool,
     was_cut: bool,
-    /// The far replica has rejected a call during the cut.
+    /// The far replica has rejected a call during the partition.
     is_rejecting: bool,
     stale_reads: u32,
     rejections: u32,
-    /// An acknowledged value was missing after the cut.
+    /// An acknowledged value was missing after the partition healed.
     is_missing: bool,
 }
 
@@ -155,7 +156,7 @@ impl Partition {
     async fn cut(&mut self, cluster: &LabCluster, record: &Record) -> Result<(), Problem> {
         let far = self.far_replica();
         let cut = LinkChange::between(Action::Cut, &far.name, Role::Control.as_str());
-        self.is_cut = true; // before the call: if only its response is lost, the cut must be undone
+        self.is_cut = true; // before the call: if only its response is lost, the partition must still be healed
         self.was_cut = true;
         partitions::change_links(&cluster.nodes, &cut).await?;
         let row =
@@ -277,7 +278,7 @@ impl Partition {
         LinkChange::between(Action::Heal, &self.far_replica().name, Role::Control.as_str())
     }
 
-    /// Restores the links.
+    /// Heals the partition, if there is one.
     async fn restore(&mut self, cluster: &LabCluster) -> Result<(), Problem> {
         if self.is_cut {
             partitions::change_links(&cluster.nodes, &self.heal_request()).await?;
@@ -302,7 +303,7 @@ impl Partition {
         self.add_row(cluster, record, &near, row).await;
     }
 
-    /// AP promises to reject nothing, and CP to serve nothing stale.
+    /// Updates the verdict. AP promises to reject nothing, and CP to serve nothing stale.
     fn update_verdict(&self, record: &Record) {
         if !self.was_cut {
             return;
@@ -350,10 +351,11 @@ impl Partition {
         record.add_row(Row { on, cut: self.is_cut, heads, ..row });
     }
 
-    /// The arrows from a replica to all others. Arrows across the cut are marked as stopped.
+    /// The arrows from a replica to all others. Arrows that cross the partition are marked as
+    /// stopped.
     fn arrows(&self, from: &Node) -> Vec<Arrow> {
         if self.is_isolated(from) {
-            return Vec::new(); // it sends nothing
+            return Vec::new(); // an isolated replica reaches no peer
         }
         let others = self.replicas.iter().filter(|node| node.name != from.name);
         let arrow =

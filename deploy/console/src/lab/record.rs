@@ -1,8 +1,8 @@
-//! What the page shows of an experiment: its events, the available steps, and a table of findings.
-//! The console holds it, so that all browsers show the same.
+//! The displayed state of an experiment: its events, the available steps, and a table of findings.
+//! It is stored in the console, so that all browsers show the same state.
 //!
 //! # Invariants
-//! - Each change is pushed to all pages at once.
+//! - Each change is pushed to all pages immediately.
 //! - Rows are only appended. Beyond [`MAX_ROWS`], the oldest is dropped.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::subscriptions::Subscriptions;
 
-/// Enough for an hour of clicks.
+/// Max rows of one experiment: enough for an hour of clicks.
 const MAX_ROWS: usize = 200;
 
 /// An experiment, as the pages draw it.

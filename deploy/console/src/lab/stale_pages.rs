@@ -29,10 +29,11 @@ use crate::lab::record::{
 /// The site's directory within the work directory.
 const SITE: &str = "site";
 
-/// Long enough for a purge, which waits for all edges.
+/// Timeout of one request. Long enough for a purge, which waits for all edges.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a purge is retried with its key: on a busy machine replicas and edges may be late.
+/// How long a purge is retried with the same idempotency key: on a busy machine, replicas and edges
+/// may be slow.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,7 +57,7 @@ pub(crate) struct StalePages {
 
 /// The version that each region served.
 struct Pages {
-    /// `None`: an error.
+    /// One entry per edge; `None` if it returned an error.
     versions: Vec<Option<u64>>,
     misses: usize,
 }
@@ -76,7 +77,7 @@ fn write_page(workdir: &Path, name: &str, version: u64) -> io::Result<()> {
 }
 
 impl Pages {
-    /// Regions that show an older page than `newest`.
+    /// The number of regions that served an older version than `newest`.
     fn count_stale(&self, newest: u64) -> usize {
         self.versions.iter().flatten().filter(|version| **version != newest).count()
     }
@@ -144,7 +145,7 @@ impl StalePages {
         Ok(())
     }
 
-    /// The origin fails while all cached copies are stale.
+    /// Makes the origin fail, and marks all cached copies stale with a soft purge.
     async fn fail_origin(&mut self, cluster: &LabCluster, record: &Record) -> Result<(), Problem> {
         self.faults.set(cluster, &[json!({ "status": 503 })]).await?;
         self.is_down = true;

@@ -67,7 +67,8 @@ fn find_path(url: &str) -> &str {
     find_target(url.split_once('?').map_or(url, |(start, _)| start))
 }
 
-/// The paths if they are few, else their top-level directories, else the entire site.
+/// Patterns that cover `paths`: the paths themselves if they are few, else their top-level
+/// directories, else the entire site.
 fn cover_paths(paths: &BTreeSet<&str>) -> BTreeSet<String> {
     let to_pattern = |path: &&str| {
         let dir = path.match_indices('/').nth(1).and_then(|(end, _)| path.get(..end));

@@ -14,7 +14,7 @@ use crate::traffic::compute_share;
 
 const MAX_EXAMPLES: usize = 5;
 
-/// Checked requests, and how many of them are served at each time.
+/// The number of checked requests, and how many would be served at each point of the outage.
 #[derive(Debug, Default)]
 struct Counts {
     checked: u64,
@@ -39,7 +39,7 @@ struct Group<'v> {
     urls: BTreeMap<&'v str, u64>,
 }
 
-/// Queries `edges` concurrently. They send nothing to origins for this.
+/// Builds the outage report by querying `edges` concurrently. This causes no requests to origins.
 pub async fn build_report<A: EdgeApi>(edges: &[Edge<A>], options: Options) -> Report {
     summarize_findings(survey_edges(edges, &options).await, &options)
 }
@@ -95,7 +95,7 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
 fn count_served(url: &WeightedUrl, verdict: &Verdict, seconds: u64) -> u64 {
     match (verdict.survives_after(seconds), verdict.by_query) {
         (false, _) => 0,
-        // One cached query says little about the others, so only past hits are counted.
+        // One cached query string proves little about the others, so only past hits are counted.
         (true, true) => url.requests.saturating_sub(url.misses),
         (true, false) => url.requests,
     }

@@ -1,7 +1,8 @@
-//! Which edge of a region is checked for a URL: the one that a front door prefers for it.
+//! Selects the edge of a region at which a URL is checked: the edge that a front door prefers for
+//! that URL.
 //!
-//! A front door spreads URLs over the edges of a region, so none of them has cached all. If clients
-//! pick edges at random, as with DNS, the same choice is a fair sample.
+//! A front door spreads URLs over the edges of a region, so no single edge has cached them all. If
+//! clients pick edges at random, as with DNS, the same choice is a fair sample.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +11,12 @@ use meridian_control_wire::outage::Verdict;
 
 use crate::outage::{Edge, UrlList};
 
-/// The part of `list` for each edge. The parts of each region add up to the list.
+/// Splits `list` into one part per edge. Within each region, the parts add up to the full list.
 pub(super) fn split_urls<A>(edges: &[Edge<A>], list: &UrlList) -> Vec<UrlList> {
     let checked: u64 = list.urls.iter().map(|entry| entry.requests).sum();
     let mut parts = BTreeMap::<&str, UrlList>::new();
     for names in group_edges(edges).values() {
+        // Requests for unlisted URLs are added to one edge, so that each region counts them once.
         let mut unchecked = list.requests.saturating_sub(checked);
         for url in &list.urls {
             let part = parts.entry(select_edge(names, &url.url)).or_default();

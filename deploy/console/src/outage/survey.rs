@@ -1,6 +1,7 @@
 //! Collects the verdicts of all edges: for their URLs, then for the assets of their pages.
 //!
-//! Lists of lists have one entry for each edge, which is empty once that edge has failed.
+//! Nested vectors have one inner vector per edge, which is empty once a call to that edge has
+//! failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ const MAX_PAGES: usize = 200;
 /// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;
 
-/// What all edges have reported.
+/// The results from all edges.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) edges: Vec<EdgeFindings>,
@@ -36,17 +37,18 @@ pub(super) struct EdgeFindings {
     pub(super) name: String,
     pub(super) region: String,
     pub(super) list: UrlList,
-    /// In the order of `list`.
+    /// One verdict per URL, in the order of `list`.
     pub(super) verdicts: Vec<Verdict>,
-    /// The heaviest pages that survive, with their assets.
+    /// The most requested pages that survive, with their assets.
     pub(super) pages: Vec<Verdict>,
-    /// Its part of the assets of the pages of its region.
+    /// Verdicts for the assets that this edge serves, out of those that the pages of its region
+    /// use.
     pub(super) assets: Vec<Verdict>,
 }
 
 struct Survey<'e, A> {
     edges: &'e [Edge<A>],
-    /// By the index of the edge.
+    /// The errors of failed edges, by index into `edges`.
     errors: BTreeMap<usize, String>,
     unchecked_shields: BTreeSet<String>,
 }
@@ -131,7 +133,8 @@ impl<A: EdgeApi> Survey<'_, A> {
         self.run_calls(calls.collect()).await
     }
 
-    /// The verdicts of each edge for its `urls`, improved by those of its shields.
+    /// The verdicts of each edge for its `urls`. A shield's verdict replaces the edge's if it is
+    /// better.
     async fn judge_urls(
         &mut self,
         urls: Vec<Vec<String>>,
@@ -173,7 +176,8 @@ impl<A: EdgeApi> Survey<'_, A> {
     }
 }
 
-/// One query at a time, as the edge is also serving clients.
+/// Fetches an edge's verdicts for `urls` in batches. Sends one batch at a time, as the edge is also
+/// serving clients.
 async fn query_edge(
     api: impl EdgeApi,
     urls: Vec<String>,
@@ -197,7 +201,8 @@ async fn query_edge(
     Ok(verdicts)
 }
 
-/// Counts only the requests that are certain: a rare URL may have inherited a large value.
+/// Converts an edge's top list to weighted URLs. Subtracts each row's error bound, as a rare URL
+/// may have inherited a large count from an evicted row.
 fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
     let list_rows = |list| traffic.top.get(&list).into_iter().flatten();
     let misses: BTreeMap<&str, u64> =
@@ -215,7 +220,7 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
 }
 
 fn apply_shield(own: &mut Verdict, shield: &Verdict) {
-    // These requests may never get to the cache of the shield.
+    // These requests may never reach the shield's cache.
     if matches!(&*own.reason, "control-loss" | "function" | "bypass") {
         return;
     }
@@ -226,7 +231,7 @@ fn apply_shield(own: &mut Verdict, shield: &Verdict) {
         let reason = if own.survives { own.reason.clone() } else { "shield".to_owned() };
         *own = Verdict { reason, ..shield.clone() };
     } else if own.reason == "not-cached" {
-        // The shield may know why seeding would not help.
+        // The shield's verdict may explain why seeding would not help.
         own.clone_from(shield);
     }
 }

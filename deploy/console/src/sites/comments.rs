@@ -1,6 +1,7 @@
 //! The comments of a site file, by the key that they belong to.
 //!
-//! A stored site has no comments. Stored apart and without values, they also fit a site that a command has changed.
+//! A stored site has no comments. They are stored separately and without the values, so they still
+//! apply after a command has changed the site.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,7 +13,8 @@ use toml::de::{DeTable, DeValue};
 
 use crate::sites::secrets::{compute_id, remove_secrets};
 
-/// Earlier versions are dropped beyond this many bytes: half the default of `journal.register_size`.
+/// Max size of a `CommentHistory` in bytes, beyond which the oldest versions are dropped. Half the
+/// default of `journal.register_size`.
 const MAX_ARCHIVE_SIZE: usize = 32 << 10;
 const MAX_VERSIONS: usize = 20;
 
@@ -23,13 +25,13 @@ pub(super) const SECTIONS: [&str; 2] = ["upstream", "rule"];
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Comments {
-    /// The lines before it. For the root: those at the end of the file.
+    /// The comment lines above the key. For the root: the comments at the end of the file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) above: Vec<String>,
-    /// At the end of its line.
+    /// The trailing comment on the key's line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) after: Option<String>,
-    /// By key, name or index.
+    /// The comments of nested entries, by key, name or index.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) inner: BTreeMap<String, Comments>,
 }
@@ -66,7 +68,7 @@ impl CommentHistory {
     }
 }
 
-/// The name that a rule without one gets.
+/// The default name of the unnamed rule at `index`.
 pub(super) fn generate_name(index: usize) -> String {
     format!("rule-{}", index + 1)
 }
@@ -110,11 +112,11 @@ impl Comments {
     }
 }
 
-/// The parts of a text, by the offset of their start.
+/// The keys and values of a TOML text, by their start offset.
 #[derive(Default)]
 struct Positions {
     paths: BTreeMap<usize, Vec<String>>,
-    /// The ends of keys and strings, in which `#` is text.
+    /// The end offsets of keys and scalar values, within which `#` does not start a comment.
     ends: BTreeMap<usize, usize>,
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Finding {
 /// The site that an edit starts from.
 pub(super) struct OriginalSite {
     name: SiteName,
-    /// With dummies for secrets; `null` for a new site.
+    /// The site with dummies in place of secrets; `null` for a new site.
     pub(super) masked: Value,
     secrets: Secrets,
     pub(super) text: String,
@@ -34,7 +34,7 @@ pub(super) struct OriginalSite {
 
 /// A valid edit.
 pub(super) struct Draft {
-    /// What a save writes.
+    /// The site as it will be saved, including its secrets.
     pub(super) value: Value,
     /// The value with dummies for the stored secrets.
     pub(super) masked: Value,
@@ -50,7 +50,8 @@ impl OriginalSite {
         comments: &Comments,
     ) -> Result<Self, String> {
         let secrets = Secrets::extract(&mut site);
-        // `config put` stores a site as it is written. One that this release rejects is shown with its errors.
+        // `config put` stores a site verbatim. If this release rejects the site, it is shown with
+        // its errors.
         let masked = stored_site_from_json(name.as_str(), &site)
             .map_or(site, |site| without_defaults(&site));
         let text = if masked.is_null() {

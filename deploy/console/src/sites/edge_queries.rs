@@ -21,7 +21,8 @@ use crate::traffic::Unreachable;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Max sites from files that are listed with their hosts. Each takes a request.
+/// Max sites from edge files whose details, such as hosts, are fetched for the list. Each takes a
+/// request.
 const MAX_DETAILS: usize = 20;
 
 /// Whether an edge uses the current version of a site.
@@ -48,7 +49,7 @@ pub(crate) struct Trial {
     unreachable: Vec<Unreachable>,
 }
 
-/// The `filter` sites of all edges; `null` if only the name is known.
+/// The sites of all edges whose names pass `filter`. A value is `null` if only the name is known.
 pub(super) async fn list_sites(
     nodes: &Nodes,
     filter: impl Fn(&str) -> bool,
@@ -63,7 +64,8 @@ pub(super) async fn list_sites(
     sites
 }
 
-/// The site in the file of an edge, with the secrets that a move to the control plane needs.
+/// Fetches a site that is defined in an edge's file. Includes its secrets, which are needed to move
+/// it to the control plane.
 pub(super) async fn find_site(nodes: &Nodes, name: &SiteName) -> Result<Option<Value>, Problem> {
     let Some(edge) = locate_sites(nodes).await.remove(name.as_str()) else { return Ok(None) };
     edge.get(&format!("/v1/sites/{name}?secrets=stored")).await.map_err(|error| {
@@ -124,7 +126,8 @@ pub(super) async fn start_trial(nodes: &Nodes, name: &SiteName, request: Value) 
     collect_reports(responses.await)
 }
 
-/// Reads the trial with the `id` in `query`, and then `stops` it. Another caller's trial is left alone.
+/// Reads the trial with the `id` in `query`, and stops it if `stops` is set. Another caller's trial
+/// is left alone.
 pub(crate) async fn poll_trial(
     nodes: &Nodes,
     name: SiteName,

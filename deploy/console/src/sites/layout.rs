@@ -7,10 +7,11 @@ use crate::sites::comments::{Comments, SECTIONS, generate_name};
 /// These keys precede the others, which are sorted.
 const FIRST_KEYS: [&str; 7] = ["name", "hosts", "default", "when", "unless", "origin", "origins"];
 
-/// A longer array or table gets a line for each entry.
+/// Max line width. A longer array or table is written with one entry per line.
 const MAX_WIDTH: usize = 80;
 
-/// The comments of a key that `site` does not have move to its parent. Those of an absent rule are left out.
+/// Formats `site` as TOML with `comments`. Comments of a key that no longer exists move to its
+/// parent; those of a removed rule are omitted.
 pub(super) fn format_file(mut site: Table, comments: &Comments) -> String {
     let mut text = String::new();
     let mut comments = comments.clone();
@@ -21,7 +22,8 @@ pub(super) fn format_file(mut site: Table, comments: &Comments) -> String {
         let Some(Value::Array(entries)) = entries else { continue };
         for (index, mut entry) in entries.into_iter().enumerate() {
             let name = entry.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
-            // A generated name would collide with that of a rule that is inserted above.
+            // Omit a generated name: it would collide with the name of a rule that is later
+            // inserted above.
             if let Some(rule) =
                 entry.as_table_mut().filter(|_| key == "rule" && name == generate_name(index))
             {
@@ -42,13 +44,13 @@ fn take_inner(comments: &mut Comments, key: &str) -> Comments {
 
 /// A key of a table, or an element of an array.
 struct Entry<'v> {
-    /// `key = `, or nothing.
+    /// `key = ` in a table; empty in an array.
     prefix: String,
     value: &'v Value,
     comments: Comments,
 }
 
-/// Takes the comments of the entries out of `comments`.
+/// Lists the entries of a table or array, and moves their comments out of `comments`.
 fn list_entries<'v>(value: &'v Value, comments: &mut Comments) -> Vec<Entry<'v>> {
     let mut keys: Vec<_> = value.as_table().into_iter().flatten().collect();
     keys.sort_by_key(|(key, _)| {
@@ -110,7 +112,7 @@ fn format_key(key: &str) -> String {
     if is_bare && !key.is_empty() { key.to_owned() } else { format_value(&key.into()) }
 }
 
-/// Escapes `${` where it would be read as an environment variable.
+/// Formats `value` as TOML. Escapes `${` where it would be read as an environment variable.
 fn format_value(value: &Value) -> String {
     let escape = |line: &str| {
         if line.trim_start().starts_with('#') { line.to_owned() } else { line.replace("${", "$${") }

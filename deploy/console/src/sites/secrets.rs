@@ -1,11 +1,13 @@
-//! Keeps the secrets of a site while it is edited.
+//! Hides and preserves the secrets of a site while it is edited.
 //!
-//! The editor shows each as a marker, `(secret 1a2b3c4d)`. For validation and trials, a dummy that is valid in its place
-//! replaces the marker. On a save, the stored text replaces the dummy.
+//! The editor shows each secret as a marker, `(secret 1a2b3c4d)`. For validation and trials, the
+//! marker is replaced by a dummy that is valid for its key. On a save, the stored text replaces the
+//! dummy.
 //!
 //! # Invariants
 //! - A marker is a hash of the encrypted text or the placeholder, never of the secret.
-//! - A marker is valid only as the whole value of its own key, so an edit cannot copy a secret into a response.
+//! - A marker is valid only as the entire value of its own key, so an edit cannot copy a secret
+//!   into a response.
 
 use std::convert::Infallible;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
@@ -16,7 +18,7 @@ use serde_json::Value;
 
 const MARKER: &str = "(secret ";
 
-/// Together with an ID, it has the length of a SHA-256 password hash.
+/// The fixed part of a dummy. Together with an ID, it has the length of a SHA-256 password hash.
 const DUMMY: &str = "TheStoredSecretIsValidOnlyInItsKey0";
 
 /// The secrets of one stored site.
@@ -41,7 +43,7 @@ fn map_secrets(site: &mut Value, mut change: impl FnMut(&str, &str) -> Option<St
         replace_secrets::<Infallible>(site, &mut |key_path, text| Ok(change(key_path, text)));
 }
 
-/// For comparisons: nodes show the same secret in different forms.
+/// Blanks all secrets so that sites can be compared: nodes show the same secret in different forms.
 pub(super) fn remove_secrets(mut site: Value) -> Value {
     map_secrets(&mut site, |_, _| Some(String::new()));
     site
@@ -89,7 +91,8 @@ impl Secrets {
         self.0.iter().fold(text, |text, secret| text.replace(&secret.marker, &secret.dummy))
     }
 
-    /// `site` with the stored texts in place of dummies, or else the marker that is unknown or misplaced.
+    /// Returns `site` with the stored texts in place of dummies. The error is a marker that is
+    /// unknown or misplaced.
     pub(super) fn restore(&self, site: &Value) -> Result<Value, String> {
         let mut site = site.clone();
         let mut unknown = None;

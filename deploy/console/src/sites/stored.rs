@@ -44,7 +44,7 @@ pub(super) enum Source {
 pub(super) struct StoredSite {
     pub(super) name: SiteName,
     pub(super) source: Source,
-    /// From an edge's file, it may have secrets in clear text.
+    /// The site's settings. May contain plaintext secrets if they come from an edge's file.
     pub(super) site: Value,
     pub(super) comments: CommentHistory,
     site_etag: Option<HeaderValue>,
@@ -96,7 +96,8 @@ impl StoredSite {
         let ControlResponse { body, etag } = comments.unwrap_or_default();
         let comments = body.get("value").or(body.pointer("/siblings/0/value"));
         let comments = comments.and_then(|value| CommentHistory::deserialize(value).ok());
-        // Without the ETag, a register with other data is never overwritten.
+        // Drop the ETag if the register holds anything but comments, so that it is never
+        // overwritten.
         let comments_etag = etag.filter(|_| comments.is_some());
         Ok(Self {
             name,
@@ -161,7 +162,7 @@ async fn write_register(
     Ok(())
 }
 
-/// Sends a request to the leader. `None`: a read has found nothing.
+/// Sends a request to the leader. Returns `None` if a read gets a 404.
 pub(super) async fn call_control(
     nodes: &Nodes,
     head: Builder,

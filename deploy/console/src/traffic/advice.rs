@@ -1,6 +1,8 @@
-//! Settings that would avoid misses, where the evidence shows that they are safe.
+//! Suggests settings that would avoid misses, if the evidence shows that they are safe. An input is
+//! a query parameter, cookie or header; its evidence is the pairs of responses that were equal
+//! although the input differed.
 //!
-//! A wrong cache key shows one user's page to another, so any doubt withholds the advice.
+//! A wrong cache key shows one user's page to another, so no advice is given in case of doubt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -18,7 +20,7 @@ use crate::traffic::wording::describe_input;
 /// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
 
-/// The share of expired responses that must have been unchanged, in percent.
+/// Min percentage of expired responses that were unchanged, for advice on expiry.
 const MIN_UNCHANGED: u64 = 95;
 
 /// Headers that identify a user. Removing them would log users out.
@@ -27,10 +29,10 @@ const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// The scope of the entire site.
 const ROOT: &str = "/";
 
-/// Keeps a rule away from forms and other writes.
+/// A rule condition that excludes form submissions and other writes.
 pub(crate) const READS_ONLY: &str = "when.method = [\"GET\", \"HEAD\"]\n";
 
-/// Keeps a rule away from users who are logged in.
+/// A rule condition that excludes logged-in users.
 pub(crate) const ANONYMOUS_ONLY: &str = "when.header = [{ name = \"Cookie\", present = false }, \
                               { name = \"Authorization\", present = false }]\n";
 
@@ -55,17 +57,18 @@ struct IgnorableInput<'t> {
     pairs: u64,
 }
 
-/// The verdicts on all inputs of one site.
+/// Decides which inputs of one site can be ignored, and derives advice from that.
 #[derive(Debug)]
 pub(super) struct Advisor<'t> {
     traffic: &'t EdgeTraffic,
     query: Option<Query>,
-    /// For each input with evidence, where it can be ignored, or why it cannot.
+    /// For each input with evidence: the scope in which it can be ignored, or the reason why it
+    /// cannot.
     verdicts: BTreeMap<&'t str, Result<IgnorableInput<'t>, String>>,
 }
 
 impl<'t> Advisor<'t> {
-    /// `rows` are all details of `traffic`, including the rest of each cause.
+    /// `rows` are all details of `traffic`, including the remainder row of each cause.
     pub(super) fn new(traffic: &'t EdgeTraffic, rows: &[Detail]) -> Self {
         let query = traffic.query.clone().and_then(|value| serde_json::from_value(value).ok());
         let judged = traffic.evidence.iter().map(|one| (&*one.input, judge_evidence(one, rows)));
@@ -74,8 +77,9 @@ impl<'t> Advisor<'t> {
         advisor
     }
 
-    /// Rejects the inputs of each set that would be ignored entirely although it changed a
-    /// response. Small sets go first: a known culprit explains the larger sets that contain it.
+    /// If a set of inputs changed a response and all of them would be ignored, rejects them all.
+    /// Small sets go first: an input that is already rejected explains the larger sets that contain
+    /// it.
     fn reject_differing(&mut self) {
         let mut sets: Vec<&'t Vec<String>> = self.traffic.differing.iter().collect();
         sets.sort_by_key(|set| set.len());
@@ -133,7 +137,8 @@ impl<'t> Advisor<'t> {
         Advice { toml: Some(toml), hint: Some(hint) }
     }
 
-    /// Advice only helps these requests if it covers all inputs in which they differed.
+    /// The advice for misses that differed in the inputs listed in `detail`. It only helps if it
+    /// covers all of those inputs.
     fn advise_on_inputs(&self, detail: &str) -> Advice {
         let inputs: Vec<&str> = detail.split(' ').filter(|one| !self.is_dropped(one)).collect();
         let found = inputs.iter().map(|input| self.find_verdict(input));
@@ -181,8 +186,9 @@ impl<'t> Advisor<'t> {
         }
     }
 
-    /// One text for all harmless parameters, each only within its own scope. The last matching
-    /// `query` replaces the others, so a narrow scope comes later and repeats the wider ones.
+    /// Formats the `query` settings that drop all harmless parameters, each only within its own
+    /// scope. The last matching `query` replaces the others, so a narrow scope comes later and
+    /// repeats the wider ones.
     fn format_query_advice(&self, current: &Query) -> String {
         let new = self.verdicts.iter().filter(|(input, _)| !self.is_dropped(input));
         let harmless: Vec<(&str, &str)> = new
@@ -260,7 +266,7 @@ pub(crate) fn is_valid(advice: &str) -> bool {
         .is_ok()
 }
 
-/// For printable ASCII, a JSON string is also a TOML string.
+/// Quotes `text` for TOML. For printable ASCII, a JSON string is also a TOML string.
 pub(crate) fn quote_text(text: &str) -> String {
     Value::from(text).to_string()
 }
@@ -269,7 +275,8 @@ fn format_rule(scope: &str, settings: &str) -> String {
     format!("[[rule]]\nwhen.path = [{}]\n{settings}", quote_text(&format!("{scope}*")))
 }
 
-/// A table for the whole site, because a plain key at the end of a file would join its last rule.
+/// Formats a `query` setting for `scope`. For the entire site it is a `[query]` table, because a
+/// plain key at the end of a file would become part of the last rule.
 fn format_query(scope: &str, query: &Query) -> String {
     let format_list = |key: &str, names: &[String]| {
         let names: Vec<String> = names.iter().map(|name| quote_text(name)).collect();

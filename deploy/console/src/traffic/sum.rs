@@ -69,14 +69,14 @@ fn add_evidence(edges: &[EdgeTraffic]) -> Vec<Evidence> {
     sums.into_values().collect()
 }
 
-/// The `query` setting, if all edges with requests for the site have the same.
+/// The site's `query` setting, if it is identical at all edges that had requests for the site.
 fn find_common_query(edges: &[EdgeTraffic]) -> Option<serde_json::Value> {
     let mut settings = edges.iter().filter(|edge| edge.totals.requests > 0).map(|edge| &edge.query);
     let first = settings.next()?;
     first.clone().filter(|_| settings.all(|other| other == first))
 }
 
-/// Weighted by requests. An edge that reports no gain is treated as zero.
+/// The mean `memory_gain`, weighted by requests. An edge that reports no gain counts as zero.
 fn average_memory_gain(edges: &[EdgeTraffic]) -> Option<f64> {
     let requests: u64 = edges.iter().map(|edge| edge.totals.requests).sum();
     let gains =
@@ -84,7 +84,7 @@ fn average_memory_gain(edges: &[EdgeTraffic]) -> Option<f64> {
     Some(gains.reduce(|sum, gain| sum + gain)? / requests.max(1) as f64)
 }
 
-/// As many rows as the longest list of an edge has.
+/// Merges one top list of all edges, truncated to the length of the longest input list.
 fn add_top_rows(edges: &[EdgeTraffic], list: TopList) -> Vec<TopRow> {
     let lists = || edges.iter().filter_map(|edge| edge.top.get(&list));
     let mut sums = BTreeMap::new();

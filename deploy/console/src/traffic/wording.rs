@@ -1,4 +1,4 @@
-//! The causes in plain sentences.
+//! Describes the causes of cache misses in plain sentences.
 
 use meridian_control_wire::traffic::{
     COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVER_ERROR, SET_COOKIE, UNCHANGED,
@@ -41,7 +41,7 @@ fn describe_inputs(detail: &str) -> String {
     detail.split(' ').map(describe_input).collect::<Vec<_>>().join(" and ")
 }
 
-/// `?id` as "the parameter id".
+/// Describes an input, for example `?id` as "the parameter id".
 pub(super) fn describe_input(input: &str) -> String {
     let kinds =
         [(PARAMETER, "parameter"), (COOKIE, "cookie"), (HEADER, "header"), (SET_COOKIE, "cookie")];
@@ -85,7 +85,7 @@ pub(crate) fn explain_reason(reason: &str) -> String {
     text.to_owned()
 }
 
-/// What may help where no setting can be advised.
+/// A general hint for misses that have no specific advice.
 pub(super) fn suggest_remedy(row: &Detail, memory_gain: Option<f64>) -> Option<String> {
     let text = match (row.cause, row.detail.as_str()) {
         (Cause::Evicted, _) => match memory_gain {

@@ -64,7 +64,7 @@ pub(crate) fn truncate_text(text: &str, max_width: f64) -> String {
 }
 
 impl Label {
-    /// The left and the right end, if there are `inner` pixels between the margins.
+    /// The label's left and right x coordinates, if there are `inner` pixels between the margins.
     pub(crate) fn span(&self, inner: f64) -> (f64, f64) {
         let x = self.share * inner + self.shift;
         let width = text_width(&self.text);
@@ -82,7 +82,7 @@ impl Label {
         (self.y - other.y).abs() < LINE_HEIGHT - EPSILON && from < end + GAP && start < to + GAP
     }
 
-    /// Whether it is within a plot with these margins and this height.
+    /// Whether the label fits inside a plot with these margins and this height.
     pub(crate) fn is_within(&self, inner: f64, margins: (f64, f64), height: f64) -> bool {
         let (from, to) = self.span(inner);
         let is_inside = from >= -margins.0 - EPSILON && to <= inner + margins.1 + EPSILON;
@@ -128,7 +128,8 @@ pub(crate) fn thin_labels(labels: Vec<Label>, inner: f64) -> Vec<Label> {
     every(step).cloned().collect()
 }
 
-/// Labels for the marks, which are in ascending order. Each goes on the first line where it fits.
+/// Lays out the labels of vertical markers, given in ascending order. Each goes on the first line
+/// where it fits.
 pub(crate) fn stack_marks(marks: &[(f64, String)], inner: f64) -> Vec<Label> {
     const SHIFT: f64 = 3.0;
     let mut labels: Vec<Label> = Vec::new();

@@ -75,7 +75,7 @@ pub struct Plot<'a> {
     pub x_axis: (Scale, AxisFormat),
     /// The vertical axis.
     pub y_axis: (Scale, AxisFormat),
-    /// Marked positions on the horizontal axis in ascending order, with their names.
+    /// Vertical markers: x values in ascending order, each with its label.
     pub marks: Vec<(f64, String)>,
     /// A single point with its name.
     pub dot: Option<((f64, f64), String)>,
@@ -83,7 +83,7 @@ pub struct Plot<'a> {
 
 /// The dimensions and labels of a plot.
 struct PlotLayout {
-    /// Left and right of the plot area.
+    /// Left and right margins of the plot area.
     margins: (f64, f64),
     top: f64,
     base: f64,
@@ -228,12 +228,13 @@ impl Plot<'_> {
         self.named_lines().zip(&ends).zip(positions).map(label).collect()
     }
 
-    /// Renders the grid lines and the vertical lines of the marks.
+    /// Renders the grid lines and the vertical markers.
     fn render_grid(&self, layout: &PlotLayout) -> String {
         let horizontal = |tick: &Label| {
             let y = tick.y - BASELINE;
             format!("<line class=\"grid\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>")
         };
+        // Only the y-axis labels have a negative shift.
         let ticks = layout.ticks.iter().filter(|tick| tick.shift < 0.0);
         let vertical = |((position, _), name): (&(f64, String), &Label)| {
             let x = self.x_axis.0.position(*position) * 100.0;

@@ -23,7 +23,8 @@ impl Scale {
         Self::Log10(from.max(-3), to)
     }
 
-    /// A scale for memory, as wide as the values if that includes two grid lines.
+    /// A logarithmic scale for memory sizes. Spans exactly the values, unless it must be widened to
+    /// include two grid lines.
     pub fn log4(values: impl Iterator<Item = f64>) -> Self {
         let exponents = values.filter(|value| *value > 0.0).map(|value| value.log(4.0));
         let (from, to) = exponents
@@ -92,7 +93,7 @@ fn tick_step(top: f64) -> f64 {
     if top >= 1.0 { step.max(1.0) } else { step }
 }
 
-/// The next number with a single non-zero digit, for the top of a scale.
+/// Rounds up to one significant digit, for the top of a scale.
 fn round_up(value: f64) -> f64 {
     let unit = 10_f64.powf(value.log10().floor());
     (value / unit).ceil() * unit

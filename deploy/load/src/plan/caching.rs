@@ -22,13 +22,14 @@ pub trait SiteRules: Debug + Send + Sync {
 pub struct Caching {
     /// The cache key.
     pub key: String,
-    /// `None`: it is not cached.
+    /// The TTL; `None` if the response is not cached.
     pub ttl: Option<Duration>,
-    /// How long after the TTL it is served during a revalidation.
+    /// How long past its TTL the response may be served while it is revalidated.
     pub stale_while_revalidate: Duration,
 }
 
-/// Applies the sources of TTLs, and counts the requests of each.
+/// Derives each request's TTL from the trace, `--ttl` and the site's rules, and counts the requests
+/// whose TTL is in the trace.
 pub(super) struct TtlSources<'a> {
     ttl: Option<Duration>,
     site: Option<&'a dyn SiteRules>,
@@ -110,7 +111,7 @@ pub(super) const MIN_UNIX_TIME: f64 = 1e8;
 pub(super) struct TraceClock {
     /// The time of the last row that has one.
     now: Option<f64>,
-    /// What is added to the times of this file, once its first time is known.
+    /// Offset added to the times of the current file, once its first time is known.
     offset: Option<f64>,
     timed: u64,
     untimed: u64,
@@ -123,7 +124,8 @@ impl TraceClock {
         self.offset = None;
     }
 
-    /// The time of `row`, or that of the row before it. `locate` adds file and line to a cause.
+    /// The time of `row`, or else of the previous row. `locate` adds the file and line to an error
+    /// message.
     pub(super) fn read_time(
         &mut self,
         row: &Row,
@@ -131,7 +133,8 @@ impl TraceClock {
     ) -> Option<f64> {
         match &row.time {
             Ok(time) => {
-                // A file without dates that starts again at 0 continues the one before it.
+                // If a file has relative times that start again at 0, it continues where the
+                // previous file ended.
                 let before = self.now.filter(|now| *time <= MIN_UNIX_TIME && time < now);
                 let offset = *self.offset.get_or_insert(before.map_or(0.0, |now| now - time));
                 self.now = Some(time + offset);

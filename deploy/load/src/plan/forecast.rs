@@ -51,7 +51,7 @@ impl Forecaster<'_> {
         }
     }
 
-    /// The TTLs that would change something.
+    /// The candidate TTLs that would change the result.
     fn list_ttls(&self) -> Vec<u64> {
         let cacheable = self.simulation.requests.reuse.iter().filter(|reuse| reuse.is_cacheable);
         let shortest = cacheable.map(|reuse| reuse.ttl).fold(f64::INFINITY, f64::min);
@@ -59,7 +59,7 @@ impl Forecaster<'_> {
         TTLS.into_iter().filter(|_| self.has_times).filter(differs).collect()
     }
 
-    /// Raises shorter TTLs to `ttl_seconds`, or gives it to all objects if no TTL is known.
+    /// Simulates a minimum TTL of `ttl_seconds`. If no TTL is known, all objects get that TTL.
     fn simulate_ttl(&self, ttl_seconds: u64) -> (TtlPoint, TtlCurve) {
         let ttl = ttl_seconds as f64;
         let change = |own: &Freshness| Freshness {

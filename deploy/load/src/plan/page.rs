@@ -12,14 +12,14 @@ use crate::plan::text::{
 use crate::policies::Policy;
 use crate::table::format_bytes;
 
-/// The name of the upper bound among the policies.
+/// The pseudo-policy name of the theoretical upper bound.
 const BOUND: &str = "bound";
 
-/// Explains the lines of the bound.
+/// Legend for the dashed upper-bound lines.
 pub(crate) const BOUND_LEGEND: &str =
     "Dashed: the upper bound for any policy, even one that knows the future.";
 
-/// Writes the page.
+/// Renders the plan as a complete HTML page.
 pub fn render_page(plan: &Plan) -> String {
     let notes: Vec<String> = plan.notes.iter().map(|note| format!("Note: {note}.")).collect();
     let mut body = render_paragraphs(&describe_forecast(plan));

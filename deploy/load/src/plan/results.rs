@@ -14,7 +14,7 @@ pub struct Plan {
     pub trace: String,
     /// Unit of all memory values.
     pub unit: Unit,
-    /// The share of objects in the sample, if it is not all.
+    /// The share of objects in the sample; absent if the trace was not sampled.
     pub sampled: Option<f64>,
     /// Notes that help to interpret the results.
     pub notes: Vec<String>,
@@ -24,9 +24,9 @@ pub struct Plan {
     pub goal: Goal,
     /// Each region, if there are several.
     pub regions: Vec<RegionResult>,
-    /// With a shield behind the caches, if one was requested.
+    /// Results with a shield, if one was requested.
     pub shield: Option<ShieldResult>,
-    /// With a disk behind each cache, if sizes were requested; the first entry is without one.
+    /// Results by disk tier size, if sizes were requested. The first entry has no disk.
     #[serde(default)]
     pub disk: Vec<DiskResult>,
     /// The forecast for one policy and memory size.
@@ -35,27 +35,28 @@ pub struct Plan {
     pub assumptions: Vec<String>,
 }
 
-/// What one cache in each region achieves, and what would improve it.
+/// Predicted hit ratios with one cache per region, and the changes that would improve them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Forecast {
-    /// Its policy.
+    /// The eviction policy.
     pub policy: String,
-    /// Its memory.
+    /// Memory of each cache.
     pub memory: u64,
-    /// Its hit ratios.
+    /// The predicted hit ratios.
     #[serde(flatten)]
     pub ratios: HitRatios,
     /// Whether TTLs and times are known. If not, the ratios are upper limits.
     pub models_expiry: bool,
-    /// Why the other requests reach the origin.
+    /// Causes of the misses.
     pub misses: Misses,
-    /// The first of `other_ttls` that gains at least one point.
+    /// The first of `other_ttls` that gains at least one percentage point.
     pub longer_ttl: Option<TtlPoint>,
-    /// A larger cache that gains at least one point.
+    /// A larger cache that gains at least one percentage point.
     pub more_memory: Option<Point>,
-    /// With shorter TTLs raised to each of these; if no TTL is known, with each for all objects.
+    /// Hit ratios for each candidate minimum TTL. If no TTL is known, the candidate applies to all
+    /// objects.
     pub other_ttls: Vec<TtlPoint>,
-    /// The hit ratios with each of these TTLs, for each memory size.
+    /// For each TTL in `other_ttls`, the hit ratios by memory size.
     pub by_ttl: Vec<TtlCurve>,
 }
 
@@ -110,7 +111,7 @@ pub struct SimulationResult {
     pub requests: u64,
     /// Number of distinct objects; estimated if sampled.
     pub objects: u64,
-    /// Their total size.
+    /// Total size of the distinct objects.
     pub working_set: u64,
     /// Hits with unlimited memory, where nothing is evicted.
     pub unlimited: HitRatios,
@@ -130,7 +131,7 @@ pub struct HitRatios {
 /// The curve of one policy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Its name, or `bound` for the upper bound of all policies.
+    /// The policy's name, or `bound` for the upper bound of all policies.
     pub policy: String,
     /// In ascending order of memory.
     pub points: Vec<Point>,
@@ -158,7 +159,7 @@ pub struct Goal {
 /// The memory that one policy needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequiredMemory {
-    /// Its name, or `bound`.
+    /// The policy's name, or `bound`.
     pub policy: String,
     /// Memory of each cache; absent if no size reaches the target.
     pub memory: Option<u64>,
@@ -167,14 +168,14 @@ pub struct RequiredMemory {
 /// One region.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RegionResult {
-    /// Its label.
+    /// The region's name.
     pub region: String,
     /// The results for its requests.
     #[serde(flatten)]
     pub outlook: SimulationResult,
 }
 
-/// Results with a disk behind each cache, for the policy of a Meridian edge.
+/// Results for one disk tier size, with the policy of a Meridian edge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DiskResult {
     /// Size of each cache's disk; 0: none.
@@ -183,7 +184,7 @@ pub struct DiskResult {
     pub points: Vec<Point>,
 }
 
-/// Results with a shield behind the caches.
+/// Results with a shield between the caches and the origin.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ShieldResult {
     /// Memory of the shield.
@@ -195,7 +196,7 @@ pub struct ShieldResult {
 /// The curve of one policy.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ShieldCurve {
-    /// Its name.
+    /// The policy's name.
     pub policy: String,
     /// In ascending order of edge memory.
     pub points: Vec<ShieldPoint>,

@@ -110,7 +110,7 @@ impl Simulation<'_> {
         Goal { hit_ratio: goal, needs: self.strategies.iter().zip(memory).map(need).collect() }
     }
 
-    /// Simulates the caches with a shield behind them.
+    /// Simulates the caches with a shared shield of size `shield`.
     pub(crate) fn simulate_shield(&self, policies: &[Policy], shield: u64) -> ShieldResult {
         let total = self.requests.total();
         let jobs: Vec<(Policy, u64)> = policies

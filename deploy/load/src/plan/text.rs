@@ -9,7 +9,7 @@ use crate::plan::results::{
 };
 use crate::table::{align_rows, format_bytes, format_ratio, placeholder};
 
-/// The plan for the policy of its forecast, ending with a line break.
+/// Renders the plan for only the forecast's policy, ending with a line break.
 pub fn render_forecast(plan: &Plan) -> String {
     let mut plan = plan.clone();
     let policy = &plan.forecast.policy;
@@ -285,7 +285,6 @@ pub(super) fn disk_rows(plan: &Plan, get: fn(&HitRatios) -> Option<f64>) -> Vec<
     [header].into_iter().chain(points.iter().enumerate().map(row)).collect()
 }
 
-/// Formats memory.
 pub(super) fn format_memory(unit: Unit, amount: u64) -> String {
     match unit {
         Unit::Bytes => format_bytes(amount),

@@ -45,7 +45,7 @@ pub(crate) fn belady_hits(objects: &[u32], count: usize, capacity: usize) -> u64
 
 const NEVER: usize = usize::MAX;
 
-/// For each request, the next one for the same object.
+/// For each request, the index of the next request for the same object.
 fn next_uses(objects: &[u32], count: usize) -> Vec<usize> {
     let mut upcoming = vec![NEVER; count];
     let mut next = vec![NEVER; objects.len()];
@@ -88,7 +88,7 @@ impl Bound {
         Self { requests: objects.len().saturating_sub(from) as f64, sums: spans }
     }
 
-    /// The maximum that a cache of `capacity` can save.
+    /// The max number of requests or bytes that a cache of `capacity` can save.
     pub(crate) fn max_saved(&self, capacity: u64) -> f64 {
         let budget = capacity as f64 * self.requests;
         let count = self.sums.partition_point(|(cost, _)| *cost <= budget);

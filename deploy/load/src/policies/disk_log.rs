@@ -12,7 +12,7 @@ use crate::policies::cache::Cache;
 /// Requests after which an object is written to a full disk, as by default at the edge.
 const MIN_USES: u8 = 2;
 
-/// The edge counts uses on disk up to this number.
+/// Hit counts on disk saturate at this value, as at the edge.
 const MAX_HITS: u8 = 3;
 
 /// A memory cache with a disk tier, which serves objects that were evicted from memory.

@@ -13,7 +13,7 @@ use crate::policies::rank_heap::Rank;
 /// Use counts saturate at this value.
 pub(super) const MAX_USES: u32 = 63;
 
-/// Queues: objects requested once, and the others.
+/// Queue indexes: `NEW` for objects requested once, `POPULAR` for the others.
 pub(super) const NEW: usize = 0;
 pub(super) const POPULAR: usize = 1;
 
@@ -30,12 +30,13 @@ pub(super) struct Meridian<'a> {
     /// Use counts, including those of evicted objects.
     uses: Vec<u32>,
     ranks: Vec<Rank>,
-    /// Ranks when the objects were queued. As at the edge, a use does not change them.
+    /// Objects by their rank when they were queued. As at the edge, a hit does not reorder a queue.
     queues: [BinaryHeap<Reverse<(Rank, u32)>>; 2],
-    /// Score of the last evicted object. That of [`POPULAR`] only rises if both queues competed.
+    /// Per queue, the score of the last evicted object (GDSF's ageing term). The floor of
+    /// [`POPULAR`] rises only if both queues competed for the eviction.
     floors: [f64; 2],
     now: u64,
-    /// New objects since the counts of evicted ones were halved.
+    /// Insertions since the use counts of evicted objects were last halved.
     inserted: usize,
 }
 

@@ -14,7 +14,7 @@ struct Link {
     newer: u32,
 }
 
-/// An object that is in no queue.
+/// The link of an object that is in no queue.
 const UNLINKED: Link = Link { older: u32::MAX, newer: u32::MAX };
 
 impl Queues {
@@ -28,7 +28,7 @@ impl Queues {
         Self { links, first_sentinel: objects }
     }
 
-    /// Adds an object that is in no queue as the newest.
+    /// Appends `object`, which must not be in any queue, as the newest entry of `queue`.
     pub(super) fn push(&mut self, queue: usize, object: u32) {
         let sentinel = to_link(self.first_sentinel + queue);
         let newest = self.links[sentinel as usize].older;

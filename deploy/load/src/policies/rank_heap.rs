@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The score, and among equal scores the time of the last request.
+/// The score, then the time of the last request as a tie-breaker.
 pub(super) type Rank = (u64, u64);
 
 pub(super) struct RankHeap {
@@ -19,7 +19,6 @@ impl RankHeap {
         Self { heap: BinaryHeap::new(), current: vec![(0, 0); objects] }
     }
 
-    /// Adds an object.
     pub(super) fn push(&mut self, object: u32, rank: Rank) {
         self.current[object as usize] = rank;
         self.heap.push(Reverse((rank, object)));

@@ -71,6 +71,7 @@ impl Cache for Ranked<'_> {
             return false;
         }
         if matches!(self.scoring, EvictionScore::Frequency) {
+            // LFU evicts before inserting, because the new object has the lowest possible count.
             self.evict_above(self.capacity - size);
         }
         self.uses[index] = 1;

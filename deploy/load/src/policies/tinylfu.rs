@@ -84,8 +84,8 @@ impl<'a> TinyLfu<'a> {
         }
     }
 
-    /// Moves a requested object from probation to the protected segment, which may push others
-    /// back.
+    /// Handles a hit: moves the object to the newest end of the window if it is there, otherwise of
+    /// the protected segment. This may demote others to probation.
     fn promote(&mut self, object: u32) {
         let segment = if self.location[object as usize] == Some(0) { WINDOW } else { PROTECTED };
         self.dequeue(object);

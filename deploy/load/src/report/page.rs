@@ -10,10 +10,10 @@ use crate::report::{LatencyDistribution, Report};
 use crate::table::{headline, latency_rows, list_remarks, region_rows};
 use crate::timeline::Step;
 
-/// Columns of the table with requests; the others are latencies.
+/// Number of leading columns that go in the requests table; the rest are latencies.
 const REQUEST_COLUMNS: usize = 9;
 
-/// Writes the page.
+/// Renders the report as a complete HTML page.
 pub fn render_page(report: &Report) -> String {
     let all = region_rows(report);
     let requests: Vec<Vec<String>> =
@@ -117,7 +117,8 @@ fn values(lines: &[Curve]) -> impl Iterator<Item = f64> {
     lines.iter().flat_map(|line| line.points.iter().filter_map(|(_, value)| *value))
 }
 
-/// The tail matters most to users, so it gets most of the axis: 99 % is at 2, 99.9 % at 3.
+/// Plots latency percentiles. The tail matters most to users, so the x axis counts nines: 99 % is
+/// at 2, 99.9 % at 3.
 fn plot_latencies(distributions: &[LatencyDistribution]) -> Plot<'static> {
     const END: f64 = 4.0;
     let line = |(distribution, colour): (&LatencyDistribution, Colour)| {

@@ -38,7 +38,7 @@ use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result};
 use crate::target::Target;
 
-/// The version of the file.
+/// The format version of backup files.
 const VERSION: u64 = 1;
 
 /// Max size of a backup file, in bytes.
@@ -47,7 +47,7 @@ const MAX_FILE_SIZE: u64 = 1 << 30;
 /// Max keys listed in a message.
 const MAX_LISTED: usize = 5;
 
-/// The content of a file.
+/// The content of a backup file.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)] // a misspelt field must not be ignored
 struct Backup {
@@ -63,7 +63,7 @@ struct Backup {
 }
 
 impl Backup {
-    /// The current state of the control plane.
+    /// Fetches the current state of the control plane.
     async fn from_control(control: &Client) -> Result<Self, CommandError> {
         match Self::fetch(control, Some("secrets=stored")).await {
             // Older replicas reject the parameter, and list everything without it.
@@ -145,7 +145,8 @@ impl Backup {
         self
     }
 
-    /// All values of each register, except histories: a restore adds to them, and replaces none.
+    /// All values of each register, except site histories, which a restore only adds and never
+    /// replaces.
     fn registers(&self) -> BTreeMap<&str, Vec<&Value>> {
         let conflicts =
             self.conflicts.iter().map(|(key, all)| (key.as_str(), all.iter().collect()));
@@ -334,7 +335,7 @@ async fn check_conflicts(
     Err(file_error(file, &reason))
 }
 
-/// The first names, and how many more there are.
+/// Formats the first `MAX_LISTED` names, and the number of the remaining ones.
 fn format_truncated(names: &[&str]) -> String {
     let shown = names.get(..MAX_LISTED).unwrap_or(names).join(", ");
     match names.len().saturating_sub(MAX_LISTED) {

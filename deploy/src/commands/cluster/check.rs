@@ -40,7 +40,7 @@ struct CheckReport {
 #[derive(Debug, Serialize)]
 struct CheckedFile {
     file: PathBuf,
-    /// The role that its keys determine, if it is valid.
+    /// The role, inferred from the file's keys; `None` if the file is invalid.
     role: Option<&'static str>,
     name: Option<String>,
 }
@@ -52,7 +52,7 @@ struct Finding {
     value: Option<String>,
     rule: String,
     line: Option<usize>,
-    /// The report as text.
+    /// The finding, formatted for display.
     text: String,
 }
 

@@ -93,7 +93,7 @@ async fn fetch_region(target: &Target, region: &str) -> Result<RegionView, Comma
     })
 }
 
-/// `fra, Frankfurt: active, 2 of 2 edges healthy`.
+/// Formats a region, for example `fra, Frankfurt: active, 2 of 2 edges healthy`.
 fn format_region(region: &RegionView) -> String {
     let city = if region.city.is_empty() { String::new() } else { format!(", {}", region.city) };
     let effect = match region.state {
@@ -119,7 +119,7 @@ async fn set_intent(
     RegionView::deserialize(region).map_err(|error| CommandError::Failed(error.to_string()))
 }
 
-/// The directory of the `up` to change.
+/// The directory of the running `up`. Fails if `up` does not manage the cluster.
 fn local_dir(target: &Target) -> Result<&Path, CommandError> {
     if target.cluster.is_some() {
         return Ok(&target.dir);

@@ -19,7 +19,7 @@ use crate::output::{Format, write_result};
 use crate::service_manager::local_url;
 use crate::target::{TOKEN_VARIABLE, Target};
 
-/// Loading large GeoIP tables takes seconds.
+/// Timeout of a reload: loading large GeoIP tables takes seconds.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node to send the request to.

@@ -13,8 +13,8 @@ use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 
-/// A node gives its new process a minute to start, and may first have to wait for its own
-/// predecessor to exit.
+/// Timeout of an upgrade. A node gives its new process a minute to start, and may first have to
+/// wait for its own predecessor to exit.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The response of the node.

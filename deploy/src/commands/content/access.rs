@@ -1,5 +1,5 @@
 //! `meridian sign` and `meridian password`: create signatures and password hashes for rules with
-//! `build_result` and `passwords`.
+//! `signed` and `passwords`.
 
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
@@ -26,7 +26,8 @@ use crate::output::{Format, print_notice, write_result, write_text};
 use crate::target::Target;
 use crate::url_input;
 
-/// Same as for `signed.keys`: a client with a signed URL could brute-force a shorter key.
+/// Min key length, as for `signed.keys`: a client with a signed URL could brute-force a shorter
+/// key.
 const MIN_KEY_LEN: usize = 32;
 /// The max password length that edges accept.
 const MAX_PASSWORD_LEN: u64 = 512;
@@ -40,7 +41,7 @@ struct SignResult {
     url: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     set_cookie: Option<String>,
-    /// Unix time in seconds.
+    /// The expiry time, in Unix seconds.
     expires: u64,
 }
 
@@ -61,7 +62,7 @@ pub(crate) fn sign(args: &SignArgs) -> Result<(), CommandError> {
     )
 }
 
-/// The URL without an earlier signature in its path, and what to sign.
+/// Returns the URL, without any earlier signature in its path, and the request to sign it.
 fn build_request(args: &SignArgs, expires: u64) -> Result<(Uri, SignatureRequest), CommandError> {
     let mut text = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
     let invalid = |error| CommandError::Usage(format!("{}: is not a URL: {error}", args.url));
@@ -103,7 +104,7 @@ fn sign_with_key(key: &str, path: &str, request: &SignatureRequest) -> Signature
     SignatureView { signature, parameter: "signature".to_owned(), cookie: None, path }
 }
 
-/// Has an edge sign with the key of the site's rule, so that the key never leaves the edge.
+/// Requests the signature from an edge, so that the key of the site's rule never leaves the edge.
 fn sign_at_edge(
     args: &TargetArgs,
     request: &SignatureRequest,

@@ -1,6 +1,6 @@
 //! `meridian config`: reads and writes configuration registers.
 //!
-//! `run_put` accepts the output of `run_get`: only the value goes to standard output.
+//! `config put` accepts the output of `config get`: only the value goes to standard output.
 
 mod assign;
 mod example;
@@ -32,7 +32,7 @@ use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
 
-/// Size limit of a file with a value: sixteen times the largest value of the control plane.
+/// Max size of a file with a value: sixteen times the largest value that the control plane accepts.
 const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// A register with its entity tag.
@@ -80,7 +80,8 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
     let mut value = read_value(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
-        // The placeholders of a site from an edge's file mean nothing to the control plane.
+        // The control plane cannot resolve the secret placeholders of a site from an edge's file,
+        // so restore the secrets here.
         if is_redacted(&value)
             && fetch_value(&target.control, &args.key).await?.is_none()
             && let Some((_edge, from_file)) =
@@ -174,6 +175,7 @@ pub(crate) async fn fetch_ap_etag(
     if let Register::Conflict(_) = found.register {
         return Err(conflict_error(key));
     }
+    // Only `cp` mode has numeric entity tags.
     let is_number = |tag: &String| tag.trim_matches('"').parse::<u64>().is_ok();
     Ok(found.etag.filter(|tag| !is_number(tag)))
 }
@@ -184,7 +186,7 @@ fn list_conflicts(args: &ConfigConflictsArgs) -> Result<(), CommandError> {
     write_result(&found, Format::from_flag(args.target.json), format_conflicts)
 }
 
-/// A line for each conflicting value, and for each purge whose key was used twice.
+/// A line for each conflicting value, and for each purge whose idempotency key was used twice.
 fn format_conflicts(found: &Conflicts) -> String {
     if found.conflicts.is_empty() {
         return "No conflicts.".to_owned();

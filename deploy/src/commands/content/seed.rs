@@ -37,7 +37,7 @@ use crate::url_input;
 /// Max failures and differences in the text output.
 const MAX_LISTED: usize = 10;
 
-/// Seeds, or shows seeds.
+/// Starts, shows, lists or cancels seeds.
 pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
     let target = Target::find(&args.target)?;
     let format = Format::from_flag(args.target.json);

@@ -1,7 +1,7 @@
 //! `meridian open`: shows the site in a browser.
 //!
 //! # Invariants
-//! - The console key and rehearsal marks are never passed as process arguments, which all users of
+//! - The console key and rehearsal tokens are never passed as process arguments, which all users of
 //!   the machine can read.
 
 mod links;
@@ -62,7 +62,8 @@ pub(crate) fn run_open(args: &OpenArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// With `--json`, which is for scripts, it starts no browser.
+/// Starts an outage rehearsal, and opens its link. With `--json`, which is for scripts, it starts
+/// no browser.
 fn open_rehearsal(page: &str, args: &OpenArgs) -> Result<(), CommandError> {
     let links = runtime(1)?.block_on(start_rehearsal(page, args))?;
     write_escaped(&links, Format::from_flag(args.target.json), |links| escape_text(&links.url))?;
@@ -98,7 +99,7 @@ fn start_via_redirect(file: &Path, address: &str) -> bool {
         write_redirect_page(&target, address).is_ok() && start_browser(target.as_os_str())
     });
     if !is_opened {
-        fs::remove_file(file).ok(); // perhaps it was not written
+        fs::remove_file(file).ok(); // the file may not exist
     }
     is_opened
 }

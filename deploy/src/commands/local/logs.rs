@@ -1,4 +1,4 @@
-//! `meridian logs`: the last lines of the nodes, in order of time.
+//! `meridian logs`: prints the last log lines of the nodes, sorted by time.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -77,7 +77,7 @@ fn read_all_new(logs: &mut [LogReader]) -> Result<Vec<(String, String)>, Command
 }
 
 impl LogReader {
-    /// The lines since the last call, of the last [`MAX_READ`] bytes.
+    /// Reads the complete lines since the last call, limited to the last [`MAX_READ`] bytes.
     fn read_new(&mut self) -> io::Result<String> {
         let mut file = File::open(&self.file)?;
         let length = file.metadata()?.len();
@@ -107,7 +107,7 @@ fn list_log_files(dir: &Path) -> Vec<(String, PathBuf)> {
     logs
 }
 
-/// The last `max` lines of the `logs`, each a node and its text, by time.
+/// Merges `logs`, each a node name and its text, by timestamp, and returns the last `max` lines.
 fn merge_lines(logs: &[(String, String)], max: usize) -> String {
     let mut lines = Vec::new();
     for (node, text) in logs {
@@ -116,7 +116,7 @@ fn merge_lines(logs: &[(String, String)], max: usize) -> String {
         for line in all.iter().skip(all.len().saturating_sub(max)) {
             let first = line.split(' ').next().unwrap_or_default();
             if first.ends_with('Z') && first.contains('T') {
-                time = first; // other lines belong to the one before
+                time = first; // lines without a timestamp inherit the previous one
             }
             lines.push((time, node.as_str(), *line));
         }

@@ -129,7 +129,8 @@ impl Plan {
         Self { change, steps, root_commands, has_stores: !stores.is_empty() }
     }
 
-    /// Returns whether all changes are done, with none left for root.
+    /// Prints the plan and applies it once confirmed. Returns whether all changes are done, with
+    /// none left for root.
     fn execute(&self, yes: bool) -> Result<bool, CommandError> {
         write_text(&self.describe())?;
         if self.steps.is_empty() {

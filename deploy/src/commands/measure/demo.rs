@@ -1,14 +1,14 @@
 //! `meridian demo`: narrated scenarios with a verdict for each claim.
 //!
 //! Shared parts: [`cluster`] the cluster and its APIs · [`edge_stats`] counters of its edges ·
-//! [`load`] background traffic, sampled each second · [`clients`] clients that record each request ·
-//! [`replica`] calls to single control replicas · [`wait`] polling · [`report`] narration and checks ·
-//! [`html`] the report as a page. Each other module is one demo.
+//! [`load`] background traffic, sampled each second · [`clients`] clients that record each request
+//! · [`replica`] calls to single control replicas · [`wait`] polling · [`report`] narration and
+//! checks · [`html`] the report as a page. Each other module is one demo.
 //!
 //! # Invariants
 //! - No verdict depends on the speed of the machine: demos wait for states and check counts.
 //! - When a demo ends, by success, failure or a signal, its own cluster is stopped. A cluster that
-//!   ran before gets its links restored and its faults removed.
+//!   was already running (`--dir`) gets its links restored and its faults removed.
 
 mod clients;
 mod cluster;

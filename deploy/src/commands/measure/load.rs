@@ -163,7 +163,7 @@ fn run_test(args: &LoadRunArgs) -> Result<(), CommandError> {
     check_report(&report)
 }
 
-/// A run without any successful response is a failure.
+/// Fails if no request of the run succeeded.
 fn check_report(report: &Report) -> Result<(), CommandError> {
     if report.total.requests > 0 && report.total.served == 0 {
         let text = format!("none of {} requests succeeded", report.total.requests);
@@ -300,7 +300,7 @@ fn select_regions(
     }
 }
 
-/// What to request, and the host if the source of the paths names one.
+/// Builds the workload. Also returns the `Host` to send, if the source of the paths names one.
 async fn build_workload(
     args: &LoadRunArgs,
     origin: Option<&Endpoint>,
@@ -372,7 +372,7 @@ impl Progress for BarProgress {
 #[derive(Default)]
 struct JsonProgress(Mutex<(u64, u64)>);
 
-/// One of these lines.
+/// A progress line of `JsonProgress`.
 #[derive(Serialize)]
 struct StepLine<'s> {
     sent: u64,

@@ -120,7 +120,7 @@ fn link_change(action: &NetAction) -> Option<LinkChange> {
     })
 }
 
-/// Invalid changes are usage errors.
+/// Converts an error of the links API; a rejected change becomes a usage error.
 fn map_api_error(error: ClientError) -> CommandError {
     match error {
         ClientError::Rejected { code: Some(code), detail, .. }

@@ -107,7 +107,7 @@ fn read_key(file: &Path) -> Result<String, String> {
     Err("must contain only letters, digits, - and _: the key is part of the link".to_owned())
 }
 
-/// An unpredictable key.
+/// Generates a random console key.
 pub(crate) fn new_key() -> String {
     let bytes: [u8; KEY_BYTES] = rand::random();
     hex::encode(&bytes)
@@ -152,7 +152,8 @@ fn load_command(args: &ConsoleArgs) -> LoadCommand {
     LoadCommand { program, arguments: vec![option.into(), cluster] }
 }
 
-/// The cluster of these control replicas, which know the edges.
+/// Describes a cluster by the URLs of its control replicas. The console discovers the edges through
+/// them.
 fn describe_replicas(urls: &[String]) -> Result<Shown, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
@@ -215,7 +216,7 @@ fn describe_local(dir: &Path) -> Option<Shown> {
         node(entry.name.as_str(), Role::Edge, region, &entry.url, Some(&entry.admin))
     }));
     let token = read_secret(&cluster.token_file).ok();
-    // In containers, edges have a token of their own in a file next to the other one.
+    // In containers, edges have their own token, in a file next to the cluster's token.
     let admin_token = read_secret(&cluster.token_file.with_file_name("admin-token")).ok();
     let edge_token = admin_token.or_else(|| token.clone());
     Some(Shown {
@@ -234,8 +235,8 @@ pub(crate) fn key_file(dir: &Path) -> PathBuf {
     dir.join("console-key")
 }
 
-/// The redirect page through which `meridian open` passes a link with the key or a rehearsal mark
-/// to a browser.
+/// The redirect page through which `meridian open` passes a link with the console key or a
+/// rehearsal token to a browser.
 pub(crate) fn page_file(dir: &Path) -> PathBuf {
     dir.join("console.html")
 }

@@ -15,7 +15,7 @@ use crate::cli::node::{EdgeArgs, SiteArgs};
 use crate::commands::start::up::web_server::WebServer;
 use crate::error::CommandError;
 
-/// Stands for the file name in validation errors.
+/// Used in place of a file name in validation errors.
 const SOURCE_NAME: &str = "the command line";
 const DEFAULT_LISTEN: &str = "127.0.0.1:8080";
 const DEFAULT_ADMIN: &str = "127.0.0.1:9081";

@@ -112,9 +112,9 @@ node!(Edge, accept, admin, "/readyz", |_| 2, |edge| {
     [edge.listen, edge.admin].into_iter().chain(tls).collect()
 });
 node!(Origin, limits, admin, "/readyz", |_| 2, |origin| vec![origin.listen, origin.admin]);
-// One thread: a purge passes through a dozen tasks, and none of them has to wake another thread.
-// `/healthz`: the first replica is not ready until others have started, so a service manager would
-// kill it.
+// One thread: a purge passes through a dozen tasks, which then never have to wake another thread.
+// `/healthz` instead of `/readyz`: the first replica is not ready until others have started, so a
+// service manager would kill it.
 node!(Control, limits, listen, "/healthz", |_| 1, |control| vec![control.listen]);
 node!(
     Front,
@@ -123,7 +123,7 @@ node!(
     "/readyz",
     |front| front.cores.get().into(),
     |front| match front.holder {
-        Some(_) => Vec::new(), // several front doors share the sockets of their holder
+        Some(_) => Vec::new(), // the sockets belong to `meridian hold`, and are shared by several front doors
         None => {
             let tls = front.tls.as_ref().map(|tls| tls.listen);
             [front.listen, front.admin].into_iter().chain(tls).collect()
@@ -213,7 +213,7 @@ pub(crate) fn check_addr_free(address: SocketAddr) -> Result<(), CommandError> {
     }
 }
 
-/// Holds the listeners of front doors until a signal.
+/// `meridian hold`: keeps the listening sockets of front doors open until a signal.
 pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
     telemetry::init(&Log::default());
     runtime(1)?.block_on(async {
@@ -267,7 +267,7 @@ pub(crate) struct Signals {
     hang_up: Signal,
     /// Whether closing the terminal stops the process; false under `nohup` and for daemons.
     needs_terminal: bool,
-    /// Handles any other SIGHUP.
+    /// Called for a SIGHUP that does not stop the process.
     on_hang_up: Box<dyn Fn() + Send + Sync>,
 }
 

@@ -164,7 +164,7 @@ fn format_invalid_tag(rejected: &RejectedTag) -> String {
     format!("not a tag: {:?}: {}", rejected.value, rejected.detail)
 }
 
-/// The state of an origin's breaker, unless it is closed automatically.
+/// Describes an origin's breaker; empty if it is closed and not forced.
 fn format_breaker(breaker: &ExplainedBreaker) -> String {
     match (breaker.state.as_str(), breaker.set.as_str(), breaker.enabled) {
         ("closed", "auto", _) => String::new(),
@@ -196,7 +196,7 @@ fn format_age(stored: &StoredVariant) -> String {
     )
 }
 
-/// How long it may be served stale, for each reason.
+/// Describes how long a response may still be served stale, for each reason.
 fn format_stale(stored: &StoredVariant) -> Option<String> {
     let windows = [
         ("during revalidation", stored.stale_while_revalidate_ends_in_seconds),
@@ -300,7 +300,7 @@ fn format_purge_state(purges: &ExplainedPurges) -> String {
     format!("{} applied; {freshness}", purges.epoch)
 }
 
-/// Makes the control characters visible that separate the parts of a key.
+/// Replaces the control characters that separate the parts of a cache key with `|`.
 fn show_separators(key: &str) -> String {
     key.chars().map(|c| if c.is_control() { '|' } else { c }).collect()
 }

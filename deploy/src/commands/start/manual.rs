@@ -31,7 +31,7 @@ const MAX_FULL_KEYS: usize = 6;
 
 const MAX_SUGGESTIONS: usize = 5;
 
-/// What `meridian help` found. With `--json`, this is the output.
+/// The result of `meridian help`, and its output with `--json`.
 #[derive(Debug, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 enum Help {
@@ -78,13 +78,14 @@ fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
     let all_keys = manual.find_page(REFERENCE).map(parse_keys).unwrap_or_default();
     let keys = find_keys(&all_keys, &words.join("_"));
     let mut results = search_manual(manual, query);
-    // Several words are a question, even if they happen to spell a key.
+    // Treat several words as a search, even if they happen to spell a key.
     if !keys.is_empty() && (words.len() == 1 || results.is_empty()) {
         results.retain(|found| !found.topic.starts_with("reference/"));
         results.truncate(3);
         return Ok(Help::Keys { keys, related: results });
     }
-    // The parts of a mistyped key or topic occur on many pages, but the name is what was meant.
+    // For a mistyped key or topic, suggest similar names: a search for its parts would match many
+    // pages.
     let similar = suggest_names(manual, &all_keys, &name);
     let is_mistyped = words.len() == 1 && name.contains(['.', '/']) && !similar.is_empty();
     if results.is_empty() || is_mistyped {

@@ -144,7 +144,7 @@ pub(crate) fn random_key() -> String {
 #[derive(Debug)]
 struct AckGoal {
     wait: PurgeWait,
-    /// The edges of the region.
+    /// The names of the edges in the region of `--wait region:R`; otherwise empty.
     region: BTreeSet<String>,
 }
 
@@ -330,14 +330,16 @@ fn format_pending(pending: &[NodeName], delivery: &[EdgeDelivery]) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// ` after 4.4 ms`: the latency of the slowest edge that has acknowledged the purge.
+/// Formats the latency of the slowest edge that has acknowledged the purge, such as
+/// ` after 4.4 ms`.
 fn format_latency(delivery: &[EdgeDelivery]) -> String {
     let acked = delivery.iter().filter(|edge| edge.state == DeliveryState::Acked);
     let latest = acked.filter_map(|edge| edge.latency_ms).max_by(f64::total_cmp);
     latest.map_or_else(String::new, |latest| format!(" after {latest:.1} ms"))
 }
 
-/// A missing acknowledgement is a failure, although the purge remains valid.
+/// Fails if an edge that was waited for has not acknowledged the purge, although the purge remains
+/// valid.
 fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandError> {
     if outcome.receipt.edges.total == 0 && outcome.wait != PurgeWait::None.to_string() {
         return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));

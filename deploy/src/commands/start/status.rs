@@ -54,7 +54,7 @@ struct Status {
     /// What the site serves: a directory, the sample, a web server or a release.
     #[serde(skip_serializing_if = "Option::is_none")]
     serves: Option<String>,
-    /// `None` for a single edge.
+    /// The URL of the first control replica; `None` for a single edge.
     control: Option<String>,
     nodes: Vec<NodeStatus>,
     /// Empty if the control plane did not respond.
@@ -222,7 +222,7 @@ fn local_nodes(cluster: &Cluster) -> Vec<NodeStatus> {
     std::iter::once(front).chain(controls).chain(origins).chain(edges).collect()
 }
 
-/// All nodes that a control replica knows, starting with itself.
+/// The control replica at `control`, followed by the edges that are registered there.
 fn registered_nodes(control: &str, edges: &[EdgeView]) -> Vec<NodeStatus> {
     let edges = edges.iter().map(|edge| NodeStatus {
         admin: Some(edge.admin.to_string()),

@@ -86,7 +86,7 @@ use crate::output::{Format, warn_of_debug_build, write_result, write_text};
 /// Startup timeout. It restarts whenever a node becomes ready or reports progress.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Queued events; beyond that, output of nodes only goes to their logs.
+/// Max queued events. Beyond that, log lines of nodes are only written to their log files.
 const MAX_EVENTS: usize = 1_024;
 
 /// Log lines to print when a node fails.
@@ -118,7 +118,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     let edges = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge);
     let edges: Vec<_> = edges.map(|node| &node.name).collect();
     dir.prune_disks(cache_id.as_deref(), &edges)?;
-    open_files::raise_limit(); // each connection over a link needs two
+    open_files::raise_limit(); // each connection over a link needs two file descriptors
     if args.supervised {
         on_stdin_closed(terminate_self);
     }
@@ -166,7 +166,7 @@ fn ensure_local_ca() -> Option<PathBuf> {
 /// caches are kept while it is unchanged. `port` is the front door's port.
 fn disk_cache_id(options: &Options, port: u16) -> String {
     let SavedOptions { site, profile, .. } = options.to_saved();
-    // A web server that gets this address may have it in its pages.
+    // A web server that gets this address as `Host` may embed it in its pages.
     let address = options.preserve_host.then_some((port, options.listen));
     let rules = options
         .site_file
@@ -202,7 +202,7 @@ fn resume_last_run(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     Ok(())
 }
 
-/// Works like an external signal: drains, even during the start.
+/// Sends SIGTERM to this process, so that it drains as on an external signal, even during startup.
 fn terminate_self() {
     kill_process(getpid(), Signal::TERM).ok(); // a process may always signal itself
 }
@@ -224,7 +224,7 @@ struct Supervisor {
 struct NodeState {
     node: Node,
     spec: Arc<ChildSpec>,
-    /// The last process that was ready.
+    /// The PID of its last process that became ready.
     pid: Option<u32>,
     /// Drains and stops only this node.
     stop: CancellationToken,
@@ -239,7 +239,7 @@ impl NodeState {
     }
 }
 
-/// Builds the child process spec for `node`, which has this index.
+/// Builds the `ChildSpec` for `node`; `index` is its position in `Supervisor::nodes`.
 fn child_spec(index: usize, node: &Node, dir: &ClusterDir) -> ChildSpec {
     ChildSpec {
         index,
@@ -335,8 +335,8 @@ impl Supervisor {
         self.drain(dir, &mut signals).await
     }
 
-    /// Waits until all nodes are ready. Fails when one dies, or at the deadline, which moves while a
-    /// node reports progress. Only the console may be missing: clients do not need it.
+    /// Waits until all nodes are ready. Fails when one dies, or at the deadline, which is extended
+    /// whenever a node makes progress. Only the console may fail to start: clients do not need it.
     async fn wait_all_ready(&mut self, deadline: Instant) -> Result<(), UpError> {
         let timeout = sleep_until(deadline.into());
         tokio::pin!(timeout);
@@ -377,7 +377,7 @@ impl Supervisor {
         })
     }
 
-    /// Returns whether the node has made progress.
+    /// Handles an event during startup. Returns whether the node has made progress.
     fn on_startup_event(&mut self, event: Option<Event>) -> Result<bool, UpError> {
         let Some(Event { index, kind }) = event else { return Ok(false) };
         let Some(state) = self.nodes.get_mut(index) else { return Ok(false) };

@@ -10,12 +10,12 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counters, of eight bytes each.
+/// Number of counters. Each takes eight bytes.
 const SLOTS: usize = 1 << 14;
-/// The time in which wrong passwords are counted, in seconds.
+/// Length of the counting window, in seconds.
 const WINDOW: u64 = 60;
 
-/// Wrong passwords in the last minute.
+/// Per-client counts of wrong passwords in the current minute.
 pub struct FailedAttempts {
     /// The minute in the upper 32 bits, and its number of wrong passwords in the lower.
     slots: Box<[AtomicU64]>,

@@ -42,6 +42,7 @@ impl CredentialCache {
     pub fn digest(&self, credentials: &Credentials, hash: &str) -> CredentialDigest {
         let mut context = hmac::Context::with_key(&self.key);
         for part in [credentials.user.as_bytes(), &credentials.password, hash.as_bytes()] {
+            // The length prefix keeps the boundaries between the parts unambiguous.
             context.update(&part.len().to_le_bytes());
             context.update(part);
         }

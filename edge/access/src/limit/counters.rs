@@ -70,7 +70,7 @@ impl FromStr for CounterKey {
 /// The state of one key.
 #[derive(Debug, Default)]
 pub struct CounterEntry {
-    /// Its rate counter.
+    /// The key's rate counter.
     pub counter: Counter,
     /// Requests not yet reported to the other edges of the region.
     pub unreported: AtomicU32,

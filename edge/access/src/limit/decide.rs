@@ -30,9 +30,8 @@ pub struct Limits(Vec<Limit>);
 /// One limit, with its counters.
 #[derive(Debug)]
 pub struct Limit {
-    /// Its configuration.
     pub config: Config,
-    /// Its name for clients, operators and other edges.
+    /// The name shown to clients, operators and other edges.
     pub name: Box<str>,
     quota: Option<Quota>,
     state: Arc<LimitState>,
@@ -58,11 +57,11 @@ pub struct LimitState {
 /// The parts of a request that limits depend on.
 #[derive(Debug, Clone, Copy)]
 pub struct LimitInput<'r> {
-    /// The address of its client.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// Its headers.
+    /// The request headers.
     pub headers: &'r HeaderMap,
-    /// Its normalised path. Empty if origins may interpret it in several ways.
+    /// The normalised path. Empty if origins may interpret it in several ways.
     pub path: &'r str,
     /// Time since a fixed start.
     pub now: Duration,
@@ -80,7 +79,7 @@ pub enum LimitReason {
 /// A request rejected by a limit.
 #[derive(Debug)]
 pub struct LimitRejection<'l> {
-    /// The limit that rejects it.
+    /// The limit that rejected the request.
     pub limit: &'l Limit,
     /// Which part of the limit is exceeded.
     pub reason: LimitReason,
@@ -98,7 +97,7 @@ pub struct Admitted<'l> {
 /// The key that a request is charged to, and the factor by which its limit is multiplied.
 type Charge = (CounterKey, u32);
 
-/// What one limit has reserved for a request.
+/// The quota and in-flight permits that one limit has reserved for a request.
 struct Reservation<'l> {
     limit: &'l Limit,
     entries: [Option<(Charge, Arc<CounterEntry>)>; 2],
@@ -204,12 +203,12 @@ pub fn admit<'l>(
 }
 
 impl Limit {
-    /// Its counters.
+    /// The limit's counters.
     pub fn state(&self) -> &LimitState {
         &self.state
     }
 
-    /// Its rate, if it has one.
+    /// The limit's rate and burst, if configured.
     pub fn quota(&self) -> Option<&Quota> {
         self.quota.as_ref()
     }
@@ -253,7 +252,8 @@ impl Limit {
         Ok(reserved)
     }
 
-    /// The keys to charge for a request, and the key of its value if that has no counter yet.
+    /// The keys to charge for a request, plus the key of its header or cookie value if that value
+    /// has no counter yet.
     fn charges(&self, input: &LimitInput<'_>) -> ([Option<Charge>; 2], Option<CounterKey>) {
         let address = self.subnet(input.address);
         let value = match &self.config.by {
@@ -272,6 +272,8 @@ impl Limit {
             return ([Some((CounterKey::Address(address), 1)), None], None);
         };
         let all_values = Some((CounterKey::ValuesOf(address), self.config.per_address.get()));
+        // An unseen value is charged to the address, so that inventing values cannot evade the
+        // limit.
         if self.state.counters.find(value).is_some() {
             ([Some((value, 1)), all_values], None)
         } else {
@@ -348,8 +350,8 @@ impl Reservation<'_> {
     }
 }
 
-/// The hash of a header's values; `None` if it has none. All edges of a region compute the same
-/// one.
+/// The counter key for the values of a header or cookie; `None` if there are none. All edges of a
+/// region compute the same key.
 fn value_key<'v>(values: impl Iterator<Item = &'v [u8]>) -> Option<CounterKey> {
     let mut values = values.filter(|value| !value.trim_ascii().is_empty()).peekable();
     values.peek()?;

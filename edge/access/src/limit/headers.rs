@@ -68,7 +68,7 @@ fn format_remaining(limit: &Limit, remaining: u32, refill_in: Duration) -> Optio
         .ok()
 }
 
-/// Rounded up, so that clients do not come back too early.
+/// Rounds up, so that clients do not retry too early.
 fn ceil_seconds(time: Duration) -> u64 {
     (time.as_secs() + u64::from(time.subsec_nanos() > 0)).max(1)
 }

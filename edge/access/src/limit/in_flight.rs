@@ -49,7 +49,6 @@ impl InFlightPermits {
     /// No permits.
     pub const NONE: Self = Self(None);
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -93,12 +92,13 @@ impl InFlight {
         Some(InFlightPermit { owner: Arc::clone(self), key })
     }
 
-    /// Clients with a request in flight.
+    /// Number of clients with a request in flight.
     pub fn clients(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
     }
 
-    /// Concurrent callers may exceed the max by one key each.
+    /// Whether `key` is tracked or can be added. Concurrent callers may exceed `max_keys` by one
+    /// key each.
     fn has_capacity_for(&self, key: &CounterKey) -> bool {
         self.clients() < self.max_keys || self.shard(key).contains_key(key)
     }

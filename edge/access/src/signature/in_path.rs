@@ -8,12 +8,13 @@ use meridian_config::signed_path::MARKER;
 use crate::interpretations::decode_lowercase;
 use crate::signature::{Signature, is_under_prefix};
 
-/// `target` with `signature` in front.
+/// Prefixes `target` with a path segment that carries `signature`.
 pub fn add_signature(signature: &str, target: &str) -> String {
     format!("{MARKER}{}{target}", URL_SAFE_NO_PAD.encode(signature))
 }
 
-/// The signature in `token`, which may be padded. Empty, and so invalid, if it is damaged.
+/// Decodes the signature in `token`, which may be padded. Returns an empty (thus invalid) signature
+/// if the token is malformed.
 pub fn decode_token(token: &str) -> String {
     let bytes = URL_SAFE_NO_PAD.decode(token.trim_end_matches('=')).unwrap_or_default();
     String::from_utf8(bytes).unwrap_or_default()

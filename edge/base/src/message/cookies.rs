@@ -9,7 +9,7 @@ pub struct Cookie<'a> {
     /// Name and value as they were sent.
     pub text: &'a [u8],
     pub name: &'a [u8],
-    /// `None`: it has no `=`.
+    /// `None`: the cookie has no `=`.
     pub value: Option<&'a [u8]>,
 }
 

@@ -1,7 +1,8 @@
 //! The normalised URL of a request.
 //!
-//! Rules, guards, auth services, functions, the cache key and the origin take a [`Destination`], so
-//! all of them see the same URL. Only signatures and logs use the raw target that the client sent.
+//! Rules, access control, auth services, functions, the cache key and the origin take a
+//! [`Destination`], so all of them see the same URL. Only signatures and logs use the raw target
+//! that the client sent.
 
 use std::borrow::Cow;
 
@@ -21,7 +22,7 @@ pub struct Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    /// A typical path is scanned once, and not copied.
+    /// Normalises the path of `uri`. A typical path is scanned once, and not copied.
     #[inline]
     pub fn resolve(uri: &'a Uri) -> Self {
         let path = uri.path();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
-/// Larger bodies are compared by their `ETag` and length.
+/// Max size of a body that is hashed. Larger bodies are compared by their `ETag` and length.
 const MAX_HASHED: u64 = 1 << 20;
 
 /// The hash of a status, the headers that describe the content, and the body.
@@ -19,7 +19,8 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// `None`: the bodies have different encodings, so their bytes prove nothing.
+    /// Whether the two responses are equal. `None`: the bodies have different encodings, so their
+    /// bytes prove nothing.
     pub fn is_equal(self, other: Self) -> Option<bool> {
         (self.coding == other.coding).then_some(self.value == other.value)
     }
@@ -52,12 +53,12 @@ impl HeadDigest {
         digest
     }
 
-    /// The digest with a body of `length` bytes. `None`: it is too large or not all in `chunks`, and
-    /// has no strong `ETag`.
+    /// Completes the digest with a body of `length` bytes. `None`: a small body is not entirely in
+    /// `chunks`, or a body above `MAX_HASHED` has no strong `ETag`.
     pub fn add_body(self, chunks: &[Bytes], length: u64) -> Option<Digest> {
         let present: u64 = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         if present < length && length <= MAX_HASHED {
-            return None; // other copies of it are hashed by their bytes
+            return None; // complete copies are hashed by content, not by `ETag`
         }
         self.finish(length, || match chunks {
             [single] => xxh3_64(single),

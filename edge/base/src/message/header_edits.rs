@@ -12,7 +12,7 @@ use meridian_edge_http::http1::writer::write_header;
 pub const CACHE_STATUS_VAR: &str = "{$cache_status}";
 pub const UPSTREAM_CACHE_STATUS_VAR: &str = "{$upstream_cache_status}";
 
-/// The value of each of these placeholders for one request.
+/// The values of `CACHE_STATUS_VAR` and `UPSTREAM_CACHE_STATUS_VAR` for one request.
 pub type CacheStatusValues = [&'static str; 2];
 
 fn expand_template(value: &HeaderValue, [status, nginx_status]: CacheStatusValues) -> HeaderValue {
@@ -23,7 +23,7 @@ fn expand_template(value: &HeaderValue, [status, nginx_status]: CacheStatusValue
     text.and_then(|text| text.try_into().ok()).unwrap_or_else(|| value.clone())
 }
 
-/// What to do with a header.
+/// An edit operation on one header.
 #[derive(Debug, Clone)]
 pub enum HeaderAction {
     /// Adds the header, unless the response already has it.
@@ -40,7 +40,7 @@ pub enum HeaderAction {
 
 pub type HeaderEdit = (HeaderName, HeaderAction);
 
-/// The effects of an access control layer on the response to the client.
+/// The effects of access control checks on the response to the client.
 #[derive(Debug, Default)]
 pub struct AccessEffects {
     changes: Vec<HeaderEdit>,
@@ -53,12 +53,12 @@ impl AccessEffects {
         self.changes.is_empty() && self.permits.is_empty()
     }
 
-    /// Adds an edit; edits of later layers take precedence.
+    /// Adds an edit. Later edits take precedence.
     pub fn push(&mut self, name: HeaderName, change: HeaderAction) {
         self.changes.push((name, change));
     }
 
-    /// Adds the changes of a later layer.
+    /// Appends the edits and permits of a later access control check.
     pub fn merge(&mut self, mut later: Self) {
         self.changes.append(&mut later.changes);
         self.permits.append(later.permits);
@@ -84,7 +84,7 @@ pub struct HeaderEdits<'a> {
 }
 
 impl<'a> HeaderEdits<'a> {
-    /// Adds the edits of the access control layers.
+    /// Adds the edits from access control checks.
     pub fn with_access_effects(self, effects: &'a AccessEffects) -> Self {
         Self { request: &effects.changes, ..self }
     }

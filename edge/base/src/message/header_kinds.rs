@@ -26,7 +26,7 @@ impl HeaderKinds {
     pub const PROXIED: Self = Self(1 << 3);
     /// `Access-Control-Allow-Origin`.
     pub const CORS: Self = Self(1 << 4);
-    /// Tags, and `Surrogate-Control`.
+    /// Cache tag headers, and `Surrogate-Control`.
     pub const SURROGATE: Self = Self(1 << 5);
     pub const DATE: Self = Self(1 << 6);
     /// `Idempotency-Key`, and headers that override the method or the target.

@@ -19,7 +19,7 @@ use meridian_edge_semantics::decide::Fwd;
 /// Number of cached values; a new one replaces the old one in its slot.
 const SLOTS: usize = 256;
 
-/// Header values by their number.
+/// A direct-mapped cache of header values, keyed by the number that they contain.
 struct ValueCache([Option<(i64, HeaderValue)>; SLOTS]);
 
 impl ValueCache {
@@ -82,14 +82,14 @@ pub fn write_date(out: &mut Vec<u8>, seconds: u64) {
     });
 }
 
-/// `Date`.
+/// The value of `Date` for `now`.
 pub fn date(now: SystemTime) -> HeaderValue {
     let mut text = Vec::with_capacity(FIXDATE_LEN);
     write_date(&mut text, now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("a date is visible text")
 }
 
-/// `Age`.
+/// The value of `Age` for `seconds`.
 pub fn age(seconds: u64) -> HeaderValue {
     with_age(seconds, HeaderValue::clone)
 }

@@ -15,7 +15,8 @@ pub fn host<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     }
 }
 
-/// Most clients send `Host` first, where it is found without hashing.
+/// Reads `Host`. Checks the first header before the hashed lookup, since most clients send `Host`
+/// first.
 fn read_header(headers: &HeaderMap) -> Option<&str> {
     let first = headers.iter().next().filter(|(name, _)| **name == header::HOST);
     first.map(|(_, value)| value).or_else(|| headers.get(header::HOST))?.to_str().ok()
@@ -99,8 +100,8 @@ pub fn find_host_violation<B>(request: &Request<B>) -> Option<&'static str> {
     }
 }
 
-/// Whether these bytes are a valid host. The last one is cached, as consecutive requests often
-/// share it.
+/// Whether these bytes are a valid host. The last valid host is cached per thread, as consecutive
+/// requests often share it.
 fn is_valid_host(bytes: &[u8]) -> bool {
     thread_local! {
         static LAST_VALID: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };

@@ -17,9 +17,9 @@ pub const LINK_HEADERS: [HeaderName; 3] =
 pub enum LinkKind {
     #[default]
     None,
-    /// Clients whose request was rewritten.
+    /// A relative link: adjusted for clients whose request was rewritten.
     Relative,
-    /// All clients, if the link names the origin.
+    /// An absolute link: adjusted for all clients, if it names the origin.
     Absolute,
 }
 
@@ -44,12 +44,13 @@ pub struct Link<'a> {
     pub authority: Option<&'a str>,
     path: &'a str,
     pub query: Option<&'a str>,
-    /// With its `#`; may be empty.
+    /// The fragment, including its `#`; may be empty.
     fragment: &'a str,
 }
 
 impl<'a> Link<'a> {
-    /// `None` for other schemes, and if browsers may find another host in `text` than RFC 3986 does.
+    /// Parses a link. `None` for other schemes than HTTP(S), and if browsers may read a different
+    /// host from `text` than RFC 3986 does.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (rest, fragment) = text.split_at(text.find('#').unwrap_or(text.len()));
         let (rest, query) = split_query(rest);
@@ -123,7 +124,7 @@ pub fn split_link<'v>(name: &HeaderName, value: &'v HeaderValue) -> Option<[&'v 
     Some([before, link, after])
 }
 
-/// What must precede `path` so that it is read as an absolute path.
+/// The prefix to put before `path` so that it is read as an absolute path, never as an authority.
 fn safe_path_prefix(path: &str) -> &'static str {
     match path.as_bytes() {
         // Browsers read a backslash as a slash, and ignore tabs.
@@ -133,8 +134,8 @@ fn safe_path_prefix(path: &str) -> &'static str {
     }
 }
 
-/// `link` without scheme and host, if these are an origin's. `is_origin` gets whether the scheme is `https`,
-/// and the host.
+/// Removes the scheme and authority from `link` if they belong to an origin. `is_origin` is called
+/// with whether the scheme is `https`, and with the authority.
 pub fn strip_origin(link: &str, is_origin: impl Fn(bool, &str) -> bool) -> Option<String> {
     let (scheme, rest) = link.split_once("://")?;
     let is_https = scheme.eq_ignore_ascii_case("https");

@@ -90,6 +90,7 @@ impl RateMeter {
         }
         let transferred = u128::from(self.transferred.load(Ordering::Relaxed));
         let is_below = transferred * 1_000 < u128::from(min.bytes) * u128::from(waited);
+        // The rate was met: start a new period, so that this one cannot excuse a later stall.
         if !is_below {
             self.since.store(now + 1, Ordering::Relaxed);
             self.waited.store(0, Ordering::Relaxed);
@@ -147,7 +148,7 @@ enum UploadState {
     Waiting {
         _guard: ClientWaitGuard,
     },
-    /// It may pause between messages, so it has no minimum rate.
+    /// The body is a stream, which may pause between messages, so it has no minimum rate.
     Stream,
 }
 

@@ -24,8 +24,8 @@ const MAX_PREFIX: usize = 256;
 #[derive(Debug, Default, Clone)]
 pub struct PublicUrl {
     port: Option<NonZeroU16>,
-    /// The port is 80 for `http`, or 443 for `https`. It stays out of the key, so that seeds work
-    /// behind load balancers, which always send it.
+    /// The port is 80 for `http`, or 443 for `https`. Such a port is omitted from the cache key, so
+    /// that seeds work behind load balancers, which always send it.
     pub has_default_port: bool,
     prefix: Option<HeaderValue>,
 }
@@ -69,7 +69,8 @@ pub fn find_real_ip(headers: &HeaderMap) -> Option<&HeaderValue> {
     find_single(headers, &X_REAL_IP).filter(|value| value.to_str().is_ok_and(is_address))
 }
 
-/// For requests from a front door: older releases forward the `X-Real-IP` of any client.
+/// Removes `X-Real-IP` from a front door's request unless it is marked as trusted: older front
+/// doors forward it from any client.
 pub fn remove_untrusted_real_ip(headers: &mut HeaderMap) {
     if headers.contains_key(X_REAL_IP) && !headers.contains_key(TRUSTED_PROXY) {
         headers.remove(X_REAL_IP);

@@ -34,7 +34,7 @@ pub enum RequestBody {
         limit: u64,
         /// Measures the time in which the edge waits for the client.
         rate: Arc<UploadRate>,
-        /// Set if it ends incomplete.
+        /// Set if the body ends with an error.
         has_failed: Arc<AtomicBool>,
     },
 }

@@ -1,5 +1,5 @@
-//! Credentials of a request, and whether they may sign its head. An origin rejects a signed request
-//! if the edge has changed a header (AWS Signature V4, RFC 9421).
+//! Detects credentials in a request, and whether they may be a signature over its headers. An
+//! origin rejects a signed request if the edge has changed a header (AWS Signature V4, RFC 9421).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use meridian_edge_semantics::coding::has_only_known_codings;
@@ -15,8 +15,8 @@ pub fn has_credentials(request: &HeaderMap) -> bool {
     has_header(request, &header::AUTHORIZATION) || has_header(request, &SIGNATURE_INPUT)
 }
 
-/// Whether the credentials may sign the head: true for every scheme that is not known to be
-/// unsigned.
+/// Whether the credentials may be a signature over the headers: true for every scheme that is not
+/// known to be unsigned.
 pub fn is_signed(request: &HeaderMap) -> bool {
     let is_unsigned = |credentials: &HeaderValue| {
         let scheme = credentials.as_bytes().split(|byte| *byte == b' ').next();

@@ -175,6 +175,7 @@ pub fn is_ambiguous(path: &str) -> bool {
     let segments =
         path.as_bytes().split(|byte| *byte == b'/').filter(|segment| !is_dot_dot(segment));
     let mut text = segments.collect::<Vec<_>>().join(&b'/');
+    // Origins and proxies may percent-decode more than once, so check each level.
     for _ in 0..3 {
         if has_unsafe_syntax(&text) {
             return true;

@@ -57,7 +57,7 @@ impl CdnLoop {
         Self { name: name.to_owned(), id, member }
     }
 
-    /// `None` if the name is not a valid header value.
+    /// The header value to add. `None` if the name is not a valid header value.
     pub fn member(&self) -> Option<&HeaderValue> {
         self.member.as_ref()
     }

@@ -17,7 +17,7 @@ use crate::message::unkeyed_input::{is_forwarding_header, is_underscore_alias};
 pub struct WithheldHeaders(Vec<(HeaderName, Option<HeaderValue>)>);
 
 impl WithheldHeaders {
-    /// Moves a header here, unless the edge itself acts on it.
+    /// Moves the header `name` from `headers` into this list, unless the edge itself acts on it.
     pub fn withhold(&mut self, headers: &mut HeaderMap, name: &HeaderName) {
         if headers.contains_key(name)
             && !is_for_edge(name)
@@ -51,7 +51,8 @@ impl WithheldHeaders {
         self.0.iter().any(|(other, value)| other == name && value.is_none())
     }
 
-    /// Moves the headers here that some origins would read as `name`.
+    /// Withholds the headers that differ from `name` only by underscores, which some origins would
+    /// read as `name`.
     pub fn withhold_aliases(&mut self, headers: &mut HeaderMap, name: &HeaderName) {
         let aliases =
             headers.keys().filter(|alias| is_underscore_alias(alias.as_str(), name.as_str()));
@@ -76,7 +77,7 @@ impl WithheldHeaders {
         headers
     }
 
-    /// Attaches them to a request that may go upstream.
+    /// Stores the withheld headers in the extensions of a request that may go upstream.
     pub fn attach(self, extensions: &mut Extensions) {
         if !self.0.is_empty() {
             extensions.insert(self);

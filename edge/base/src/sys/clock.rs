@@ -57,7 +57,7 @@ impl Clock for SystemClock {
         part(time.tv_sec) * 1_000 + part(time.tv_nsec) / 1_000_000
     }
 
-    /// A simulator replaces only the clocks of the standard library.
+    /// Uses the wall clock, since the simulator replaces only the clocks of the standard library.
     #[cfg(feature = "simulation")]
     fn millis(&self) -> u64 {
         let since = self.now().wall.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! A one-time signal to a task, which checks it whenever it wakes.
 //!
 //! A connection wakes for every request, and [`Notify`] takes a lock at every poll. This latch
-//! takes one once; a check costs one atomic load.
+//! takes that lock only to register the waker; later checks cost one atomic load.
 //!
 //! # Invariants
 //! - The waiting task must not change: only the first waker is stored.

@@ -101,7 +101,7 @@ async fn write_sealed_file(chunks: &[Bytes]) -> io::Result<(File, Bytes)> {
 }
 
 impl MemoryFile {
-    /// Replaces each chunk by one with the same bytes.
+    /// Replaces each chunk with the result of `wrap`, which must have the same bytes.
     pub fn map_chunks(self, wrap: impl FnMut(Bytes) -> Bytes) -> Self {
         Self { chunks: self.chunks.into_iter().map(wrap).collect(), ..self }
     }

@@ -1,4 +1,4 @@
-//! A switch in front of counters, for requests that metrics must not show.
+//! An on/off switch for counter updates, so that some requests can be excluded from metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,7 +21,7 @@ impl Meter {
         self.record(|| _ = counter.fetch_add(amount, Ordering::Relaxed));
     }
 
-    /// For statistics that are more than one counter.
+    /// Runs `update` if the meter is on. For statistics that are more than one counter.
     #[inline]
     pub fn record(self, update: impl FnOnce()) {
         if let Self::On = self {

@@ -41,14 +41,14 @@ pub fn set_ack_timeout(stream: &TcpStream, limit: Duration) {
     }
 }
 
-/// Simulated machines do not vanish.
+/// A no-op, since simulated peers never vanish silently.
 #[cfg(feature = "simulation")]
 pub(crate) fn set_ack_timeout(_: &TcpStream, _: Duration) {}
 
 /// A client's socket.
 pub trait Socket: Transport {
-    /// Sends `heads`, and then `file` without its first `offset` bytes. Returns the number of bytes
-    /// sent in total.
+    /// Sends the serialized response heads in `heads`, and then `file` from `offset` on. Returns
+    /// the total number of bytes sent.
     fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -58,7 +58,7 @@ pub trait Socket: Transport {
     ) -> Poll<io::Result<usize>>;
 
     /// Sends `heads`, and then this part of a body on disk, which must be in the page cache. Only
-    /// where the kernel sends files ([`HAS_SENDFILE`]).
+    /// supported with [`HAS_SENDFILE`].
     fn poll_send_disk(
         &mut self,
         _context: &mut Context<'_>,
@@ -136,7 +136,7 @@ fn poll_send_file(
     }
 }
 
-/// Copies the bytes.
+/// In a simulation, the file's bytes are copied through a buffer.
 #[cfg(feature = "simulation")]
 impl Socket for TcpStream {
     fn poll_send(
@@ -157,7 +157,8 @@ impl Socket for TcpStream {
     }
 }
 
-/// Runs `work` on a new thread with its own runtime. Tasks that are left end with it.
+/// Runs `work` on a new thread with its own runtime. Tasks that are still running when `work` ends
+/// are dropped.
 #[cfg(not(feature = "simulation"))]
 pub fn spawn_runtime<F>(name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where

@@ -3,22 +3,23 @@
 
 use meridian_control_node::open_files::{clamp_to_limit, limit};
 
-/// Logs, configuration, the disk, the control plane and the sockets of functions.
+/// Descriptors reserved for logs, configuration, the disk, the control plane and the sockets of
+/// functions.
 const BASE: usize = 64;
-/// Listeners and pollers of one core.
+/// Descriptors reserved for the listeners and pollers of one core.
 const PER_CORE: usize = 12;
 
-/// Files for cached bodies.
+/// Max memory files for cached bodies.
 pub(crate) fn for_memory_files() -> usize {
     limit() / 8
 }
 
-/// Connections to an origin.
+/// Max connections to an origin.
 pub fn for_origins() -> usize {
     limit() / 4
 }
 
-/// Connections to the admin listener.
+/// Max connections to the admin listener.
 fn for_admin() -> usize {
     limit() / 32
 }
@@ -28,7 +29,7 @@ pub fn clamp_admin_connections(configured: usize) -> usize {
     clamp_to_limit("admin_connections", configured, for_admin())
 }
 
-/// Client connections: the rest.
+/// Max client connections: all descriptors that are not reserved for anything else.
 pub fn for_clients(cores: usize) -> usize {
     let reserved = for_memory_files() + for_origins() + for_admin() + BASE + PER_CORE * cores;
     limit().saturating_sub(reserved)

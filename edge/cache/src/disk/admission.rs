@@ -13,7 +13,7 @@ pub(super) struct DiskAdmission {
     has_index_capacity: AtomicBool,
 }
 
-/// The number of URLs on a full disk, at 16 KiB each, clamped to bound their memory.
+/// Estimates the number of URLs on a full disk, at 16 KiB each. Clamped to bound memory use.
 fn estimate_urls(capacity: u64) -> u64 {
     (capacity >> 14).clamp(1 << 20, 1 << 24)
 }
@@ -23,17 +23,20 @@ impl DiskAdmission {
         Self { evicted: RecentKeys::new(estimate_urls(capacity)), has_index_capacity: true.into() }
     }
 
-    /// The uses of a key in memory: those before its eviction, plus the one that cached it again.
+    /// The use count of a key in memory: its uses before eviction, plus the one that cached it
+    /// again.
     pub(super) fn count_uses(&self, key: &str) -> u8 {
         self.evicted.get_count(key).saturating_add(1)
     }
 
-    /// Records an eviction. `uses` may include earlier ones.
+    /// Records the use count of an evicted key. `uses` may include uses from before an earlier
+    /// eviction.
     pub(super) fn remember_uses(&self, key: &str, uses: u8) {
         self.evicted.set_count(key, uses.max(self.count_uses(key)));
     }
 
-    /// Without this limit, a flood of tiny responses would grow the index to gigabytes before the disk is full.
+    /// Whether the index has space for more URLs. Without this limit, a flood of tiny responses
+    /// would grow it to gigabytes before the disk is full.
     pub(super) fn has_index_capacity(&self) -> bool {
         self.has_index_capacity.load(Ordering::Relaxed)
     }

@@ -112,7 +112,8 @@ impl DirManager {
         }
     }
 
-    /// Takes a view of the directory that another process holds, once.
+    /// Opens a standby view of the directory that another process holds, unless one is already
+    /// open.
     fn begin_handover(&self) {
         let mut handover = self.handover.lock();
         if handover.is_none() {
@@ -128,11 +129,12 @@ impl DirManager {
         self.handover.lock().clone()
     }
 
-    /// Call it once this process holds the directory and its journal.
+    /// Ends the handover and removes the standby markers. Call it once this process holds the
+    /// directory and its journal.
     pub(super) fn finish_handover(&self, acquired: AcquiredDir) {
         let AcquiredDir { dir, handover, .. } = acquired;
         *self.handover.lock() = None;
-        drop(handover); // the last reference releases the bypass mark
+        drop(handover); // the last reference releases the standby marker
         dir.remove_standby_markers();
     }
 

@@ -11,7 +11,7 @@ use crate::store::disk_body::DiskBody;
 
 #[derive(Debug, Default)]
 pub struct OpenBodies {
-    /// Separate from `all`, so that serving threads do not wait for a scan.
+    /// Newly added bodies. Separate from `all`, so that serving threads do not wait for a scan.
     added: Mutex<Vec<Weak<DiskBody>>>,
     all: Mutex<Vec<Weak<DiskBody>>>,
 }
@@ -33,7 +33,8 @@ impl OpenBodies {
         self.added.lock().extend(large);
     }
 
-    /// Forgets evicted and damaged bodies, unless the writer is doing that now.
+    /// Removes evicted and damaged bodies from the list, unless the writer thread is already doing
+    /// so.
     pub fn prune(&self) {
         if let Some(mut all) = self.all.try_lock() {
             self.scan_bodies(&mut all);

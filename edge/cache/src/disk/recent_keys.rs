@@ -27,7 +27,7 @@ impl RecentKeys {
         Some((slots.get(index)?, [a, b, c]))
     }
 
-    /// 0 for an unknown key.
+    /// The count for `key`, or 0 if it is unknown.
     pub(super) fn get_count(&self, key: &str) -> u8 {
         let Some((slot, tag)) = self.find_slot(key) else { return 0 };
         let [found @ .., count] = slot.load(Ordering::Relaxed).to_le_bytes();

@@ -40,7 +40,7 @@ use crate::store::lower_tier::CopyState;
 /// written only for last-resort copies, so that an earlier release still reads all other records.
 const VERSION: u8 = 2;
 
-/// Codings by their number in records. Append only.
+/// Content codings, indexed by their number in records. Append only.
 const CODINGS: [Coding; 3] = [Coding::Gzip, Coding::Br, Coding::Zstd];
 
 /// The current time on all clocks.
@@ -64,10 +64,10 @@ struct UrlRecord<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 struct VariantRecord<'a> {
     head: PersistedHead,
-    /// The headers for clients, as HTTP/1 lines.
+    /// The headers sent to clients, as HTTP/1 lines.
     #[serde(borrow, deserialize_with = "borrow_bytes")]
     fields: Cow<'a, [u8]>,
-    /// The headers that clients do not get.
+    /// The surrogate headers, which are not sent to clients.
     #[serde(borrow, deserialize_with = "borrow_bytes")]
     surrogate: Cow<'a, [u8]>,
     /// When the response arrived: milliseconds since 1970, and since boot.
@@ -108,7 +108,7 @@ pub(super) fn encode(variants: &[CacheObject], timestamp: &Timestamp) -> Option<
         let body_count = bodies.len();
         let record = encode_variant(stored, timestamp, &mut bodies);
         if record.is_none() {
-            bodies.truncate(body_count); // the next variant would get them
+            bodies.truncate(body_count); // otherwise they would be decoded as the next variant's bodies
         } else {
             last_resort.push(millis(stored.head().last_resort.get()));
         }
@@ -284,7 +284,7 @@ impl RecordDecoder<'_> {
     }
 }
 
-/// A complete body: a large one stays on disk.
+/// Wraps a complete body. A large one stays on disk.
 fn complete_body(body: RecordBody) -> StoredBody {
     match body {
         RecordBody::Memory(bytes) => StoredBody::One(bytes),
@@ -292,7 +292,7 @@ fn complete_body(body: RecordBody) -> StoredBody {
     }
 }
 
-/// All bytes of a body.
+/// Reads a body fully into memory.
 async fn load_body(body: RecordBody) -> Option<Vec<Bytes>> {
     let file = match body {
         RecordBody::Memory(bytes) => return Some(vec![bytes]),

@@ -31,7 +31,8 @@ const COMPRESSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often deferred writes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The unpurged variants of a URL; only the newest ones if they are too large together.
+/// A queued write of the unpurged variants of a URL; only the newest ones if they are too large
+/// together.
 #[derive(Debug)]
 pub(super) struct PendingWrite {
     pub(super) variants: Vec<CacheObject>,
@@ -78,7 +79,7 @@ impl PendingWrite {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Keys in queue order. Those that are not in `pending` were cancelled.
+    /// Keys in queue order. A key that is missing from `pending` was cancelled.
     order: VecDeque<Arc<str>>,
     pending: HashMap<Arc<str>, PendingWrite>,
     /// Keys that wait for compression. They return to `order` at `next_poll`.
@@ -87,9 +88,9 @@ struct State {
     bytes: u64,
     /// The key whose record is being encoded, unless it was cancelled.
     encoding_key: Option<Arc<str>>,
-    /// Bytes of that record.
+    /// Size of the record being encoded, in bytes.
     encoding_bytes: u64,
-    /// See [`PendingWrite::keep_old`], for that record.
+    /// See [`PendingWrite::keep_old`]. Applies to the record being encoded.
     keep_old: bool,
     /// Keys of rejected writes, oldest first.
     retries: VecDeque<Arc<str>>,
@@ -165,7 +166,7 @@ impl WriteQueue {
         let mut state = self.state();
         let _previous = state.remove(key);
         if state.encoding_key.as_deref() == Some(key) {
-            state.encoding_key = None; // an older version
+            state.encoding_key = None; // cancels the older version that is being encoded
         }
         if !state.can_accept() || state.bytes > 0 && state.bytes + pending.weight > MAX_QUEUED_BYTES
         {

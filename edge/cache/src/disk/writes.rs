@@ -13,11 +13,12 @@ use crate::store::key::resource;
 use crate::store::lower_tier::{CopyState, LowerTier};
 use crate::store::{CacheObject, Store};
 
-/// Fills and retries wait above this many queued bytes. That leaves half of the queue to responses that cannot wait.
+/// Cache fills and retries wait while more than this many bytes are queued. That leaves half of the
+/// queue to responses that cannot wait.
 const HIGH_WATERMARK: u64 = 32 << 20;
 /// Max retries per call, because they run on a serving thread.
 const MAX_RETRIES: usize = 1_024;
-/// The max wait for the writer, which pauses for each sync.
+/// Max time to wait for the writer thread, which pauses for each sync.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use crate::purge::selector::TARGET_SEPARATOR;
 
-/// Paths with their queries, in the form that purges use; the client's original target is the last.
+/// A list of request targets (path and query), normalised as for purges. The client's original
+/// target comes last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientTargets(Box<str>);
 

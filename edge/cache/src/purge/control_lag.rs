@@ -20,7 +20,7 @@ use meridian_control_wire::drift::DRIFT_DIVISOR;
 /// No lease: only the route's own limit applies.
 const NO_LEASE: u64 = u64::MAX;
 
-/// How far before the start of the process the last sync may lie.
+/// How long before the start of the process the last sync may be dated.
 const MAX_BACKDATE: Duration = Duration::from_secs(30 * 86_400);
 
 /// A time at which the edge was in sync with the purge log, and the lease granted for it.
@@ -28,7 +28,7 @@ const MAX_BACKDATE: Duration = Duration::from_secs(30 * 86_400);
 pub struct SyncPoint {
     /// Every purge acknowledged before this time has been applied.
     pub at: Instant,
-    /// How long the edge may then assume that it has applied every purge.
+    /// How long after `at` the edge may assume that it has applied every purge.
     pub lease: Option<Duration>,
 }
 
@@ -43,14 +43,14 @@ pub struct ControlLag {
     is_replaced: AtomicBool,
 }
 
-/// What a route does when the lag exceeds its limit.
+/// A route's max lag, and its behaviour when the lag exceeds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LagPolicy {
     pub loss: ControlLoss,
     pub limit: LagLimit,
 }
 
-/// A limit, shortened so that a slow clock does not exceed it.
+/// A max lag, shortened so that it is not exceeded even if the clock runs slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LagLimit(u64);
 
@@ -59,7 +59,7 @@ impl LagLimit {
         Self(nanos(time - time / DRIFT_DIVISOR).saturating_sub(1))
     }
 
-    /// The configured time.
+    /// The limit as configured, without the drift margin.
     pub fn configured(self) -> Duration {
         let measured = self.0.saturating_add(1);
         Duration::from_nanos(measured.saturating_add(measured / u64::from(DRIFT_DIVISOR - 1)))
@@ -95,13 +95,13 @@ impl ControlLag {
         self.reset();
     }
 
-    /// Purges may be missing, however recent the last contact was: `control_loss` applies until the next
-    /// [`Self::record_sync`].
+    /// Discards the last sync, because purges may be missing however recent the contact was.
+    /// `control_loss` applies until the next [`Self::record_sync`].
     pub fn reset(&self) {
         self.synced_at.store(0, Ordering::Release);
     }
 
-    /// What a route does when its limit is exceeded. A purge is reported as applied once the
+    /// The action for a route whose lag limit is exceeded. A purge is reported as applied once the
     /// process that replaced this one has it, so a replaced process never serves a stored response
     /// without revalidating.
     pub fn loss_action(&self, policy: LagPolicy) -> ControlLoss {
@@ -144,7 +144,7 @@ impl ControlLag {
         Some(measured + measured / (DRIFT_DIVISOR - 1) + Duration::from_nanos(1))
     }
 
-    /// The rest of the lease; `None` without one.
+    /// The remaining lease time; `None` without a lease.
     pub fn lease_left(&self, now: Instant) -> Option<Duration> {
         let lease = self.lease.load(Ordering::Relaxed);
         let measured = self.measure(now).filter(|_| lease != NO_LEASE)?;

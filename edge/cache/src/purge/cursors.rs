@@ -26,14 +26,14 @@ use tokio::time::timeout;
 
 pub struct Cursors {
     table: Mutex<Table>,
-    /// Changes with every position that is passed.
+    /// Incremented for each newly applied position, to wake waiters.
     passed: watch::Sender<u64>,
     max_positions: usize,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    /// The oldest first.
+    /// Applied positions, oldest first.
     positions: VecDeque<LogPosition>,
     /// Index of each cursor in `positions`, counted from `first`.
     by_cursor: HashMap<Cursor, u64>,
@@ -49,9 +49,10 @@ struct Table {
 #[derive(Debug)]
 struct LogPosition {
     cursor: Cursor,
-    /// Purges applied before this position.
+    /// Number of purges applied before this position.
     before: u64,
-    /// Purges applied when it was passed: all up to this position have at most this number.
+    /// Number of purges applied once this position was reached. No purge up to it has a higher
+    /// number.
     after: u64,
 }
 

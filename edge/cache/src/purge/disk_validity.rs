@@ -27,7 +27,7 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 /// Whether responses stored by an earlier process may be used now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskUsability {
-    /// Like any stored response.
+    /// Usable like any other stored response.
     Usable,
     /// Not yet: wait for the purges until this deadline.
     WaitUntil(Instant),
@@ -65,7 +65,7 @@ impl ValidityState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct SyncState {
     is_current: bool,
-    /// The journal of purges cannot be written.
+    /// The purge journal cannot be written.
     is_off: bool,
 }
 
@@ -99,8 +99,8 @@ impl DiskValidity {
         Self { sync, is_loading, started_at, sync_timeout, replica_deadline, last_contact }
     }
 
-    /// Replicas may need this long to start, too. Until then, a missing response does not mean that
-    /// the edge is isolated.
+    /// Allows replicas `time` to start up as well. Until then, a missing response does not mean
+    /// that the edge is isolated.
     pub(crate) fn expect_replicas(&self, time: Duration) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.replica_deadline.store(time, Ordering::Relaxed);

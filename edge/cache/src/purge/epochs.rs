@@ -37,7 +37,7 @@ const PURGED: u64 = u64::MAX;
 /// Limits of the table.
 #[derive(Debug, Clone, Copy)]
 pub struct EpochLimits {
-    /// Max selectors in the table; beyond that they are folded.
+    /// Max selectors in the table. Beyond that, old ones are folded into broader selectors.
     pub selectors: usize,
     /// Number of shards, each with its own lock. At least one.
     pub shards: usize,
@@ -88,17 +88,17 @@ pub struct PurgeMark {
 }
 
 impl PurgeMark {
-    /// For the response to a fetch with this stamp.
+    /// Creates the mark for the response to a fetch with this stamp.
     pub fn new(stamp: u64, tags: Tags) -> Self {
         Self { stamp, tags, checked: AtomicU64::new(stamp) }
     }
 
-    /// The stamp of its fetch.
+    /// The stamp of the fetch that produced the response.
     pub fn stamp(&self) -> u64 {
         self.stamp
     }
 
-    /// Its tags.
+    /// The response's hashed tags and groups.
     pub fn tags(&self) -> &Tags {
         &self.tags
     }
@@ -116,7 +116,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// The purge number when it was taken.
+    /// The newest purge number at the time the stamp was taken.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -152,7 +152,7 @@ pub struct Sweep {
 pub(crate) struct PersistedEpochs {
     /// The number of the newest purge.
     pub(crate) number: u64,
-    /// The newest purges of everything.
+    /// Epochs of the newest purge-all, hard and soft.
     pub(crate) all: NewestEpochs,
     /// Selectors by hash.
     pub(crate) selectors: Vec<(u64, Entry)>,
@@ -173,7 +173,7 @@ pub(crate) trait PurgeLog: Send + Sync {
     fn append(&self, purge: PersistedEpochs);
 }
 
-/// More purges than a log can lose when the power fails.
+/// Upper bound on the number of purges that a log can lose in a power failure.
 pub(crate) const MAX_LOST: u64 = 1 << 20;
 
 /// The purge epochs of an edge.
@@ -281,7 +281,7 @@ impl Epochs {
         PersistedEpochs { number, all, selectors }
     }
 
-    /// The seed of its hashes.
+    /// The seed of the selector hashes.
     pub(crate) fn seed(&self) -> u64 {
         self.table.hashes.seed()
     }
@@ -432,13 +432,13 @@ impl Epochs {
         }
     }
 
-    /// What a request that arrives now requires of a running fetch.
+    /// The purge number that an in-flight fetch must reflect to serve a request that arrives now.
     pub fn required_epoch(&self) -> RequiredEpoch {
         RequiredEpoch(self.current())
     }
 
-    /// Whether a request with `required` may share the response of a fetch with `stamp`, as far as
-    /// its `tags` are known.
+    /// Whether a request with `required` may share the response of a fetch with `stamp`. `tags` are
+    /// the response's tags, as far as they are known.
     pub fn may_share(
         &self,
         required: RequiredEpoch,
@@ -446,7 +446,8 @@ impl Epochs {
         resource: &Resource<'_>,
         tags: &Tags,
     ) -> bool {
-        // Only the newest of the later purges is known, so it decides for any in between.
+        // Only the newest matching purge is known, so assume that an earlier one may lie between
+        // `stamp` and `required`.
         stamp >= required.0 || stamp >= self.newest(resource, tags).latest()
     }
 
@@ -499,7 +500,8 @@ impl Epochs {
     /// `sweep` began was marked. `oldest` is the minimum stamp of the records on disk, read after
     /// the marking: selectors of later purges stay. Returns the number of removed selectors.
     pub fn end_sweep(&self, sweep: Sweep, oldest: Option<u64>) -> usize {
-        // A response read from disk during the sweep may no longer be in any file.
+        // Check live stamps again: a response read from disk during the sweep may no longer be in
+        // any file.
         let oldest_live = self.live_stamps.lock().keys().next().copied();
         let up_to = [oldest, oldest_live].into_iter().flatten().fold(sweep.up_to, u64::min);
         let mut removed = 0;

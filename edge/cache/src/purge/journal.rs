@@ -64,7 +64,7 @@ pub struct ResumeState {
 pub struct PurgeJournal {
     pub epochs: Arc<Epochs>,
     pub validity: Arc<DiskValidity>,
-    /// Unset while nothing is persisted.
+    /// The journal writer. Unset while nothing is persisted.
     log: OnceLock<Arc<JournalWriter>>,
     meta: Arc<Mutex<JournalMeta>>,
     /// Held while the metadata changes or a journal starts, so that each change is either in the
@@ -121,7 +121,7 @@ struct SnapshotSource {
 
 impl JournalSource for SnapshotSource {
     fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
-        // Read first: the purges up to its position are then in the table.
+        // Read the metadata first, so that the purges up to its cursor are already in the table.
         let meta = self.meta.lock().clone();
         let epochs = self.epochs.upgrade()?;
         Some(JournalState { seed: epochs.seed(), epochs: epochs.snapshot(), meta }.into_records())
@@ -175,7 +175,7 @@ fn to_instant(
 }
 
 impl PurgeJournal {
-    /// For an edge without a disk.
+    /// Creates the purge state for an edge without a disk.
     pub(crate) fn without_disk(limits: EpochLimits, started_at: Instant) -> Self {
         let epochs = Epochs::new(limits, rand::random());
         let validity = Arc::new(DiskValidity::new_synced(started_at));
@@ -193,9 +193,9 @@ impl PurgeJournal {
         }
     }
 
-    /// For an edge whose disk is held by another process. If the journal written so far is
-    /// readable, this process continues from there, and may use the disk later: see
-    /// [`Self::take_over`]. `sync_timeout` as for [`Self::open`].
+    /// Creates the purge state for an edge whose disk is held by another process. If the journal
+    /// written so far is readable, this process continues from there, and may use the disk later:
+    /// see [`Self::take_over`]. `sync_timeout` as for [`Self::open`].
     pub(crate) fn for_handover(
         handover: Option<&StandbyDir>,
         limits: EpochLimits,
@@ -294,8 +294,8 @@ impl PurgeJournal {
     /// content: with `true` it may stay, as all its purges are known; otherwise it must be cleared.
     /// Returns whether the takeover succeeded. Blocks.
     ///
-    /// The bypass mark of `handover` must stay until then, so that a restart in the middle of this
-    /// discards the content.
+    /// The standby marker of `handover` must stay until this returns, so that a restart in the
+    /// middle of the takeover discards the content.
     pub(crate) fn take_over(
         &self,
         dir: &CacheDir,
@@ -513,7 +513,8 @@ impl PurgeJournal {
         if timeout(SYNC_TIMEOUT, receiver).await.is_err() {
             log.local_settled.fetch_max(number, Ordering::Relaxed);
             log.is_stalled.store(true, Ordering::Relaxed);
-            // The sync may have finished just now, so let the next one clear the flag.
+            // The sync may have finished just now, before the flag was set, so let the next sync
+            // clear it.
             let is_stalled = Arc::clone(&log.is_stalled);
             log.journal.on_synced(move |_synced| is_stalled.store(false, Ordering::Relaxed));
             warn!(
@@ -523,7 +524,8 @@ impl PurgeJournal {
         }
     }
 
-    /// The counts by which the control plane tracks this disk; `None` without a disk.
+    /// The counters (starts and local purges) by which the control plane tracks this disk; `None`
+    /// without a disk.
     pub fn history(&self) -> Option<DiskHistory> {
         let log = self.log.get()?;
         let (starts, own_purges) =

@@ -20,9 +20,9 @@ const SELECTORS_PER_RECORD: usize = 1_000;
 /// A point in time on both clocks, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PersistedTimestamp {
-    /// Since boot.
+    /// Time since boot.
     pub(crate) since_boot: u64,
-    /// Since 1970.
+    /// Time since the Unix epoch.
     pub(crate) wall: u64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct JournalState {
     pub(crate) meta: JournalMeta,
 }
 
-/// Why records cannot be used.
+/// Why the journal records cannot be parsed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("a newer release wrote it, in version {0}")]
@@ -83,7 +83,7 @@ pub(crate) enum RecordError {
 }
 
 impl JournalState {
-    /// `None` if there are no records.
+    /// Replays the records. `None` if there are none.
     pub(crate) fn from_records(records: &[Vec<u8>]) -> Result<Option<Self>, RecordError> {
         let Some((first, rest)) = records.split_first() else { return Ok(None) };
         let seed = match postcard::from_bytes(first) {

@@ -11,7 +11,7 @@ use crate::purge::sync::{AtomicU64, Ordering};
 
 /// Longer prefixes are shortened to this length.
 pub(crate) const MAX_PREFIX: usize = 8 * 1024;
-/// Lengths in one word of the set.
+/// Bits per word of a bit set.
 const BITS: usize = 64;
 
 /// The length of a prefix, in bytes.
@@ -22,11 +22,12 @@ pub(crate) struct PrefixLength {
     pub(crate) bytes: usize,
 }
 
-/// Number of prefixes by length. Only its owner changes the sets.
+/// Number of prefixes by length. Changing the bit sets requires exclusive access to this value.
 #[derive(Debug, Default)]
 pub(crate) struct PrefixCounts(BTreeMap<PrefixLength, usize>);
 
-/// Bit sets of lengths: for prefixes of one site, and for those of all sites.
+/// Bit sets of prefix lengths: one for site-specific prefixes, one for prefixes that apply to all
+/// sites.
 pub(crate) struct PrefixLengths {
     one_site: Vec<AtomicU64>,
     all_sites: Vec<AtomicU64>,
@@ -55,8 +56,8 @@ impl PrefixLengths {
         }
     }
 
-    /// Visits the lengths up to `max` in ascending order, with whether prefixes of one site and of
-    /// all sites have them.
+    /// Visits the lengths up to `max` in ascending order. The two flags tell whether a
+    /// site-specific prefix and an all-sites prefix have that length.
     pub(crate) fn for_each_up_to(&self, max: usize, mut visit: impl FnMut(usize, bool, bool)) {
         for (index, (one_site, all_sites)) in self.one_site.iter().zip(&self.all_sites).enumerate()
         {
@@ -67,6 +68,7 @@ impl PrefixLengths {
             let all_sites = all_sites.load(Ordering::Acquire);
             let mut remaining = one_site | all_sites;
             while remaining != 0 {
+                // Isolates the lowest set bit.
                 let bit = remaining & remaining.wrapping_neg();
                 remaining &= !bit;
                 let length = index * BITS + bit.trailing_zeros() as usize;

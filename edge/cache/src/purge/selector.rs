@@ -7,7 +7,7 @@
 /// Separates the targets of a resource. No target contains it.
 pub const TARGET_SEPARATOR: char = ' ';
 
-/// What a purge selects, within this edge's sites.
+/// Selects the responses that a purge applies to, within this edge's sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Selector<'a> {
     /// Everything.
@@ -20,7 +20,7 @@ pub enum Selector<'a> {
     Prefix {
         /// The site; `None` for all.
         site: Option<&'a str>,
-        /// Normalised as in keys.
+        /// The path prefix, normalised as in cache keys.
         path: &'a str,
     },
     /// Every response with the tag.
@@ -29,7 +29,6 @@ pub enum Selector<'a> {
     SiteTag {
         /// The name of the site.
         site: &'a str,
-        /// The tag.
         tag: &'a str,
     },
     /// Every response of a group. A group belongs to one origin (RFC 9875 §2.1).
@@ -43,16 +42,16 @@ pub struct Group<'a> {
     pub site: &'a str,
     /// The host, if the key has one.
     pub host: &'a str,
-    /// The name that the origin gives it.
+    /// The group name assigned by the origin.
     pub name: &'a str,
 }
 
-/// The resource of a stored response.
+/// The identity of a stored response for purges: its site, host and target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Resource<'a> {
-    /// The name of its site.
+    /// The name of the site.
     pub site: &'a str,
-    /// Its host, if the key has one.
+    /// The host, if the cache key has one.
     pub host: &'a str,
     /// Normalised path and query. After a space: another target by which clients request it.
     pub target: &'a str,
@@ -65,7 +64,7 @@ impl<'a> Resource<'a> {
         self.target.split(TARGET_SEPARATOR).map(move |target| Self { target, ..all })
     }
 
-    /// The path alone.
+    /// The path without the query.
     pub fn path(&self) -> &'a str {
         self.target.split('?').next().unwrap_or_default()
     }
@@ -74,8 +73,8 @@ impl<'a> Resource<'a> {
 /// The effect of a purge on matching responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PurgeStrength {
-    /// They are never used again.
+    /// Matching responses are never used again.
     Hard,
-    /// They are stale from now on.
+    /// Matching responses become stale.
     Soft,
 }

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::purge::selector::{Group, Resource};
 
-/// Added to the seed, to separate the kinds.
+/// Added to the seed, to separate the hashes of different selector kinds.
 const URL: u64 = 0x9E37_79B9_7F4A_7C15;
 const PREFIX: u64 = 0xC2B2_AE3D_27D4_EB4F;
 const ALL_SITES_PREFIX: u64 = 0x1656_67B1_9E37_79F9;
@@ -62,7 +62,7 @@ impl SelectorHashes {
         chain_hash(chain_hash(self.hash(GROUP, group.site), group.host), group.name)
     }
 
-    /// For [`Self::prefix`]; `None`: the prefixes of all sites.
+    /// The site's input to [`Self::prefix`]. `None` stands for prefixes that apply to all sites.
     pub(crate) fn site(&self, site: Option<&str>) -> SiteHash {
         SiteHash(
             site.map_or(self.seed.wrapping_add(ALL_SITES_PREFIX), |site| self.hash(PREFIX, site)),

@@ -50,9 +50,9 @@ impl NewestEpochs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) newest: NewestEpochs,
-    /// The selector that contains it; `None` for everything.
+    /// Hash of the broader selector that this one is folded into; `None` for purge-all.
     pub(crate) home: Option<u64>,
-    /// Set for prefixes.
+    /// The prefix length, if the selector is a prefix.
     pub(crate) length: Option<PrefixLength>,
 }
 
@@ -91,7 +91,7 @@ impl SelectorTable {
         self.selectors.load(Ordering::Relaxed)
     }
 
-    /// How many were folded because the table was full.
+    /// Number of selectors that were folded because the table was full.
     pub(crate) fn folded_count(&self) -> u64 {
         self.folded.load(Ordering::Relaxed)
     }
@@ -116,8 +116,8 @@ impl SelectorTable {
         }
     }
 
-    /// Removes the selectors without a purge after `up_to` from one shard, and returns their
-    /// number. `None`: there is no such shard.
+    /// Removes from one shard the selectors with no purge after `up_to`, and returns how many were
+    /// removed. `None`: there is no such shard.
     pub(crate) fn prune_shard(
         &self,
         writer: &mut PrefixCounts,
@@ -179,7 +179,7 @@ impl SelectorTable {
         found
     }
 
-    /// The hash and entry of a selector; `None` for everything, which is stored separately.
+    /// The hash and entry of a selector; `None` for purge-all, which is stored separately.
     pub(crate) fn entry(
         &self,
         selector: Selector<'_>,
@@ -285,8 +285,8 @@ impl SelectorTable {
         }
     }
 
-    /// Folds the older half of a shard into the containing selectors. Sites stay: they are few, and
-    /// only everything contains them.
+    /// Folds the older half of a shard into the containing selectors. Site selectors stay: they are
+    /// few, and could only be folded into purge-all.
     fn fold(&self, writer: &mut PrefixCounts, shard: &Shard) {
         let site = PrefixLength { any_site: false, bytes: 0 };
         let table = shard.read();

@@ -17,7 +17,7 @@ use meridian_control_wire::cursor::Cursor;
 
 use crate::purge::control_lag::{ControlLag, SyncPoint};
 
-/// Max recently passed cursors: more than the stream delivers during one ping.
+/// Max recently delivered cursors to remember: more than the stream delivers during one ping.
 const MAX_PASSED: usize = 4_096;
 /// Max ping responses whose position the stream has not reached yet.
 const MAX_PENDING: usize = 64;
@@ -80,7 +80,7 @@ impl Staleness {
             || self.passed.back().is_some_and(|newest| newest.covers_vector(cursor))
     }
 
-    /// The response to a ping sent at `fresh.at` reported `cursor`.
+    /// Handles a ping response that reported `cursor`. The ping was sent at `sync.at`.
     pub fn on_pong(&mut self, cursor: Cursor, sync: SyncPoint) {
         if self.has_passed(&cursor) {
             self.record_sync(Some(sync));

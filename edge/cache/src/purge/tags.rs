@@ -15,12 +15,13 @@ use crate::purge::epochs::{Epochs, Tags};
 use crate::purge::selector::Resource;
 
 const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
-/// Earlier releases left these among the headers for clients, where responses on disk still have them.
+/// Tag headers that earlier releases left among the client headers, where responses on disk still
+/// have them.
 const LEGACY_TAG_HEADERS: [&str; 2] = ["xkey", "x-cache-tags"];
 
-/// Max tag headers in a combined response: half of the headers that another edge accepts.
+/// Max tag headers in a combined response: half the number of headers that another edge accepts.
 const MAX_HEADERS: usize = 128;
-/// Limit of their bytes: half of the head that another edge accepts.
+/// Max total size of those tag headers: half the response head size that another edge accepts.
 const MAX_BYTES: usize = 32 * 1024;
 
 /// Hashed tags and groups of a response that will be stored for `resource`.
@@ -48,7 +49,7 @@ pub fn valid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
     })
 }
 
-/// Invalid tags: no purge can match the response by them.
+/// The invalid tags of a response, each with the reason. No purge can match them.
 pub fn invalid_tags(surrogate: &HeaderMap) -> impl Iterator<Item = (Cow<'_, str>, InvalidTag)> {
     raw_tags(surrogate).filter_map(|value| match normalize_tag(&value) {
         Ok(_) | Err(InvalidTag::Empty) => None,
@@ -99,6 +100,7 @@ pub fn merge_tags(new: &HeaderMap, old: &HeaderMap) -> Option<HeaderMap> {
     }
     let bytes: usize = merged.values().map(HeaderValue::len).sum();
     let fits = merged.len() <= MAX_HEADERS && bytes <= MAX_BYTES;
+    // The limits apply only if the merge added headers.
     (fits || merged.len() == new.len()).then_some(merged)
 }
 

@@ -47,8 +47,8 @@ pub struct Rope {
 }
 
 impl Rope {
-    /// Copies `source` to exactly the memory that they need: a small chunk can keep a large read
-    /// buffer alive. Other tasks may run after each [`CHUNK_SIZE`].
+    /// Copies `source` into exactly sized buffers, because a small chunk can keep a large read
+    /// buffer alive. Yields to other tasks after each [`CHUNK_SIZE`].
     pub async fn compact(source: &[Bytes]) -> Self {
         let len: usize = source.iter().map(Bytes::len).sum();
         let mut chunks = Vec::with_capacity(len.div_ceil(CHUNK_SIZE));
@@ -79,7 +79,7 @@ impl Rope {
         Self { chunks, cached: Vec::new() }
     }
 
-    /// Lets `memory` account for it after its eviction, if it is large.
+    /// Registers a large rope with `memory`, so that it is still accounted for after its eviction.
     pub fn track(self, memory: &Arc<MemoryTracker>) -> Self {
         let len = self.len();
         if len < MIN_TRACKED {
@@ -100,7 +100,7 @@ impl Rope {
 }
 
 impl PartContent for Rope {
-    /// Copies a chunk that is cut, so that the retained memory equals the weight.
+    /// Copies partly covered chunks, so that the retained memory equals the weight.
     fn slice_range(&self, range: ByteRange) -> Self {
         let mut start = 0_u64;
         let mut out = Vec::new();
@@ -216,7 +216,7 @@ impl StoredBody {
         }
     }
 
-    /// Memory that these bytes take.
+    /// Memory used by the body, in bytes.
     pub(crate) fn weight(&self) -> u64 {
         match self {
             Self::File { file, .. } => file.len() + file.overhead(),
@@ -232,7 +232,7 @@ impl StoredBody {
         matches!(self, Self::One(_) | Self::Many { .. } | Self::File { .. } | Self::Disk(_))
     }
 
-    /// The `detail` in `Cache-Status`, unless it comes from memory.
+    /// The `detail` for `Cache-Status`; `None` if the body is in memory.
     pub const fn source(&self) -> Option<&'static str> {
         if let Self::Disk(_) = self { Some("disk") } else { None }
     }
@@ -261,8 +261,8 @@ impl StoredBody {
         }
     }
 
-    /// The chunks of a complete body, read from disk if necessary. Blocks: not for threads that
-    /// serve clients.
+    /// The chunks of a complete body, read from disk if necessary. Blocks, so do not call it on a
+    /// serving thread.
     pub fn load(&self) -> Option<Cow<'_, [Bytes]>> {
         match self {
             Self::Disk(body) => body.load().map(Cow::Owned),

@@ -9,7 +9,7 @@ use meridian_edge_base::sys::memory_file::CHUNK_SIZE;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::memory::{MemoryTracker, Reservation};
 
-/// Dropping it discards an incomplete body.
+/// A body being collected. Dropping it before `finish` discards the copy.
 pub struct BodyCopy {
     bytes: Vec<u8>,
     max: u64,
@@ -28,7 +28,7 @@ impl BodyCopy {
         Self { bytes: Vec::new(), max, memory, reservation, on_complete: Box::new(on_complete) }
     }
 
-    /// `false`: the body is too large, or there is no memory for it now.
+    /// Appends `data`. Returns `false` if the body is too large, or no memory is available for it.
     pub fn add_data(&mut self, data: &[u8]) -> bool {
         let length = (self.bytes.len() + data.len()) as u64;
         let fits = length <= self.max && self.reservation.grow_to(length);

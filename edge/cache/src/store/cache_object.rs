@@ -24,7 +24,8 @@ const OVERHEAD: usize = 340;
 /// for longer than this, or small. Others are written when they are evicted, which saves writes.
 const LONG_TTL: Duration = Duration::from_secs(60);
 pub(super) const SMALL_WEIGHT: u32 = 64 << 10;
-/// The largest body that is cached only for an outage, or is written to disk early for one.
+/// Max body size of a last-resort copy that is cached only for an outage, or written to disk early
+/// for one.
 pub const MAX_LAST_RESORT_SIZE: u64 = 8 << 20;
 
 /// A stored response. Cheap to clone.
@@ -53,11 +54,11 @@ impl AsRef<StoredHead<HeaderLines>> for CacheObject {
 }
 
 impl CacheObject {
-    /// A response that will not be cached; [`crate::store::commit::NewEntry`] creates those that
-    /// will.
+    /// Creates a response that will not be cached. For one that will, use
+    /// [`crate::store::commit::NewEntry`].
     ///
     /// `surrogate` holds the headers `Surrogate-Key`, `Cache-Tag` and `Surrogate-Control`, which
-    /// clients do not get.
+    /// are not sent to clients.
     pub fn new(
         key: &CacheKey,
         head: &StoredHead,
@@ -101,7 +102,7 @@ impl CacheObject {
         self
     }
 
-    /// The same response with another head.
+    /// A copy of the response with `change` applied to its head.
     fn with_head(&self, change: impl FnOnce(&mut StoredHead<HeaderLines>)) -> Self {
         let mut head = self.head().clone();
         change(&mut head);
@@ -126,11 +127,11 @@ impl CacheObject {
     }
 
     /// The response after a newer, uncached one has superseded it: it is served only on errors.
-    /// `None`: that is already the case.
+    /// `None` if it is already in that state.
     pub(super) fn to_superseded(&self, now: Now) -> Option<Self> {
         let head = self.head();
         let is_served = head.ttl(now) > 0 || !head.stale_while_revalidate.get().is_zero();
-        // The new value is not marked as copied, so the disk replaces or drops its record.
+        // The new object starts as `CopyState::Missing`, so the disk replaces or drops its record.
         is_served.then(|| {
             self.with_head(|head| {
                 end_lifetime(head, now);
@@ -139,7 +140,8 @@ impl CacheObject {
         })
     }
 
-    /// How a request sees a withdrawn response.
+    /// A copy that must be validated before any use. Requests get it in place of a withdrawn
+    /// response.
     #[cold]
     pub(super) fn for_validation_only(&self) -> Self {
         self.with_head(|head| {
@@ -152,7 +154,7 @@ impl CacheObject {
         self.0.is_withdrawn.load(Ordering::Relaxed)
     }
 
-    /// Requests that hold it already see the change, too.
+    /// Sets the flag in place, so requests that already hold the response see the change.
     pub(super) fn set_withdrawn(&self, is_withdrawn: bool) {
         self.0.is_withdrawn.store(is_withdrawn, Ordering::Relaxed);
         self.set_copy_state(CopyState::Missing);
@@ -176,7 +178,8 @@ impl CacheObject {
         self
     }
 
-    /// A last-resort copy on disk ages although 304s confirm it, so it is rewritten in each tenth of its time.
+    /// Whether a last-resort copy must be rewritten to disk. Its record ages even while 304s
+    /// confirm it, so it is rewritten once in each tenth of its `last_resort` time.
     fn is_due_for_disk(&self, now: Now) -> bool {
         let period = self.head().last_resort.get().as_millis() / 10;
         let wall = now.wall.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -211,7 +214,6 @@ impl CacheObject {
         str::from_utf8(self.head().headers.key()).unwrap_or_default()
     }
 
-    /// Its purge state.
     pub fn mark(&self) -> &PurgeMark {
         &self.0.mark
     }
@@ -225,7 +227,8 @@ impl CacheObject {
         self.head().headers.has_content_length()
     }
 
-    /// Whether it may have deltas, and be the dictionary for those of others.
+    /// Whether the response may have deltas, and serve as the dictionary for deltas of other
+    /// responses.
     pub fn is_dictionary(&self) -> bool {
         self.0.is_dictionary
     }
@@ -242,7 +245,7 @@ impl CacheObject {
         self.0.encodings.as_deref()
     }
 
-    /// Its current weight, including its encodings.
+    /// The current memory use in bytes, including encodings.
     pub fn weight(&self) -> u32 {
         let Some(encodings) = &self.0.encodings else { return self.0.weight };
         let heads = self.head().headers.max_len() + OVERHEAD;

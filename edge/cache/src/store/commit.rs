@@ -24,7 +24,7 @@ use crate::store::{CacheObject, Store, VariantSet};
 #[derive(Debug)]
 pub struct NewEntry {
     stored: CacheObject,
-    /// The variant that it was made from, if a 304 has changed `Vary`.
+    /// The variant's previous `Vary`, if a 304 has changed it.
     former_vary: Option<Vary>,
 }
 
@@ -37,7 +37,7 @@ impl Deref for NewEntry {
 }
 
 impl NewEntry {
-    /// `surrogate` has the headers that clients do not get.
+    /// `surrogate` has the headers that are not sent to clients.
     pub fn new(
         key: &CacheKey,
         head: Storable,
@@ -65,11 +65,11 @@ impl NewEntry {
     }
 }
 
-/// What a new entry does with the cached variant that has the same selecting headers.
+/// How a new entry is merged with the cached variant that has the same selecting headers.
 pub enum MergeAction {
     Replace,
     KeepOld,
-    /// Caches this in place of both.
+    /// Caches the given entry instead of the old and the new one.
     Combine(NewEntry),
 }
 
@@ -101,7 +101,8 @@ impl Store {
             return stored;
         }
         self.modify(key, |existing| {
-            // Under the lock of the key, which a withdrawal takes after it has voided the tickets.
+            // Checked under the key's lock, which a withdrawal takes after it has voided the
+            // tickets.
             if !ticket.allows_write() {
                 return TableUpdate::Keep;
             }
@@ -123,6 +124,7 @@ impl Store {
                 self.replaced.fetch_add((is_replaced && is_purged(old)).into(), Ordering::Relaxed);
                 !is_replaced
             });
+            // Variants are in insertion order, so this evicts the oldest.
             while variants.len() >= self.max_variants {
                 variants.remove(0);
             }

@@ -33,7 +33,7 @@ use crate::store::memory::MemoryTracker;
 /// Memory of an encoder at typical levels, in addition to its input and output.
 const ENCODER_MEMORY: u64 = 4 << 20;
 
-/// The queue and its counters.
+/// The queue of compression jobs, and its counters.
 #[derive(Debug)]
 pub struct Compressor {
     queue: Mutex<VecDeque<Job>>,
@@ -53,7 +53,7 @@ pub struct Compressor {
 pub struct Counters {
     /// Compressed bodies, by [`Coding::index`].
     pub compressed: [AtomicU64; Coding::ALL.len()],
-    /// Their bytes before compression.
+    /// Total size of the compressed bodies before compression.
     pub bytes_in: AtomicU64,
     pub bytes_out: AtomicU64,
     pub no_saving: AtomicU64,
@@ -244,7 +244,7 @@ impl Compressor {
         }
     }
 
-    /// Without an `error`, the encoder has panicked.
+    /// Logs and counts a failed job. `error` is `None` if the encoder panicked.
     fn record_failure(&self, coding: &str, error: Option<EncodeError>) {
         match error {
             Some(error) => warn!(%error, coding, "could not compress a response"),
@@ -265,7 +265,7 @@ impl Compressor {
 fn build_encoded_body(bytes: &[u8], memory: &Arc<MemoryTracker>) -> EncodedBody<StoredBody> {
     let hash = Sha256::digest(bytes);
     let digest = hash.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
-    // Copies to exactly the memory that it needs.
+    // Copy into exactly sized buffers.
     let chunks = bytes.chunks(CHUNK_SIZE).map(Bytes::copy_from_slice).collect();
     let body = StoredBody::from_rope(Rope::new(chunks).track(memory));
     EncodedBody { length: bytes.len() as u64, body, digest }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// The SHA-256 of a body.
 pub type BodyHash = [u8; 32];
 
-/// Max dictionaries of one response whose delta was too large.
+/// Max dictionaries per response that are remembered as giving too large a delta.
 const MAX_REJECTED: usize = 16;
 
 /// The outcome of a request with a dictionary, for `Delta-Status` and metrics.
@@ -24,7 +24,7 @@ const MAX_REJECTED: usize = 16;
 pub enum DeltaStatus {
     Hit,
     Pending,
-    /// Not cached, not public, of another file, or with another hash.
+    /// The dictionary is not cached, is not public, belongs to another file, or has another hash.
     UnknownDictionary,
     NoSaving,
     MaxDeltas,
@@ -74,10 +74,10 @@ impl<D> Deltas<D> {
         Self { hash: OnceLock::new(), state: Mutex::new(state) }
     }
 
-    /// The delta for a dictionary; `None` if it can still be made.
+    /// The delta for a dictionary; `None` if it does not exist yet but can be created.
     ///
     /// # Errors
-    /// Why there will be none.
+    /// The reason why no delta will be created.
     pub fn find(&self, hash: &BodyHash, max: usize) -> Result<Option<Arc<D>>, DeltaStatus> {
         self.state.lock().find(hash, max)
     }

@@ -46,7 +46,7 @@ pub struct DiskBody {
 }
 
 impl DiskBody {
-    /// Memory that one instance takes.
+    /// The cache weight of one instance, in bytes.
     pub(crate) const WEIGHT: u64 = 1024;
 
     pub(crate) fn new(file: FileRange) -> Self {
@@ -120,7 +120,7 @@ impl DiskBody {
         is_gone
     }
 
-    /// All bytes. Blocks: not for threads that serve clients.
+    /// Reads the body fully into memory. Blocks, so do not call it on a serving thread.
     pub(crate) fn load(&self) -> Option<Vec<Bytes>> {
         let file = self.file()?;
         let mut chunks = Vec::new();

@@ -15,12 +15,13 @@ use meridian_edge_semantics::derived::{is_transformable, media_type};
 
 use crate::store::deltas::BodyHash;
 
-/// What precedes the hash of the dictionary in a delta: a skippable frame of 32 bytes (RFC 9842 §5).
+/// The header that precedes the dictionary hash in a delta. It starts a skippable frame of 32 bytes
+/// (RFC 9842 §5).
 const DELTA_START: [u8; 8] = [0x5e, 0x2a, 0x4d, 0x18, 0x20, 0, 0, 0];
-/// The window of a delta: 8 MiB, which every client accepts.
+/// Log2 of a delta's window size: 8 MiB, which every client accepts.
 const DELTA_WINDOW: u32 = 23;
 
-/// Brotli's window: 4 MiB, the maximum at these levels.
+/// Log2 of Brotli's window size: 4 MiB, the maximum at these levels.
 const BROTLI_WINDOW: i32 = 22;
 /// Buffer of brotli's writer.
 const BROTLI_BUFFER: usize = 4_096;
@@ -31,7 +32,7 @@ const MIN_SAVING: u64 = 20;
 /// Compression settings of a site.
 #[derive(Debug, Clone)]
 pub struct CompressionSettings {
-    /// In order of preference; never empty.
+    /// Enabled codings in order of preference; never empty.
     pub codings: Box<[Coding]>,
     pub levels: CompressionLevels,
     pub max_deltas: usize,
@@ -125,7 +126,7 @@ pub(crate) fn encode(
             let mut encoder =
                 brotli::CompressorWriter::with_params(&mut out, BROTLI_BUFFER, &params);
             write_chunks(&mut encoder, chunks, should_continue).map(|()| {
-                let _out = encoder.into_inner(); // writes the rest
+                let _out = encoder.into_inner(); // flushes the remaining output
             })
         }
         Coding::Zstd => zstd::stream::write::Encoder::new(&mut out, levels.zstd.into())

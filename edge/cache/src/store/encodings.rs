@@ -24,18 +24,18 @@ const DELTA_OVERHEAD: u64 = 256;
 /// The encodings of a stored response. `B` is a body.
 #[derive(Debug)]
 pub struct Encodings<B> {
-    /// Built at their first use.
+    /// The response head for each coding, built on first use.
     heads: [OnceLock<Box<StoredHead<HeaderLines>>>; Coding::ALL.len()],
     bodies: Arc<EncodedBodies<B>>,
 }
 
-/// The part that does not change when the response is freshened.
+/// The bodies of a response in all codings. They do not change when the response is freshened.
 #[derive(Debug)]
 pub struct EncodedBodies<B> {
     pub key: CacheKey,
     /// The original body.
     pub(crate) identity: B,
-    /// Boxed, as most are never produced.
+    /// The body for each coding. Boxed, as most are never produced.
     encoded: [OnceLock<Box<EncodedBody<B>>>; Coding::ALL.len()],
     /// One bit for each coding whose job was claimed, whether or not it has finished.
     claimed: AtomicU8,
@@ -72,7 +72,8 @@ impl<B> Encodings<B> {
         &self.bodies
     }
 
-    /// Head and body in `coding` of the response with the head `base`, if that encoding exists.
+    /// The head and body for `coding`, if that encoding exists. `base` is the head of the unencoded
+    /// response.
     pub fn get(
         &self,
         base: &StoredHead<HeaderLines>,
@@ -110,14 +111,15 @@ impl<B> EncodedBodies<B> {
         self.deltas.get_or_init(|| Box::new(Deltas::new()))
     }
 
-    /// The memory of its deltas, in bytes.
+    /// Memory used by the deltas, in bytes.
     pub(crate) fn deltas_weight(&self) -> u64 {
         self.deltas
             .get()
             .map_or(0, |deltas| deltas.total_weight(|delta| delta.length + DELTA_OVERHEAD))
     }
 
-    /// Whether a compression job is pending. One that did not save enough appears pending forever.
+    /// Whether a compression job is pending. A job that did not save enough appears pending
+    /// forever.
     pub(crate) fn is_compressing(&self) -> bool {
         let claimed = self.claimed.load(Ordering::Relaxed);
         Coding::ALL
@@ -128,7 +130,7 @@ impl<B> EncodedBodies<B> {
     /// Claims the work for `coding`: `true` for the first caller.
     pub(crate) fn claim(&self, coding: Coding) -> bool {
         let bit = 1 << coding.index();
-        // The bit is usually set, so that reading suffices.
+        // The bit is usually set already, so a load avoids the atomic write.
         self.claimed.load(Ordering::Relaxed) & bit == 0
             && self.claimed.fetch_or(bit, Ordering::Relaxed) & bit == 0
     }

@@ -30,7 +30,7 @@ impl EvictionClass {
     /// Classes with a limit come first.
     const ALL: [Self; 4] = [Self::Error, Self::LastResort, Self::New, Self::Popular];
 
-    /// `fixed`: the class of a value regardless of its uses, if it has one.
+    /// The class for a use count. `fixed`, if set, overrides it.
     pub(crate) const fn from_uses(uses: u8, fixed: Option<Self>) -> Self {
         match (fixed, uses) {
             (Some(kind), _) => kind,
@@ -82,7 +82,7 @@ impl<T> PerClass<T> {
 #[derive(Debug)]
 pub(crate) struct ClassBalance {
     capacity: AtomicU64,
-    /// `cache.last_resort`.
+    /// Max share of the capacity for last-resort copies (`cache.last_resort`).
     pub(crate) last_resort_share: f64,
     weights: PerClass<AtomicU64>,
     floors: PerClass<AtomicU64>,
@@ -139,8 +139,8 @@ impl ClassBalance {
         self.floor(kind.after_use())
     }
 
-    /// Records the score of an entry that is being evicted. Popular entries only age with it if it
-    /// lost against them, not if its own class was over its limit.
+    /// Raises the floors to the score of an entry that is being evicted. If its class was over its
+    /// limit, only that class's floor rises, so popular entries do not age.
     pub(crate) fn record_eviction(&self, kind: EvictionClass, score: EvictionScore) {
         let is_over_limit = self.is_above_limit(kind);
         for other in EvictionClass::ALL {

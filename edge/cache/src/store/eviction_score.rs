@@ -12,10 +12,10 @@
 /// Limit for the counted uses: with more, formerly popular responses would stay too long.
 pub(crate) const MAX_USES: u8 = 63;
 
-/// The last bits of a score keep the order of arrival among equal scores.
+/// The low bits of a score, which order equal scores by arrival.
 const SEQUENCE_MASK: u64 = (1 << 20) - 1;
 
-/// A score. Entries used now start from the score of the last evicted one.
+/// An eviction score. Newly used entries start from the score of the last evicted one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EvictionScore(u64); // non-negative floats are ordered like their bits
 
@@ -48,7 +48,7 @@ impl EvictionScore {
 /// seen before.
 #[derive(Debug)]
 pub(crate) struct FrequencySketch {
-    /// Its length is a power of two.
+    /// The counters. The length is a power of two.
     counts: Vec<u8>,
     /// New entries since all counters were halved.
     insertions: usize,
@@ -77,7 +77,7 @@ impl FrequencySketch {
             self.counts.iter_mut().for_each(|count| *count /= 2);
         }
         if self.counts.len() < 8 * entries {
-            self.counts.extend_from_within(..); // each entry finds its counters at the new positions
+            self.counts.extend_from_within(..); // duplicated, so each entry's counts survive the wider index mask
         }
         let counts = self.indices(hash).map(|index| self.counts.get(index).copied());
         let before = counts.into_iter().flatten().min().unwrap_or_default();

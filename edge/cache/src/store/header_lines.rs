@@ -23,7 +23,7 @@ use meridian_edge_semantics::stored::StoredHead;
 use crate::store::header_template::HeaderTemplate;
 use crate::store::interner::{Internable, Interner};
 
-/// Headers that the edge adds to each response: `Age` and `Cache-Status`.
+/// Number of headers that the edge adds to each response: `Age` and `Cache-Status`.
 const EXTRA_HEADERS: usize = 2;
 const STATUS_LINE: &[u8] = b"HTTP/1.1 200 OK\r\n";
 /// Bytes reserved for the headers that the edge adds.
@@ -50,8 +50,8 @@ impl HeaderFormat for HeaderMap {
     }
 }
 
-/// The key and all headers. What many responses have in common is in a [`HeaderTemplate`], and the
-/// rest in one allocation.
+/// The cache key and headers of a stored response. Text common to many responses is in a shared
+/// [`HeaderTemplate`], and the rest in one allocation.
 #[derive(Debug, Clone)]
 pub struct HeaderLines {
     /// The key, the variable values of the headers for clients, and the surrogate headers, which
@@ -83,7 +83,7 @@ pub(crate) fn intern_head(head: &mut StoredHead<HeaderLines>) -> usize {
 }
 
 impl HeaderLines {
-    /// `headers` are the headers for clients; `surrogate` are those that clients do not get.
+    /// `headers` are sent to clients; `surrogate` headers are not.
     pub fn from_maps(key: &str, headers: &HeaderMap, surrogate: &HeaderMap) -> Self {
         let mut lines = Vec::with_capacity(encoded_len(surrogate));
         write_lines(&mut lines, surrogate);
@@ -118,7 +118,7 @@ impl HeaderLines {
             let template = HeaderTemplate::build(headers, text, lines, &FRAMES);
             let end = text.len();
             text.extend_from_slice(surrogate);
-            // The limits on keys and heads are far lower.
+            // Cannot overflow: the size limits on keys and heads are far lower.
             let offset = |at| u32::try_from(at).unwrap_or(u32::MAX);
             Self {
                 start: offset(key.len()),
@@ -145,7 +145,7 @@ impl HeaderLines {
         self.text.get(..self.start as usize).unwrap_or_default()
     }
 
-    /// The headers that clients do not get.
+    /// The surrogate headers, which are not sent to clients.
     pub(crate) fn surrogate(&self) -> HeaderMap {
         to_map(self.surrogate_bytes())
     }
@@ -186,7 +186,7 @@ impl HeaderLines {
         Some(())
     }
 
-    /// Upper bound for the bytes of its lines.
+    /// Upper bound for the size of the header lines, in bytes.
     pub(crate) fn max_len(&self) -> usize {
         self.template.max_len(self.values())
     }
@@ -276,7 +276,7 @@ pub fn parse_lines(lines: &[u8]) -> Option<HeaderMap> {
     Some(headers)
 }
 
-/// Whether a header may have this value. It has no early exit, so that it is vectorized.
+/// Whether `value` is a valid header value. No early exit, so that the loop is vectorized.
 pub fn is_valid_value(value: &[u8]) -> bool {
     value
         .iter()

@@ -34,16 +34,17 @@ pub(super) struct HeaderTemplate {
     pub(super) lines: Box<[u8]>,
     /// Total length of the formatted dates.
     date_bytes: usize,
-    /// A bit for the length of each name, which rules out most others without a search.
+    /// Bit mask of the header name lengths (mod 32), to rule out most absent names without a
+    /// search.
     name_lengths: u32,
     pub(super) has_content_length: bool,
-    /// The links that may have to be changed for clients.
+    /// The kind of links in the headers, which may need rewriting for clients.
     pub(super) links: LinkKind,
     /// The template was found in the interner, which retains it while it is used.
     pub(super) is_shared: AtomicBool,
 }
 
-/// The other fields are derived from the lines.
+/// Compares only `lines`: the other fields are derived from them.
 impl PartialEq for HeaderTemplate {
     fn eq(&self, other: &Self) -> bool {
         self.lines == other.lines
@@ -108,7 +109,7 @@ impl HeaderTemplate {
         if let Some(template) =
             interner.find(lines.as_slice(), |template| *template.lines == **lines)
         {
-            // Not written each time: hits on all cores read this memory.
+            // Avoid a redundant store: cache hits on all cores read this cache line.
             if !template.is_shared.load(Ordering::Relaxed) {
                 template.is_shared.store(true, Ordering::Relaxed);
             }

@@ -29,7 +29,7 @@ const INITIAL_MASK: u64 = 31;
 /// Misses are halved after this many sampled requests, so that recent ones count more.
 const WINDOW: u32 = 16_384;
 
-/// With fewer misses there is no estimate.
+/// Min number of misses needed for an estimate.
 const MIN_MISSES: f64 = 32.0;
 
 /// The configured cache sizes.
@@ -55,7 +55,8 @@ pub struct HitEstimator {
     sample: Mutex<SampledKeys>,
 }
 
-/// Misses with other sizes, relative to the current ones: pairs of a size from [`SIZES`] and a share.
+/// Estimated misses at other cache sizes, as pairs of a size factor from [`SIZES`] and the misses
+/// relative to those at the current size.
 #[derive(Debug, Clone)]
 pub struct MissRatios {
     pub by_memory: Vec<(f64, f64)>,
@@ -65,7 +66,7 @@ pub struct MissRatios {
 
 #[derive(Debug, Default)]
 struct SampledKeys {
-    /// By hash.
+    /// Sampled keys by hash.
     keys: HashMap<u64, SampledKey, RandomState>,
     /// Weights by position, as a Fenwick tree (1994): updates and sums take logarithmic time.
     sums: Vec<u64>,
@@ -129,7 +130,7 @@ impl HitEstimator {
         }
     }
 
-    /// `None` with too little data.
+    /// The estimate, or `None` if there is too little data.
     pub fn miss_ratios(&self) -> Option<MissRatios> {
         let sample = self.sample.lock();
         let [by_memory, by_disk] = sample.misses;
@@ -145,7 +146,7 @@ impl HitEstimator {
 }
 
 impl SampledKeys {
-    /// `share` is the sampling rate.
+    /// Records a request for a sampled key. `share` is the sampling rate.
     fn record(&mut self, hash: u64, weight: u64, sizes: CacheSizes, share: f64) {
         if self.next >= 2 * MAX_SAMPLED || self.sums.is_empty() {
             self.compact(|_| true);

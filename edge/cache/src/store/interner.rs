@@ -16,14 +16,14 @@ use parking_lot::{RwLock, RwLockWriteGuard};
 
 /// Max bytes of all shared copies.
 const CAPACITY: usize = 4 << 20;
-/// The largest shared copy.
+/// Max size of one shared copy.
 const MAX_INTERNED: usize = 4 << 10;
 /// Slots for the hashes of values seen once; a new hash replaces the old one in its slot.
 const SLOTS: usize = 4_096;
 
 /// A value that can be interned.
 pub(super) trait Internable: Eq + Hash {
-    /// Its memory in bytes.
+    /// Memory used by the value, in bytes.
     fn weight(&self) -> usize;
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Interner<T> {
 struct Shared<T> {
     copies: HashTable<Arc<T>>,
     weight: usize,
-    /// Failed insertions until the next scan for unused copies.
+    /// Number of insertions that must fail before the next scan for unused copies.
     cleanup_delay: usize,
 }
 
@@ -51,13 +51,14 @@ impl<T: Internable> Interner<T> {
         }
     }
 
-    /// The shared copy that has the hash of `key`, and `is_same`.
+    /// Finds the shared copy with the hash of `key` for which `is_same` is true.
     pub(super) fn find(&self, key: impl Hash, is_same: impl Fn(&T) -> bool) -> Option<Arc<T>> {
         let hash = self.hasher.hash_one(key);
         self.shared.read().copies.find(hash, |copy| is_same(copy)).cloned()
     }
 
-    /// Replaces `value` by the shared copy, if there is one. Returns the bytes that `value` takes alone.
+    /// Replaces `value` by the shared copy, if there is one. Returns the bytes to charge to the
+    /// caller: 0 if the value is shared.
     pub(super) fn intern(&self, value: &mut Arc<T>) -> usize {
         if let Some(existing) = self.find(&**value, |copy| *copy == **value) {
             *value = existing;

@@ -28,11 +28,10 @@ use crate::purge::selector::{Resource, TARGET_SEPARATOR};
 /// contains it.
 const SUBKEY_SEPARATOR: u8 = b'\n';
 
-/// In a function's addition to a key, this marks that the addition replaces the query
-/// ([`widen_to_path`]).
+/// Marks a function's custom key as replacing the query ([`widen_to_path`]).
 pub const REPLACES_QUERY: char = '#';
 
-/// A key. Cheap to clone.
+/// A cache key. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct CacheKey(Arc<str>);
 
@@ -41,7 +40,7 @@ impl CacheKey {
         &self.0
     }
 
-    /// The key of an entry that belongs to this one: a purge of this key's resource covers both.
+    /// The key of a dependent entry, such as a slice. A purge of this key's resource covers both.
     pub fn subkey(&self, name: impl fmt::Display) -> Self {
         Self(Arc::from(format!("{}{}{name}", self.0, char::from(SUBKEY_SEPARATOR))))
     }
@@ -57,7 +56,7 @@ impl CacheKey {
     }
 }
 
-/// The resource of a key. It has no scheme: a purge covers both.
+/// The resource of a key. It has no scheme, so a purge covers both HTTP and HTTPS.
 pub fn resource(key: &str) -> Resource<'_> {
     let key = key
         .get(..memchr(SUBKEY_SEPARATOR, key.as_bytes()).unwrap_or(key.len()))
@@ -123,7 +122,7 @@ pub struct KeyParts<'a> {
     pub scheme: &'a str,
     /// Only if the site forwards the client's host upstream.
     pub host: Option<&'a str>,
-    /// Normalised.
+    /// The normalised path.
     pub path: &'a str,
     pub query: Option<&'a str>,
 }
@@ -186,7 +185,8 @@ pub fn add_function_key(key: &mut String, suffix: &str) {
     add_to_scheme(key, ";function=", suffix);
 }
 
-/// The key without its host, and with a query that no request has. A purge of any URL with that path includes it.
+/// The key without its host, and with a placeholder query that no request can have. A purge of any
+/// URL with that path also matches it.
 pub fn widen_to_path(key: &str) -> String {
     let (site, rest) = split_at_space(key);
     let mut wide = format!("{site} {} ", split_at_space(rest).0);
@@ -194,7 +194,8 @@ pub fn widen_to_path(key: &str) -> String {
     wide
 }
 
-/// Adds a trusted proxy's port and prefix in the same way. Call it before [`add_function_key`].
+/// Adds a trusted proxy's port and prefix to the part of the key that purges ignore. Call it before
+/// [`add_function_key`].
 pub fn add_public_url(key: &mut String, url: &PublicUrl) {
     if let Some(port) = url.custom_port() {
         add_to_scheme(key, ";port=", &port.to_string());
@@ -278,7 +279,7 @@ fn parameter_name(parameter: &str) -> Cow<'_, [u8]> {
     percent_decode_str(parameter.split('=').next().unwrap_or_default()).into()
 }
 
-/// Whether `pattern` matches `name`; a `*` at its end matches any rest.
+/// Whether `pattern` matches `name`; a trailing `*` matches any suffix.
 fn matches_name(pattern: &str, name: &[u8]) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => name.starts_with(start.as_bytes()),

@@ -19,7 +19,8 @@ pub enum RemovalCause {
     Evicted = 1,
 }
 
-/// Entries are 31 bits of a key's hash and its [`RemovalCause`]; 0 is free. Races can lose an entry.
+/// A set-associative table. Each entry is 31 bits of a key's hash plus its [`RemovalCause`]; 0
+/// means free. Races can lose an entry.
 #[derive(Debug)]
 pub(crate) struct KeyHistory {
     /// Allocated with the first stored response.

@@ -11,7 +11,7 @@ pub trait LowerTier<S>: Debug + Send + Sync {
     /// Number of uses after which a URL is persisted.
     fn min_uses(&self) -> u8;
 
-    /// Whether to persist a response that has fewer uses in memory.
+    /// Whether to persist a response that has fewer than `min_uses` uses in memory.
     fn admits(&self, stored: &S) -> bool;
 
     /// Records the uses of an evicted URL that was not persisted.

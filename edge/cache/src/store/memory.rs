@@ -18,7 +18,8 @@ use meridian_control_wire::edge_status::MemoryStatus;
 use meridian_edge_base::sys::memory_file::{CHUNK_SIZE, MIN_FILE_SIZE};
 use parking_lot::Mutex;
 
-/// Bodies from this size on are tracked after their eviction. A smaller one is no more than its connection's buffers.
+/// Min size of bodies that are tracked after their eviction. A smaller body takes no more memory
+/// than its connection's buffers.
 pub(crate) const MIN_TRACKED: u64 = MIN_FILE_SIZE as u64;
 
 /// Size classes of bodies.
@@ -47,14 +48,14 @@ pub struct MemoryTracker {
     small: AtomicU64,
     medium: AtomicU64,
     large: AtomicU64,
-    /// The part of those bytes that is evicted.
+    /// Bytes of evicted bodies, across all classes.
     evicted: AtomicU64,
     /// `cache.in_flight`, or less under pressure.
     in_flight_limit: AtomicU64,
-    /// What small and medium bodies may each use beyond that limit.
+    /// Bytes that small and medium bodies may each use even when `in_flight_limit` is reached.
     share: AtomicU64,
-    /// Large bodies that are cached but still read by the clients of their fetch, and their limit together with
-    /// arriving ones.
+    /// Bytes of large bodies that are cached but still being sent to the clients of their fetch.
+    /// `sending_limit` caps them together with arriving large bodies.
     sending: AtomicU64,
     sending_limit: AtomicU64,
     /// Bytes in memory files, cached or evicted. They are not part of the heap.
@@ -140,7 +141,8 @@ impl Reservation {
         Self { memory, class: SizeClass::Small, bytes: 0, sending: 0 }
     }
 
-    /// Grows to at least `bytes`, if they fit.
+    /// Grows the reservation to at least `bytes`. Returns `false`, without a change, if they do not
+    /// fit.
     pub fn grow_to(&mut self, bytes: u64) -> bool {
         let before = self.bytes;
         if bytes <= before {

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::store::key::CacheKey;
 
-/// Keys of one generation: what a table of 0.8 MB holds.
+/// Max keys per generation, which fit in a table of 0.8 MB.
 const MAX_KEYS: usize = 14_336;
 
 /// A reason that `NotStorable` does not cover, for `Cache-Status` and `explain`.
@@ -22,13 +22,13 @@ pub struct NotStoredReason(pub &'static str);
 impl NotStoredReason {
     /// The body exceeds `cache.max_body` or `cache.in_flight`.
     pub const MAX_BODY: Self = Self("max-body");
-    /// There is no memory for it now (`cache.in_flight`, `memory.limit`).
+    /// No memory is available for the body now (`cache.in_flight`, `memory.limit`).
     pub const NO_MEMORY: Self = Self("no-room");
-    /// An error, while a stored response can replace it.
+    /// The response is an error, and a stored response can be served instead.
     pub const SERVER_ERROR: Self = Self("server-error");
-    /// It came through a shield that did not report which purges it had applied.
+    /// The response came through a shield that did not report which purges it had applied.
     pub const UNKNOWN_AGE: Self = Self("unknown-fill");
-    /// It is a shield's last-resort copy.
+    /// The response is a shield's last-resort copy.
     pub const LAST_RESORT: Self = Self("last-resort");
     /// The request could not be collapsed, and went upstream on its own.
     pub const NOT_SHARED: Self = Self("not-shared");
@@ -41,11 +41,11 @@ impl NotStoredReason {
 pub struct NotStoredEntry {
     pub reason: NotStoredReason,
     pub at: Instant,
-    /// Set if its head was the reason.
+    /// The response status, if the head was the reason.
     pub status: Option<StatusCode>,
 }
 
-/// The newer generation comes first.
+/// Reasons by key hash, in two generations; the newer one first.
 #[derive(Debug, Default)]
 pub struct NotStoredLog(Mutex<[HashMap<u64, NotStoredEntry, RandomState>; 2]>);
 

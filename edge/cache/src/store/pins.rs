@@ -61,7 +61,7 @@ fn weight<S>(pinned: Option<&PinnedEntry<S>>) -> u64 {
 }
 
 impl<S: Clone> Pins<S> {
-    /// No pins yet; they may take `max_bytes` bytes.
+    /// Creates an empty table with a memory limit of `max_bytes`.
     pub(crate) fn new(max_bytes: u64) -> Self {
         let table = RwLock::new(Table { pins: HashMap::default(), bytes: 0 });
         Self {
@@ -130,7 +130,7 @@ impl<S: Clone> Pins<S> {
         }
     }
 
-    /// The entry for `key`, if it has moved here.
+    /// The entry for `key`, if it was moved here from the store.
     pub(crate) fn get(&self, key: &str) -> Option<S> {
         if self.is_empty() {
             return None;
@@ -138,8 +138,8 @@ impl<S: Clone> Pins<S> {
         self.read().pins.get(key)?.pinned.as_ref().map(|pinned| pinned.entry.clone())
     }
 
-    /// Changes the entry of `key`; `weigh` gives the new weight. `Err`, without a change, if there
-    /// is none.
+    /// Changes the entry of `key`; `weigh` gives the new weight. Returns `change` uncalled, as
+    /// `Err`, if there is no entry.
     pub(crate) fn modify<F: FnOnce(Option<&S>) -> TableUpdate<S>>(
         &self,
         key: &str,

@@ -29,7 +29,7 @@ pub(crate) trait TableValue: Clone {
 
     fn weight(&self) -> u32;
 
-    /// Its eviction class, if that does not depend on its uses.
+    /// The value's eviction class, if that does not depend on its use count.
     fn fixed_kind(&self) -> Option<EvictionClass>;
 }
 
@@ -44,17 +44,17 @@ pub(crate) enum TableUpdate<V> {
 /// An event of an entry. It is reported under the lock of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TableEvent {
-    /// It has a new value.
+    /// The entry has a new value.
     Inserted,
-    /// It was used often enough for the lower tier.
+    /// The entry was used often enough for the lower tier.
     Popular,
-    /// It was evicted to make room for others.
+    /// The entry was evicted to free capacity.
     Evicted,
-    /// It was removed, or its new value does not fit.
+    /// The entry was removed, or its new value does not fit.
     Removed,
 }
 
-/// There are millions of entries, so the layout avoids padding.
+/// A value with its eviction state. There are millions of entries, so the layout avoids padding.
 #[derive(Debug)]
 struct Entry<V> {
     value: V,
@@ -73,7 +73,7 @@ impl<V: TableValue> Entry<V> {
         QueuePosition { kind: self.kind, score: self.score }
     }
 
-    /// Counts a use, and returns their number.
+    /// Counts a use, and returns the new use count.
     fn record_use(&self, balance: &ClassBalance) -> u8 {
         // Two simultaneous uses may count as one, which is cheaper and accurate enough.
         let uses = self.uses.load(Ordering::Relaxed);
@@ -87,7 +87,7 @@ impl<V: TableValue> Entry<V> {
         uses + 1
     }
 
-    /// Its current class and score.
+    /// The entry's current class and score, which may differ from those in the queue.
     fn current_rank(&self, capacity: u64) -> (EvictionClass, EvictionScore) {
         let uses = self.uses.load(Ordering::Relaxed);
         let floor = EvictionScore::from_bits(self.floor.load(Ordering::Relaxed));
@@ -145,7 +145,8 @@ impl<V: TableValue> Table<V> {
     }
 
     fn shard(&self, hash: u64) -> &Shard<V> {
-        // The table within the shard uses the lowest bits and the highest seven.
+        // Use the middle bits: the table within the shard uses the lowest bits and the highest
+        // seven.
         let index = usize::try_from(hash >> 40).unwrap_or_default() % SHARDS;
         self.shards.get(index).expect("there are as many shards as that")
     }
@@ -278,11 +279,11 @@ impl<V: TableValue> Table<V> {
             let mut shard = self.shard(hash).write();
             let Ok(mut occupied) = shard.find_entry(hash, |entry| entry.position() == position)
             else {
-                continue; // removed just now
+                continue; // removed concurrently
             };
             let (kind, score) = occupied.get().current_rank(capacity);
             let mut queue = self.queue();
-            queue.remove(position, hash); // belongs to an entry that was replaced just now
+            queue.remove(position, hash); // in case the entry was replaced concurrently and queued at the same position
             if kind != position.kind || score > position.score {
                 let entry = occupied.get_mut();
                 entry.score = queue.push(kind, score, hash).score;
@@ -311,7 +312,7 @@ impl<V: TableValue> Table<V> {
         })
     }
 
-    /// All values that were used at least this often, like [`Table::values`].
+    /// Like [`Table::values`], but only the values used at least `min_uses` times.
     pub(crate) fn popular_values(&self, min_uses: u8) -> impl Iterator<Item = V> {
         self.shards.iter().flat_map(move |shard| {
             let shard = shard.0.read();

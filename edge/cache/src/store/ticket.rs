@@ -40,7 +40,8 @@ impl Tickets {
         Ticket(Some(IssuedTicket { tickets: Arc::clone(self), hash, withdrawals }))
     }
 
-    /// Voids all tickets of `key` but `own`: that of the request whose response withdraws it.
+    /// Voids all tickets of `key` except `own`, the ticket of the request whose response caused the
+    /// withdrawal.
     pub(super) fn void_others(&self, key: &str, own: &Ticket) {
         let hash = self.hasher.hash_one(key);
         if let Some(state) = self.lock(hash).get_mut(&hash) {
@@ -66,8 +67,8 @@ pub struct Ticket(Option<IssuedTicket>);
 struct IssuedTicket {
     tickets: Arc<Tickets>,
     hash: u64,
-    /// The withdrawals of its key that this ticket has seen. It changes only under the lock of its
-    /// shard.
+    /// The key's withdrawal count as last seen by this ticket. It changes only under the shard's
+    /// lock.
     withdrawals: AtomicU64,
 }
 

@@ -13,6 +13,7 @@ impl Store {
             self.pins.on_evicted(slot.key_str(), slot, VariantSet::weight);
         }
         match event {
+            // A key is recorded as purged on insertion, because purges do not visit the entries.
             TableEvent::Inserted => self.history.record(slot.key(), RemovalCause::Purged),
             TableEvent::Evicted => self.history.record(slot.key(), RemovalCause::Evicted),
             TableEvent::Popular | TableEvent::Removed => {}
@@ -96,7 +97,7 @@ impl Store {
         );
     }
 
-    /// Whether a small response has to evict another one, or soon will.
+    /// Whether the store is so full that inserting a small response may evict another one.
     pub fn is_full(&self) -> bool {
         self.slots.free_capacity() < SMALL_WEIGHT.into()
     }

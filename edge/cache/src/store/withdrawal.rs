@@ -18,8 +18,9 @@ use crate::store::ticket::Ticket;
 use crate::store::{CacheObject, Store, VariantUpdate};
 
 impl Store {
-    /// Changes the variants of `key` as `finding` demands. `ticket`, `request` and `identity` belong to its response.
-    /// Returns the variants that it withdraws, also if they were withdrawn before.
+    /// Applies `finding` to the variants of `key`. `ticket`, `request` and `identity` belong to the
+    /// response that caused the finding. Returns the variants that it withdraws, including any that
+    /// were already withdrawn.
     pub fn apply_finding(
         &self,
         key: &CacheKey,
@@ -78,7 +79,7 @@ impl Store {
                     stored.set_withdrawn(false);
                     *count += 1;
                 }
-                stored.set_copy_state(CopyState::Missing); // the disk gets all variants again
+                stored.set_copy_state(CopyState::Missing); // so that all variants are rewritten to disk
             }
             TableUpdate::Put(existing.clone())
         });
@@ -93,7 +94,8 @@ impl Store {
     }
 }
 
-/// Whether a request without credentials can show that `stored` may be used again.
+/// Whether `stored` is withdrawn and does not vary by a credential, so that an anonymous request
+/// can reinstate it.
 pub fn is_withdrawn_public(stored: &CacheObject) -> bool {
     stored.is_withdrawn() && !stored.head().vary.has_credential()
 }

@@ -1,10 +1,10 @@
-//! Eviction: the oldest segment is removed whole. Its records that were used since they were
+//! Eviction: the oldest segment is removed as a unit. Its records that were used since they were
 //! written are rewritten first, up to half of the segment, so that rewrites at most double the
 //! writes.
 //!
-//! Purges must be remembered as long as an older record exists. So a record does not survive
-//! indefinitely: only until about twice as many purges have followed it as have followed the other
-//! records of its segment.
+//! A purge must be remembered as long as an older record exists, so a record cannot be rewritten
+//! indefinitely. It is dropped once its age, counted in purges, is about twice that of the newest
+//! record in its segment.
 
 use std::cmp::Reverse;
 use std::io;
@@ -19,7 +19,7 @@ use crate::queue::RecordSource;
 use crate::record::UNIT;
 use crate::segment::Segment;
 
-/// At most the segment size divided by this is rewritten.
+/// Rewrites are limited to the segment size divided by this value.
 const SURVIVOR_DIVISOR: u64 = 2;
 /// Each segment is an open file. This limit is reached only after many restarts, each of which
 /// starts a segment.
@@ -35,6 +35,7 @@ impl Writer {
 
     /// Evicts until `len` more bytes fit into the capacity. Returns whether they do.
     pub(super) fn enforce_capacity(&mut self, len: u64) -> bool {
+        // Leave headroom for the records that an eviction rewrites before it frees their segment.
         let limit = self.capacity().saturating_sub(segment_len(self.capacity()) / SURVIVOR_DIVISOR);
         loop {
             let has_too_many = self.segments.len() > MAX_SEGMENTS;
@@ -81,13 +82,15 @@ impl Writer {
         true
     }
 
-    /// Unlimited if unknown: the next write then reveals a full disk.
+    /// Free bytes on the file system. Unlimited if unknown: the next write then reveals a full
+    /// disk.
     fn free_space(&self) -> u64 {
         let dir = &self.segments.dir;
         dir.files().free_space(dir.path()).unwrap_or(u64::MAX)
     }
 
-    /// Evicts the oldest segment. Returns `false` if there is none.
+    /// Evicts the oldest segment, after rewriting its used records if `keeps_used` is set. Returns
+    /// `false` if there is no segment.
     pub(super) fn evict_oldest(&mut self, keeps_used: bool) -> bool {
         let Some(oldest) = self.segments.list().into_iter().next() else { return false };
         if self.active.as_ref().is_some_and(|active| active.segment.number == oldest.number) {
@@ -120,8 +123,8 @@ impl Writer {
         self.commit();
     }
 
-    /// The lowest stamp of records that may survive their segment. Older ones have already been
-    /// moved before.
+    /// The lowest stamp that a record of `oldest` needs in order to be rewritten. Records with
+    /// lower stamps have been rewritten before.
     fn min_stamp_to_keep(&self, oldest: &Segment) -> u64 {
         let entries = self.segments.read_list(oldest.number).unwrap_or_default();
         let newest = entries.iter().map(|entry| entry.stamp).max().unwrap_or_default();

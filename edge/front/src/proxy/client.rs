@@ -17,7 +17,7 @@ pub(super) struct ClientInfo {
     /// The address used for steering: the peer address or, behind trusted proxies, the address of
     /// their client.
     pub(super) steering_ip: IpAddr,
-    /// Whether its connection is from a trusted proxy.
+    /// Whether the connection is from a trusted proxy.
     pub(super) is_trusted: bool,
     /// The requested host and port.
     pub(super) host: Option<HeaderValue>,
@@ -27,7 +27,8 @@ pub(super) struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// `is_https`: whether its connection is TLS.
+    /// Identifies the client of `request`. `address` is the peer address, and `is_https` whether
+    /// the connection uses TLS.
     pub(super) fn from_request<B>(
         request: &Request<B>,
         address: IpAddr,

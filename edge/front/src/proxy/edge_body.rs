@@ -1,4 +1,5 @@
-//! The body of an edge's response. It does not wait for an edge that hangs, and releases its connection at its end.
+//! The body of an edge's response. It abandons an edge that hangs, and releases its connection when
+//! it is complete.
 
 use std::io;
 use std::pin::Pin;
@@ -22,12 +23,12 @@ pub(super) struct ActiveConnection {
     pub(super) reuse: Reuse,
 }
 
-/// Where a connection goes after a complete exchange.
+/// How a connection is reused after a complete exchange.
 #[derive(Debug)]
 pub(super) enum Reuse {
     Pool,
-    /// To a client that logs in with NTLM or Negotiate. The edge pins an origin connection to it, so it never enters
-    /// the pool.
+    /// Reserved for a client that authenticates with NTLM or Negotiate. The edge pins an origin
+    /// connection to this connection, so it never enters the pool.
     Dedicated(Arc<Connection>),
     Close,
 }
@@ -67,7 +68,8 @@ pub(crate) struct Streaming {
 }
 
 impl EdgeBody {
-    /// `can_fail_over`: whether another edge can serve the request.
+    /// Wraps the response body on `active`. `can_fail_over` returns whether another edge can serve
+    /// the request.
     pub(super) fn new(mut active: ActiveConnection, can_fail_over: impl FnOnce() -> bool) -> Self {
         if let Some(bytes) = active.conn.take_complete_body() {
             active.release();
@@ -104,7 +106,8 @@ impl Body for EdgeBody {
                     *self = Self::Complete(Bytes::new());
                 }
                 if let Some(Err(error)) = frame {
-                    // hyper discards its unsent bytes on an error, so the error has to wait.
+                    // hyper discards its unsent bytes on an error, so yield once and return the
+                    // error at the next poll.
                     tracing::debug!(?error, "incomplete response from an edge");
                     *self = Self::Failed;
                     context.waker().wake_by_ref();

@@ -37,7 +37,8 @@ const MAX_IDLE: u32 = 1_024;
 /// Interval of TCP keep-alive probes.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
-/// Higher than the limits that an edge applies to its origins.
+/// Limits for the response heads of edges. Higher than the limits that an edge applies to its
+/// origins.
 const LIMITS: HeadLimits = HeadLimits { headers: MAX_HEADERS, bytes: 2 << 20 };
 
 /// A connection to an edge.
@@ -67,7 +68,7 @@ impl UpstreamEdge {
             sys::set_keepalive(&stream, KEEP_ALIVE)?;
             Ok(stream)
         };
-        // Boxed, or it would be most of the future of each request.
+        // Boxed, or it would dominate the size of each request's future.
         let connecting = Box::pin(front.identity.connect_with(&address, NodeRole::Edge, dial));
         let stream = timeout(front.config.limits.call_timeout.get(), connecting).await??;
         Ok(ClientConnection::new(stream, LIMITS, sys::now()))
@@ -107,7 +108,8 @@ impl EdgePool {
         headers.extend(names.take(MAX_REPORTED).map(|name| (HUNG_EDGE, name)));
     }
 
-    /// The state for `candidate`. `None`: it only has an address for HTTPS.
+    /// Returns or creates the pool entry for `candidate`. `None`: the edge only has an HTTPS
+    /// address.
     pub(super) fn find_edge(&self, candidate: &Candidate) -> Option<Arc<UpstreamEdge>> {
         let name = &candidate.name;
         let authority = find_authority(&self.front, candidate)?;
@@ -119,6 +121,7 @@ impl EdgePool {
         }
         let mut edges = self.edges.write();
         find(&edges).or_else(|| {
+            // Adding an entry is rare, so drop the entries of unregistered edges here.
             let registered = self.front.edge_urls();
             edges.retain(|name, _| registered.contains_key(name));
             let edge = Arc::new(UpstreamEdge {
@@ -150,7 +153,8 @@ impl EdgePool {
     }
 }
 
-/// Where requests for `edge` go. `None`: it only has an address for HTTPS.
+/// The authority to send requests for `edge` to: from `[peers]`, or else from its URL. `None`: the
+/// edge only has an HTTPS address.
 pub(super) fn find_authority<'a>(front: &'a FrontState, edge: &'a Candidate) -> Option<&'a str> {
     let from_url = || (!edge.url.is_https()).then(|| edge.url.authority());
     front.config.peers.get(&edge.name).map(Address::as_str).or_else(from_url)

@@ -65,7 +65,7 @@ pub(super) struct ProxiedRequest<'a> {
 enum AttemptError {
     Connect(io::Error),
     Exchange(ClientError<BoxError>),
-    /// It did not respond to probes for this long.
+    /// The edge did not respond to probes for this long.
     Hung(Duration),
 }
 
@@ -93,7 +93,7 @@ impl Failover {
         }
     }
 
-    /// The max time without a byte of the request, until the response begins.
+    /// How long to wait for the response head after the last byte of the request was received.
     fn choose_timeout(&self, request: &ProxiedRequest<'_>) -> Duration {
         let timeout = self.front.config.site_timeout.get();
         let is_grpc_call = request.head.headers.get(header::CONTENT_TYPE).is_some_and(is_grpc);
@@ -117,7 +117,8 @@ impl Failover {
         mut head: Parts,
         range: HeaderValue,
     ) -> Option<Response<EdgeBody>> {
-        // Credentials may be a signature over the headers.
+        // `Authorization` may be a signature over the headers, so leave them unchanged in that
+        // case.
         if !head.headers.contains_key(header::AUTHORIZATION) {
             head.headers.remove(header::IF_RANGE);
             head.headers.insert(header::RANGE, range);
@@ -218,6 +219,8 @@ impl Failover {
                 AttemptError::Connect(_) => true,
                 AttemptError::Hung(_) => self.can_fail_over(request, &edge),
                 AttemptError::Exchange(ClientError::Closed(_)) => {
+                    // An idle connection may have closed just as it was reused, so this edge may be
+                    // tried again.
                     retry_edge = is_pooled.then(|| Arc::clone(&edge));
                     request.head.method.is_idempotent() && request.upload.is_unread()
                 }
@@ -273,7 +276,7 @@ impl Failover {
 }
 
 impl ProxiedRequest<'_> {
-    /// Whether it may be sent any number of times.
+    /// Whether the request can safely be resent: it is idempotent and has no body.
     fn is_replayable(&self) -> bool {
         self.head.method.is_idempotent() && self.upload.is_empty()
     }

@@ -25,7 +25,8 @@ const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
 
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// `X-Real-IP` is from a trusted proxy. Edges need this, as older front doors forward that of any client.
+/// Marks `X-Real-IP` as set by a trusted proxy. Edges need this, since older front doors forward
+/// `X-Real-IP` from any client.
 const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-proxy");
 
 /// A request that has passed through this node this many times is looping. Two passes may be two
@@ -36,7 +37,7 @@ const MAX_LOOPS: usize = 3;
 #[derive(Debug)]
 pub(super) struct Forwarder {
     name: String,
-    /// Its entries in `Via` for HTTP/1.1, 2 and 3.
+    /// This node's `Via` entries for HTTP/1.1, 2 and 3.
     via: [HeaderValue; 3],
     secret: Option<HeaderValue>,
     https_port: HeaderValue,
@@ -131,7 +132,7 @@ pub(super) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// RFC 9110 §7.6.1. `Connection` may name more.
+/// Whether `name` is always hop-by-hop (RFC 9110 §7.6.1). `Connection` may name more.
 fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
@@ -145,7 +146,8 @@ fn strip_untrusted(headers: &mut HeaderMap, is_trusted: bool) {
         let name = name.as_str();
         let is_forwarding =
             matches!(name, "forwarded" | "x-real-ip") || name.starts_with("x-forwarded");
-        // Edges verify the signature of a rehearsal mark themselves.
+        // The signed header that marks a rehearsal request passes, since edges verify it
+        // themselves.
         name.starts_with("meridian-") && name != outage::MARK || is_forwarding && !is_trusted
     };
     let untrusted: Vec<HeaderName> = headers.keys().filter(is_untrusted).cloned().collect();

@@ -30,7 +30,7 @@ pub(super) struct Upload<B = ClientBody> {
 
 #[derive(Debug)]
 struct State<B> {
-    /// The body, until an edge reads it.
+    /// The body, until an attempt starts to read it.
     body: Option<B>,
     /// When the last frame arrived.
     last_read_at: Instant,
@@ -96,7 +96,7 @@ pub(super) struct AttemptBody<B = ClientBody> {
     is_empty: bool,
     hint: SizeHint,
     state: Arc<Mutex<State<B>>>,
-    /// The body, once this edge reads it.
+    /// The body, taken from `state` when this attempt first reads it.
     body: Option<B>,
 }
 

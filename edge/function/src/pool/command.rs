@@ -21,7 +21,7 @@ pub(super) struct Job {
     pub(super) host: Arc<dyn Host>,
     pub(super) reply: oneshot::Sender<CallResult>,
     pub(super) queued_at: Instant,
-    /// The pool does not replace a function while one of these exists.
+    /// Marks the function as in use, so that the pool does not replace it.
     pub(super) user: Arc<()>,
 }
 
@@ -34,13 +34,13 @@ impl Job {
 
 pub(super) enum CallResult {
     Done(CallOutcome),
-    /// It was not started, so another process may run it.
+    /// The job was not started, so another process may run it.
     Retry(Box<Job>),
 }
 
 pub(super) enum CheckResult {
     Loaded(Result<(), ScriptError>),
-    /// No process has started.
+    /// The worker process could not start, so the check should be retried.
     Retry,
 }
 

@@ -1,8 +1,8 @@
-//! Drives one function: loads its process and schedules its turns.
+//! Drives one function: starts its process and schedules its time slices (turns).
 //!
-//! All ready tasks go to the process in one message. It replies when they are done or
-//! `functions.turn` is over, even in the middle of a task, and continues only when the site's CPU
-//! share allows.
+//! All ready tasks go to the process in one message. The process replies when they are done or
+//! `functions.turn` has elapsed, even in the middle of a task, and continues only when the site's
+//! CPU share allows.
 
 mod session;
 mod sessions;
@@ -23,15 +23,16 @@ use crate::pool::options::Options;
 use crate::pool::process::{Process, WorkerError};
 use crate::wire::{Event, Load, Task, Ticket, ToWorker, Turn, WireRequest, WorkerLimits};
 
-/// Turns by which a process may exceed its CPU limit in code that cannot yield, before it is killed.
+/// Number of time slices by which a process may exceed its CPU limit in code that cannot yield,
+/// before it is killed.
 const GRACE_TURNS: u32 = 5;
 /// Delay before another start attempt after a process failed to start.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Max wait of a new request for a function that has used up its CPU share.
 const MAX_THROTTLED: Duration = Duration::from_secs(5);
-/// How often timeouts are checked while it is throttled.
+/// How often timeouts are checked while a function is throttled.
 const THROTTLE_STEP: Duration = Duration::from_millis(50);
-/// Max new requests in a batch. Tasks that do not fit into the turn are sent again.
+/// Max new requests in a batch. Tasks that do not fit into the time slice are sent again.
 const MAX_BATCH: usize = 64;
 
 struct Driver<'a> {
@@ -226,7 +227,7 @@ impl Driver<'_> {
         }
     }
 
-    /// `None`: the pool has dropped this function.
+    /// Handles a command. `None` means that the pool has dropped this function.
     fn accept_command(&mut self, command: Option<DriverCommand>) {
         match command {
             None => self.sessions.retire(),
@@ -265,12 +266,12 @@ impl Driver<'_> {
         tasks
     }
 
-    /// Runs as many tasks as begin within one turn, each to its end.
+    /// Runs the tasks that start within one time slice, each to its end, and requeues the rest.
     async fn run_batch(&mut self, tasks: Vec<Task>) -> Result<(), WorkerError> {
         let message = ToWorker::Run(tasks);
         let mut result = self.run_turn(&message).await;
         let ToWorker::Run(mut tasks) = message else { return Ok(()) };
-        // If the process has died, any of them may have run.
+        // If the process has died, any of the tasks may have run.
         let started = result.as_ref().map_or(usize::MAX, Turn::count_tasks).clamp(1, tasks.len());
         self.sessions.return_results(tasks.drain(started..));
         let now = Instant::now();
@@ -291,6 +292,7 @@ impl Driver<'_> {
             if !is_paused {
                 return Ok(());
             }
+            // Only the last task can be paused, so the others have finished.
             suspects = tasks.last().map_or(&[], std::slice::from_ref);
             self.wait_for_share().await;
             let message =

@@ -30,7 +30,7 @@ impl Workers {
         self.0.lock().clone()
     }
 
-    /// Lists a process until the entry is dropped.
+    /// Registers a process ID until the returned guard is dropped.
     pub(super) fn register(&self, pid: u32) -> PidGuard {
         self.0.lock().push(pid);
         PidGuard { workers: self.clone(), pid }
@@ -50,8 +50,8 @@ impl Drop for PidGuard {
 }
 
 impl Options {
-    /// Uses this program for workers. It must call [`crate::worker::run`] if its argument is
-    /// `function-worker`.
+    /// Uses the current executable for workers. It must call [`crate::worker::run`] if its argument
+    /// is `function-worker`.
     pub fn new(limits: Limits) -> Self {
         Self::with_program(limits, sys::find_program(), ["function-worker"])
     }
@@ -68,14 +68,15 @@ impl Options {
         Self { limits, program, arguments, needs_sandbox: false, workers }
     }
 
-    /// Whether to reject all code on a system without a sandbox. Commands that run their user's own
-    /// file do not.
+    /// Sets whether to reject all code on a system without a sandbox. Commands that run the user's
+    /// own file do not require one.
     #[must_use]
     pub fn require_sandbox(self, needs_sandbox: bool) -> Self {
         Self { needs_sandbox, ..self }
     }
 
-    /// To be called before a worker starts. Logs a warning for the first one without a sandbox.
+    /// Call before starting a worker. Without a sandbox, fails if one is required, and otherwise
+    /// logs a warning once.
     pub(crate) fn check_sandbox(&self) -> Result<(), &'static str> {
         static WARNED: Once = Once::new();
         if sys::HAS_SANDBOX {

@@ -1,7 +1,7 @@
 //! The edge's handle to a worker process: it sends a message and receives a [`Turn`].
 //!
-//! The process pauses a script when its turn is over. The edge does not rely on that: it polls the
-//! process's CPU time, and kills it if needed.
+//! The process pauses a script when its time slice is over. The edge does not rely on that: it
+//! polls the process's CPU time, and kills it if needed.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,7 +21,7 @@ use crate::wire::{
     MAX_HEAD_BYTES, MAX_TURN_BYTES, PREFIX_LEN, ToWorker, Turn, decode_frame, encode_frame,
 };
 
-/// Large enough to read most turns with one system call.
+/// Large enough to read most replies with one system call.
 const READ_BUFFER: usize = 32 << 10;
 /// Min interval between two reads of a process's CPU time.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -32,19 +32,19 @@ const WALL_CLOCK_FACTOR: u32 = 20;
 pub(super) struct Process {
     child: Child,
     socket: BufReader<UnixStream>,
-    /// Its total CPU time, as reported by itself.
+    /// Total CPU time, as the process itself reports it.
     cpu_total: Duration,
-    /// Max length of a message from it.
+    /// Max length of a message from the process.
     max_frame_len: usize,
     _pid_guard: Option<PidGuard>,
 }
 
-/// Why a process can run no more turns.
+/// Why a worker process is no longer usable.
 #[derive(Debug)]
 pub(super) enum WorkerError {
-    /// It exceeded its CPU or wall-clock limit.
+    /// The process exceeded its CPU or wall-clock limit.
     TimedOut,
-    /// It exited, or sent an invalid message.
+    /// The process exited, or sent an invalid message.
     Disconnected(io::Error),
 }
 
@@ -92,7 +92,8 @@ impl Process {
                 if let Ok(turn) = timeout(wait, &mut exchange).await {
                     break turn.map_err(WorkerError::Disconnected)?;
                 }
-                // It may misreport its CPU time, but gains at most one turn that way.
+                // The process may misreport its CPU time, but gains at most one time slice that
+                // way.
                 let used =
                     pid.and_then(read_cpu_time).map(|now| now.saturating_sub(before.min(now)));
                 let used = used.unwrap_or_else(|| started_at.elapsed() / WALL_CLOCK_FACTOR);

@@ -17,7 +17,7 @@ use seccompiler::{
 /// The directory that lists the file descriptors of this process.
 pub(crate) const FD_DIR: &str = "/proc/self/fd";
 
-/// The running program, even if another version has replaced its file.
+/// The path of the running executable, valid even if an upgrade has replaced its file.
 pub(crate) fn find_program() -> PathBuf {
     "/proc/self/exe".into()
 }
@@ -38,7 +38,8 @@ pub(crate) fn read_address_space() -> Option<u64> {
     Some(text.split(' ').next()?.parse::<u64>().ok()? * rustix::param::page_size() as u64)
 }
 
-/// From here on, the kernel allows only memory, time, random numbers and `socket`.
+/// Installs the seccomp filter. Afterwards only system calls for memory, time, random numbers and
+/// `socket` are allowed.
 pub(crate) fn enter_sandbox(socket: RawFd) -> io::Result<()> {
     let filter = build_filter(socket).map_err(io::Error::other)?;
     seccompiler::apply_filter_all_threads(&filter).map_err(io::Error::other)

@@ -8,17 +8,18 @@ use std::time::Duration;
 /// The directory that lists the file descriptors of this process.
 pub(crate) const FD_DIR: &str = "/dev/fd";
 
-/// The file of the running program. Another version may replace it.
+/// The path of the running executable. An upgrade may replace the file.
 pub(crate) fn find_program() -> PathBuf {
     std::env::current_exe().unwrap_or_default() // an empty path fails when a worker starts
 }
 
-/// Unknown for another process: callers use the elapsed time.
+/// Always `None`: POSIX does not report another process's CPU time, so callers use the elapsed
+/// time.
 pub(crate) fn read_cpu_time(_pid: u32) -> Option<Duration> {
     None
 }
 
-/// Unknown, so only the engine limits memory.
+/// Always `None`, so only the JavaScript engine limits memory.
 pub(crate) fn read_address_space() -> Option<u64> {
     None
 }

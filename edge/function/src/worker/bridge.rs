@@ -1,7 +1,7 @@
 //! The native functions through which the platform in `src/web` reaches the edge, as methods of one
 //! object.
 //!
-//! A script's operations are recorded, and sent to the edge at the end of the turn.
+//! A script's operations are recorded, and sent to the edge at the end of the time slice.
 //!
 //! # Invariants
 //! - Scripts pass bytes in base64, which the engine encodes quickly: reading their arrays directly
@@ -36,7 +36,8 @@ pub(super) struct Bridge {
     /// The number of operations and log lines of the running task.
     ops: Cell<usize>,
     log_lines: Cell<usize>,
-    /// The platform wants to run once more when the task has no microtasks left.
+    /// The JavaScript platform has requested a call of `runDeferred` once the task has no
+    /// microtasks left.
     pub(super) has_deferred: Cell<bool>,
 }
 
@@ -53,7 +54,7 @@ impl Bridge {
     }
 
     pub(super) fn log(&self, level: u8, mut text: String) {
-        // One too many, so that the edge reports the limit.
+        // Sends one line beyond the limit, so that the edge notices and reports it.
         if self.log_lines.replace(self.log_lines.get().saturating_add(1)) <= self.limits.lines {
             text.truncate(text.floor_char_boundary(MAX_LINE_LEN));
             self.link.push_event(Event::Log { level, text });

@@ -1,4 +1,4 @@
-//! The connection to the edge, and the turn that is being recorded for it.
+//! The worker's connection to the edge, and the events that it buffers for the next `Turn`.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -19,10 +19,10 @@ pub(super) struct EdgeConnection {
     socket: RefCell<BufReader<UnixStream>>,
     cpu_rlimit: RefCell<CpuRlimit>,
     events: RefCell<Vec<Event>>,
-    /// Their estimated size.
+    /// Estimated size of `events`.
     bytes: Cell<usize>,
     pub(super) turns_sent: Cell<u64>,
-    /// The length of a turn.
+    /// The length of a time slice.
     pub(super) turn_len: Cell<Duration>,
     turn_start: Cell<Instant>,
     task_start: Cell<Instant>,
@@ -30,7 +30,7 @@ pub(super) struct EdgeConnection {
     task_index: Cell<usize>,
     /// The request that the task is for; 0 while the code loads.
     pub(super) ticket: Cell<Ticket>,
-    /// CPU time of this thread at the end of the last turn.
+    /// CPU time of this thread when the last `Turn` was sent.
     pub(super) cpu: Cell<Duration>,
     /// The edge has refused to resume the running task.
     pub(super) is_stopped: Cell<bool>,
@@ -66,7 +66,7 @@ impl EdgeConnection {
         RefMut::map(self.socket.borrow_mut(), BufReader::get_mut)
     }
 
-    /// Waits for the message that begins the next turn. `None` if the edge has closed the
+    /// Waits for the message that starts the next time slice. `None` if the edge has closed the
     /// connection.
     pub(super) fn receive_message(&self) -> io::Result<Option<ToWorker>> {
         let mut socket = self.socket.borrow_mut();
@@ -105,7 +105,7 @@ impl EdgeConnection {
         events.push(Event::Task { ticket, elapsed: Duration::ZERO });
     }
 
-    /// Returns whether the turn has time left.
+    /// Records the task's elapsed time. Returns whether the time slice has time left.
     pub(super) fn end_task(&self) -> bool {
         let now = Instant::now();
         let mut events = self.events.borrow_mut();
@@ -132,7 +132,8 @@ impl EdgeConnection {
         }
     }
 
-    /// The engine calls this regularly. Returns whether it must stop the script.
+    /// The engine's interrupt handler: pauses the task if the time slice is over. Returns whether
+    /// the script must be stopped.
     pub(super) fn yield_if_due(&self) -> bool {
         if self.turn_start.get().elapsed() >= self.turn_len.get() {
             self.pause_task();
@@ -140,7 +141,7 @@ impl EdgeConnection {
         self.is_stopped.get()
     }
 
-    /// Ends the turn in the middle of a task, and waits for the edge's decision.
+    /// Sends a `Turn` in the middle of a task, and waits for the edge to resume or stop it.
     fn pause_task(&self) {
         if self.is_stopped.get() {
             return;

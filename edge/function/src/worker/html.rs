@@ -27,8 +27,8 @@ use crate::worker::text::decode_base64;
 
 /// Max memory of a parser, which is outside the script's heap.
 const MAX_PARSER_MEMORY: usize = 4 << 20;
-/// Max memory for the matches of one chunk until the script has them, and the overhead of each
-/// besides its text.
+/// Max memory for the matches of one chunk until they are passed to the script. Each match counts
+/// as its text plus `MATCH_OVERHEAD`.
 const MAX_MATCH_MEMORY: usize = 16 << 20;
 const MATCH_OVERHEAD: usize = 256;
 
@@ -41,7 +41,7 @@ pub(super) fn define(host: &Object<'_>) -> Result<()> {
 
 /// A node that has handlers.
 struct Match {
-    /// The selector of the handlers. Those of the document follow the last one.
+    /// Index of the handlers' selector. Document handlers use the index after the last selector.
     rule: usize,
     kind: &'static str,
     /// Identifies the element; 0 for other nodes.
@@ -304,11 +304,11 @@ impl Rules {
 
 type Output = Box<dyn FnMut(&[u8])>;
 
-/// Empty after the end of the document, or an error.
+/// The `lol_html` rewriter; `None` after the end of the document, or an error.
 struct Parser(Cell<Option<HtmlRewriter<'static, Output>>>);
 
 impl Parser {
-    /// `None` is the end of the document.
+    /// Feeds a base64 chunk to the parser. `None` ends the document.
     fn write_chunk(&self, ctx: &Ctx<'_>, base64: Option<String>) -> Result<()> {
         let Some(mut parser) = self.0.take() else {
             return Err(Exception::throw_type(ctx, "the document has ended"));
@@ -323,8 +323,8 @@ impl Parser {
     }
 }
 
-/// An object with `scan(chunk)`, which lists the matches, and `rewrite(chunk, changes)`, which
-/// returns the output.
+/// Creates a JavaScript object with `scan(chunk)`, which lists the matches, and
+/// `rewrite(chunk, changes)`, which returns the output.
 fn open_rewriter<'js>(
     ctx: Ctx<'js>,
     selectors: Vec<String>,

@@ -21,7 +21,8 @@ use crate::worker::{platform, text};
 
 /// Stack for recursion, well below the 8 MiB that processes have.
 const STACK_SIZE: usize = 1 << 20;
-/// Measuring the memory visits all objects, so scripts get this many times as much CPU time before it is repeated.
+/// Measuring memory visits all objects, so the next measurement waits until scripts have used this
+/// multiple of its CPU time.
 const MEASURE_RATIO: u32 = 40;
 /// The engine's message when it runs out of memory.
 const OUT_OF_MEMORY: &str = "out of memory";
@@ -39,12 +40,12 @@ pub(super) struct Isolate {
     bridge: Rc<Bridge>,
     /// The memory in use after loading.
     baseline: usize,
-    /// In CPU time.
+    /// The thread CPU time at which memory may be measured again.
     next_measurement: Duration,
 }
 
 impl Isolate {
-    /// Loads a function.
+    /// Creates the engine, and loads the web platform and the function's code.
     pub(super) fn load(load: Load, link: &Rc<EdgeConnection>) -> Result<Self, ThrownError> {
         let no_engine = |error: Error| ThrownError { message: error.to_string(), position: None };
         // glibc's allocator would return memory to the kernel after each batch.
@@ -89,7 +90,7 @@ impl Isolate {
         Ok(isolate)
     }
 
-    /// Runs tasks until the turn is over. One that was paused is the last.
+    /// Runs tasks until the time slice is over. Stops after a task that had to be paused.
     pub(super) fn run_batch(&self, tasks: Vec<Task>) {
         let link = &self.bridge.link;
         let turn = link.turns_sent.get();
@@ -169,9 +170,11 @@ impl Isolate {
     }
 }
 
-/// Reports unhandled rejections to the platform, and which promise is taking on the result of another.
+/// Installs hooks that report unhandled rejections, and promises that adopt another's result, to
+/// the JavaScript platform.
 fn watch_promises(runtime: &Runtime, on_rejection: Entry, on_adoption: Entry) {
-    // These fail only if the script is out of stack, memory or time, which it learns at its next step.
+    // These calls fail only if the script is out of stack, memory or time, which it notices at its
+    // next step.
     runtime.set_host_promise_rejection_tracker(Some(Box::new(
         move |ctx, promise, reason, is_handled| {
             let track = on_rejection.clone().restore(&ctx);

@@ -76,7 +76,8 @@ fn load_module(ctx: Ctx<'_>, file: String) -> Result<Object<'_>> {
     module.namespace()
 }
 
-/// Lets the platform import its modules, and functions `node:buffer`. Other imports get an error that says what to do.
+/// Lets the platform import its own modules, and lets functions import `node:buffer`. Other imports
+/// fail with an error that suggests a fix.
 pub(super) fn allow_imports(runtime: &Runtime) {
     runtime.set_loader(Imports, Imports);
 }

@@ -17,11 +17,11 @@ use crate::sys;
 
 /// Address space in addition to the script's heap: for messages, bodies and allocator overhead.
 const MEMORY_OVERHEAD: u64 = 96 << 20;
-/// CPU seconds allowed for a turn.
+/// CPU seconds that the rlimit allows for a single time slice.
 const MAX_TURN_SECS: u64 = 60;
 const STDERR: RawFd = 2;
 
-/// From here on, only `socket` can be used. `memory` is the limit of the script.
+/// Enters the sandbox; afterwards only `socket` can be used. `memory` is the script's heap limit.
 pub(crate) fn drop_privileges(socket: &UnixStream, memory: usize) -> io::Result<()> {
     // Initialise these now: later they would open a file, which the sandbox denies.
     aws_lc_rs::init();

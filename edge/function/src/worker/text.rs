@@ -64,7 +64,8 @@ fn encoding_name(label: String) -> Option<String> {
         .map(|encoding| encoding.name().to_ascii_lowercase())
 }
 
-/// A function that decodes one text after another, each in any number of chunks.
+/// Creates the JavaScript function behind a `TextDecoder`. It decodes a series of texts, each in
+/// any number of chunks.
 fn create_decoder<'js>(
     ctx: Ctx<'js>,
     label: String,

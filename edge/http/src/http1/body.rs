@@ -14,13 +14,13 @@ const MAX_LINE: usize = 4096;
 /// Decoder state: the part of the body that is expected next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyDecoder {
-    /// This many bytes; 0: the body is complete.
+    /// This many bytes remain; 0 means that the body is complete.
     Length(u64),
     /// Everything until the connection closes.
     UntilClose,
     /// A chunk-size line.
     ChunkSize,
-    /// This many bytes of a chunk, its line end, and further chunks.
+    /// This many bytes of a chunk remain, followed by its CRLF and further chunks.
     Chunk(u64),
     /// Optional trailers.
     Trailers,
@@ -127,15 +127,15 @@ fn parse_trailers(input: &[u8]) -> Result<Option<(Part, usize)>, ParseError> {
     Ok(Some((Part::Trailers(build_map(section, parsed)?), length)))
 }
 
-/// The size of a chunk, and the length of its line. The parser alone would read a line without digits as the last
-/// chunk, and accept a bare LF in an extension.
+/// Parses a chunk-size line, and returns the chunk size and the line length. httparse alone would
+/// read a line without digits as the last chunk, and accept a bare LF in an extension.
 fn parse_size(buffer: &[u8]) -> Result<Option<(u64, usize)>, ParseError> {
     let malformed = Err(ParseError::Malformed("one of its chunks has no size"));
     let Some(end) = memchr(b'\n', buffer) else {
         return if buffer.len() < MAX_LINE { Ok(None) } else { malformed };
     };
     let has_digit = buffer.first().is_some_and(u8::is_ascii_hexdigit);
-    // The parser takes 16 digits at most.
+    // Skip leading zeros: httparse accepts at most 16 digits.
     let zeros = buffer
         .windows(2)
         .take_while(|pair| matches!(pair, [b'0', next] if next.is_ascii_hexdigit()))

@@ -41,8 +41,8 @@ const TYPICAL_HEAD_SIZE: usize = 768;
 const REQUEST_LINE: usize = 24;
 /// The largest read.
 const MAX_READ: u64 = 128 << 10;
-/// Locking the receive buffer prevents reuse of the connection, which is not worth it for shorter
-/// bodies.
+/// Min remaining body size for fixing the kernel's receive buffer at a small size. That prevents
+/// reuse of the connection, which is not worth it for shorter bodies.
 const MIN_BODY_TO_LOCK_BUFFER: u64 = 1 << 20;
 
 /// Receives interim responses (RFC 9110 §15.2).
@@ -133,7 +133,8 @@ impl<B> ClientConnection<B> {
         let is_complete =
             self.outgoing.is_none() && self.decoder.is_complete() && self.buffer.is_empty();
         self.buffer = BytesMut::new();
-        // The kernel does not grow a buffer again once it was set.
+        // Setting the receive buffer size disables the kernel's autotuning for good, so such a
+        // connection is not reused.
         let has_autotuning =
             std::mem::replace(&mut self.buffers, BufferMode::Large) != BufferMode::Small;
         (is_complete && has_autotuning && !self.must_close).then_some(self)
@@ -153,7 +154,7 @@ impl<B> ClientConnection<B> {
             if let Io::Duplex(stream) = &self.stream
                 && let Some(socket) = stream.tcp()
             {
-                drop(lock_receive_buffer(socket)); // it only saves memory
+                drop(lock_receive_buffer(socket)); // best effort: it only saves memory
             }
         }
     }
@@ -166,8 +167,8 @@ impl<B> ClientConnection<B> {
 }
 
 impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
-    /// Sends the rest of the request in a separate task, even if the response is not read. The
-    /// origin may pause for up to `limit`.
+    /// Sends the rest of the request in a separate task, even if the response is not read. `limit`
+    /// is the write timeout.
     pub fn spawn_upload(mut self: Box<Self>, tasks: &TaskTracker, limit: Duration) -> Box<Self> {
         let Some(mut outgoing) = self.outgoing.take() else { return self };
         let Self { stream, buffer, is_head, decoder, buffers, limits, opened_at, .. } = *self;
@@ -188,7 +189,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
                             drop(write.shutdown().await); // else the server would wait for more
                         }
                     };
-                    drop(timeout(limit, ending).await); // TLS waits until the server reads
+                    drop(timeout(limit, ending).await); // a TLS flush or shutdown can block until the server reads
                 }));
                 Io::ReadOnly(read)
             }
@@ -249,13 +250,13 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         self.outgoing = Some(MessageWriter::new(head, body, trailers));
     }
 
-    /// Whether nothing of the request was sent.
+    /// Whether no byte of the request has been sent yet.
     pub fn is_unsent(&self) -> bool {
         self.outgoing.as_ref().is_some_and(|outgoing| outgoing.written() == 0)
     }
 
-    /// Sends the request until its end, or until an early response. The server may pause for up to
-    /// `limit`.
+    /// Sends the request to its end, or until an early response arrives, which is returned. `limit`
+    /// is the write timeout.
     pub async fn send_request(
         &mut self,
         interims: OnInterim<'_>,
@@ -332,8 +333,8 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         Ok(None)
     }
 
-    /// Takes the body if it has a length and arrived with its head. It owns exactly its bytes, so it can be cached
-    /// without a copy.
+    /// Takes the body if it has a known length and arrived completely with its head. The result has
+    /// no excess capacity, so it can be cached without a copy.
     pub fn take_complete_body(&mut self) -> Option<Bytes> {
         (self.decoder == BodyDecoder::Length(self.buffer.len() as u64)).then(|| {
             self.decoder = BodyDecoder::Length(0);
@@ -372,7 +373,8 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         self.decoder.size_hint()
     }
 
-    /// Continues to send the request. If the server stops reading it, the response may say why.
+    /// Continues to send the request. Ignores write errors: if the server stopped reading, its
+    /// response may explain why.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Result<(), B::Error> {
         let Some(outgoing) = &mut self.outgoing else { return Ok(()) };
         let Io::Duplex(stream) = &mut self.stream else { return Ok(()) };
@@ -392,7 +394,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         }
     }
 
-    /// Reads available bytes; 0: the connection has closed.
+    /// Reads available bytes into `buffer`. Returns 0 if the connection has closed.
     fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.flush_request(context);
         if let BodyDecoder::Length(left) | BodyDecoder::Chunk(left) = self.decoder
@@ -405,7 +407,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             }
             return pin!(self.stream.read_buf(&mut self.buffer)).poll(context);
         }
-        // Holds no buffer while the connection waits.
+        // Read into a stack buffer, so that a waiting connection needs no heap buffer.
         let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
         let mut buf = ReadBuf::uninit(&mut storage);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf))?;
@@ -427,7 +429,7 @@ impl AsyncRead for Io {
     }
 }
 
-/// The bytes after a response that ends HTTP on its connection.
+/// Reads the raw bytes after a protocol switch, starting with those already buffered.
 impl<B: Unpin> AsyncRead for ClientConnection<B> {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -13,7 +13,7 @@ use hyper::ext::ReasonPhrase;
 use crate::http1::body::BodyDecoder;
 use crate::http1::limits::{HeadLimits, MAX_HEADERS, ParseError, build_map};
 
-/// Names of real codings, also as parts of other names, such as "xchunked".
+/// Names of real transfer codings. They also match as substrings, as in "xchunked".
 const CODINGS: [&[u8]; 4] = [b"chunked", b"compress", b"deflate", b"gzip"];
 
 /// A parsed head, and its effect on the connection.
@@ -21,7 +21,7 @@ const CODINGS: [&[u8]; 4] = [b"chunked", b"compress", b"deflate", b"gzip"];
 pub struct Head<T> {
     /// The result of the caller's conversion.
     pub response: T,
-    /// Its size in bytes.
+    /// Size of the head in bytes.
     pub length: usize,
     /// The decoder for the body that follows.
     pub decoder: BodyDecoder,
@@ -32,7 +32,6 @@ pub struct Head<T> {
 /// A head that is still in the read buffer.
 #[derive(Debug)]
 pub struct RawHead<'a> {
-    /// Its status code.
     pub status: StatusCode,
     bytes: &'a [u8],
     headers: &'a [Header<'a>],
@@ -45,7 +44,7 @@ pub struct RawHead<'a> {
 #[derive(Debug, Default)]
 struct Framing {
     coding: Option<Coding>,
-    /// The first error, or the common value of all lengths.
+    /// The common value of all `Content-Length` headers, or the first error.
     length: Option<Result<u64, ParseError>>,
     /// There is one `Content-Length`, with a number in its shortest form.
     is_length_plain: bool,
@@ -65,8 +64,8 @@ enum Coding {
     },
 }
 
-/// Parses the head at the start of `input` and passes it to `convert`. `None`: it is incomplete.
-/// `is_head`: the response is for a HEAD.
+/// Parses the head at the start of `input` and passes it to `convert`. Returns `None` if it is
+/// incomplete. `is_head` means that the request was a HEAD.
 ///
 /// # Errors
 /// If the head is invalid: the response is not used.
@@ -102,7 +101,7 @@ pub fn parse_head<T>(
     Ok(Some(Head { response: convert(&raw)?, length, decoder, must_close: closes || !is_certain }))
 }
 
-/// Converts a head for forwarding, with at most one plain length.
+/// Converts a head for forwarding, with at most one normalised `Content-Length`.
 ///
 /// # Errors
 /// If its body has a transfer coding other than `chunked`.

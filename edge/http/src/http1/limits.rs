@@ -6,11 +6,12 @@ use httparse::Header;
 
 use crate::header_pool::take_map;
 
-/// Limit of trailers in a response.
+/// Max number of trailers in a response.
 pub const MAX_TRAILERS: usize = 256;
 /// Size limit of a response's trailer section.
 pub const MAX_TRAILER_SECTION: usize = 64 * 1024;
-/// Max headers of any response: what `origin.max_headers` allows, and those that edges add.
+/// Max headers of any response: the highest allowed `origin.max_headers`, plus the headers that
+/// edges add.
 pub const MAX_HEADERS: usize = 1_024 + 128;
 
 /// Limits for the head of a response.
@@ -25,7 +26,7 @@ pub struct HeadLimits {
 /// Why a response is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// It has more headers or bytes than the limits allow.
+    /// The response has more headers or bytes than the limits allow.
     #[error("response headers are too large")]
     TooLarge,
     /// Names the violated rule.
@@ -37,6 +38,7 @@ pub enum ParseError {
 /// that a proxy adds.
 pub(crate) fn build_map(section: &[u8], parsed: &[Header<'_>]) -> Result<HeaderMap, ParseError> {
     let malformed = ParseError::Malformed("malformed header");
+    // One copy of the section backs all header values.
     let copy = Bytes::copy_from_slice(section);
     let mut headers = take_map(parsed.len() + 2);
     for header in parsed {

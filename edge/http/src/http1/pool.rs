@@ -103,7 +103,7 @@ impl<B> Idle<B> {
 /// The origin's declared keep-alive timeout (`Keep-Alive: timeout=5, max=100`, RFC 2068 §19.7.1.1),
 /// minus a margin.
 pub fn parse_keep_alive(response: &HeaderMap) -> Option<Duration> {
-    response.keys().find(|name| **name == KEEP_ALIVE)?; // cheaper than hashing, and most have none
+    response.keys().find(|name| **name == KEEP_ALIVE)?; // a scan is cheaper than a hash lookup, and most responses lack the header
     let lines = response.get_all(KEEP_ALIVE).iter().filter_map(|line| line.to_str().ok());
     let mut min: Option<Duration> = None;
     for parameter in lines.flat_map(|line| line.split(',')) {

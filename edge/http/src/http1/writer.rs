@@ -21,10 +21,11 @@ const MAX_BUFFERED: usize = 16 << 10;
 /// A message that is being sent.
 #[derive(Debug)]
 pub struct MessageWriter<B> {
-    /// Written first: lines with small data between them.
+    /// Written first: the head, chunk framing and small body chunks. A large chunk follows in
+    /// `data`.
     lines: Vec<u8>,
     data: Bytes,
-    /// Written next.
+    /// The rest of the body, polled once `data` is written.
     body: B,
     /// Set for a chunked body: names of the trailers that may follow it.
     chunks: Option<Vec<HeaderName>>,
@@ -32,7 +33,7 @@ pub struct MessageWriter<B> {
     needs_crlf: bool,
     /// Bytes written so far.
     written: u64,
-    /// Set while the connection accepts no data: `written` at the start, and a timer.
+    /// Set while writes are blocked: the value of `written` when the stall began, and the timeout.
     stall: Option<(u64, Pin<Box<Sleep>>)>,
     is_complete: bool,
 }
@@ -42,7 +43,7 @@ pub struct MessageWriter<B> {
 pub enum SendError<E> {
     /// The connection failed.
     Io(io::Error),
-    /// The body was cut off.
+    /// The body failed before its end.
     Body(E),
 }
 
@@ -180,7 +181,8 @@ pub fn write_header(out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The names and values of lines that [`write_header`] has written. No name has a colon, and no value a line break.
+/// Iterates over the names and values of lines written by [`write_header`]. Relies on names
+/// containing no colon, and values no line break.
 pub fn split_lines(mut lines: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let (line, rest) = lines.split_at(memchr(b'\r', lines)?);
@@ -196,7 +198,7 @@ pub fn list_trailers(lines: &[u8]) -> Vec<HeaderName> {
     lists.flat_map(|(_, list)| parse_names(list)).collect()
 }
 
-/// The header names in a list, such as that of `Trailer`.
+/// Parses a comma-separated list of header names, such as a `Trailer` value.
 pub fn parse_names(line: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = HeaderName> {
     let names = line.as_ref().split(|byte| *byte == b',');
     names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())

@@ -8,15 +8,15 @@ use meridian_edge_http2::priority::Priority;
 /// Set in the rank of incremental responses, which come after the others of the same urgency.
 const INCREMENTAL: u64 = 1 << 63;
 
-/// What a queued stream is waiting for.
+/// The sub-queue of a stream, according to what it is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// It has no response yet. These come first, so that every request reaches its origin without
-    /// delay.
+    /// The stream has no response yet. These streams come first, so that every request reaches its
+    /// origin without delay.
     Head,
-    /// It may have body data to send.
+    /// The stream may have body data to send.
     Data,
-    /// It has body data, and waits for the connection's flow-control window.
+    /// The stream has body data, and waits for the connection's flow-control window.
     Window,
 }
 
@@ -51,12 +51,14 @@ impl Queue {
         heap.push(Reverse(Rank { urgency: priority.urgency, order, id }));
     }
 
-    /// The next stream. `has_window`: the window of the connection is open.
+    /// Removes and returns the next stream. `has_window` means that the connection's flow-control
+    /// window is open.
     #[inline]
     pub(super) fn pop(&mut self, has_window: bool) -> Option<(Lane, u32)> {
         if let Some(id) = self.heads.pop_front() {
             return Some((Lane::Head, id));
         }
+        // The ranks are in `Reverse`, so greater means more urgent; `None` is the least.
         if self.window.peek().filter(|_| has_window) > self.data.peek() {
             return self.window.pop().map(|Reverse(rank)| (Lane::Window, rank.id));
         }

@@ -33,9 +33,9 @@ pub(super) struct Stream<S: Service> {
     interims: Option<Arc<Interims>>,
     /// The priority sent by the client, if any.
     priority: Option<Priority>,
-    /// Whether it is queued to be polled.
+    /// Whether the stream is queued to be polled.
     is_ready: bool,
-    /// Whether it is queued for the connection's flow-control window.
+    /// Whether the stream is queued for the connection's flow-control window.
     is_blocked: bool,
 }
 
@@ -50,19 +50,19 @@ enum State<S: Service> {
 /// State shared by the streams of a connection while it has requests.
 pub(super) struct Shared {
     pub(super) wakeups: Wakeups,
-    /// Spare value for the next request. Most requests never use it, so only those that do cost an
-    /// allocation.
+    /// A spare `Interims` for the next request. Most requests never use it, so only those that do
+    /// cost an allocation.
     pub(super) interims: Arc<Interims>,
 }
 
 /// The result of polling a stream once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PollOutcome {
-    /// It has more to send.
+    /// The stream has more to send.
     Again,
-    /// It waits for a wakeup, or for its own flow-control window.
+    /// The stream waits for a wakeup, or for its own flow-control window.
     Pending,
-    /// It waits for the connection's flow-control window.
+    /// The stream waits for the connection's flow-control window.
     Blocked,
     Done,
 }
@@ -145,6 +145,7 @@ impl<S: Service> Stream<S> {
             let body = self.upload().map(|upload| upload.body(request.headers(), &shared.interims));
             let request = request.map(|()| body.unwrap_or_default());
             self.state = State::Waiting(service.call(request, &shared.interims));
+            // The handler kept a clone, so it may send interim responses.
             if Arc::strong_count(&shared.interims) > 1 {
                 self.interims.insert(std::mem::take(&mut shared.interims)).register_waker(&waker);
             }
@@ -187,7 +188,8 @@ impl<S: Service> Stream<S> {
     }
 }
 
-/// `is_final`: the final response follows.
+/// Sends the pending interim responses. With `is_final` the final response follows, so later ones
+/// are dropped.
 fn send_interims(id: u32, session: &mut Session, interims: &Interims, is_final: bool) {
     if is_final {
         interims.close();

@@ -24,7 +24,7 @@ struct Shared {
     trailers: Option<HeaderMap>,
     /// Set when no more data will arrive: whether the body is complete.
     is_complete: Option<bool>,
-    /// Bytes that were read or discarded, and are not reported yet.
+    /// Bytes that were read or discarded, but not yet released to flow control.
     consumed: usize,
     /// The body was dropped: further data is discarded.
     is_discarding: bool,
@@ -106,7 +106,7 @@ impl Drop for Upload {
         self.update(|shared| {
             shared.stream = None;
             if !*shared.is_complete.get_or_insert(false) {
-                shared.bytes = BytesMut::new(); // its window is free again
+                shared.bytes = BytesMut::new(); // the stream's window was released, so its data must not stay buffered
             }
         });
     }

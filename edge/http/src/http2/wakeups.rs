@@ -1,4 +1,4 @@
-//! Which streams of a connection were woken. Without that, each event would poll all of them.
+//! Tracks which streams of a connection were woken, so that an event need not poll all of them.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ struct Woken {
 }
 
 impl Wakeups {
-    /// For a connection that this task serves from now on.
+    /// An empty set whose wakeups also wake `task`, which serves the connection from now on.
     #[inline]
     pub(super) fn new(task: &Waker) -> Self {
         Self(Arc::new(Woken { streams: Mutex::default(), task: task.clone() }))
@@ -40,7 +40,7 @@ impl Wakeups {
 #[derive(Debug)]
 pub(super) struct Wakeup {
     id: u32,
-    /// Whether it was woken since its last poll.
+    /// Whether the stream was woken since its last poll.
     is_woken: AtomicBool,
     wakeups: Wakeups,
 }

@@ -33,11 +33,11 @@ use crate::http3::streams::{Delivered, QuicAdapter, SendHalf, to_varint};
 use crate::interim::Interims;
 use crate::listener::limits::TimeoutKind;
 
-/// Max size of a head; h3 0.0.8 panics at 24,577 headers, which is more than fit into this size.
+/// Max size of a head. h3 0.0.8 panics at 24,577 headers, and that many cannot fit into this size.
 const MAX_HEAD_SIZE: usize = 512 << 10;
 /// Requests that a client may still send after the first GOAWAY.
 const DRAIN_REQUESTS: u32 = 100;
-/// Max time that the node waits for those requests.
+/// Max wait for those requests after the first GOAWAY.
 const MAX_DRAIN_WAIT: Duration = Duration::from_secs(1);
 /// Max requests without a valid head per connection: h3 0.0.8 and quinn 0.11 remember each until
 /// the connection ends.
@@ -135,8 +135,8 @@ impl<H: Handler> ConnectionDriver<H> {
         while requests.join_next().await.is_some() {}
     }
 
-    /// Serves a request, and returns whether the client has received the response. `delivered` is
-    /// ready when it has, or has cancelled the request.
+    /// Serves a request, and returns whether the client has received the response. `delivered`
+    /// resolves once the client has received it or cancelled the request.
     async fn serve_request(
         self: Arc<Self>,
         request: RequestResolver<QuicAdapter<H::Connection>, Bytes>,
@@ -249,7 +249,7 @@ async fn send_response<C: Connection, B: Body<Data = Bytes> + Unpin>(
         |context: &mut Context<'_>| Pin::new(&mut body).poll_frame(context).map_err(drop);
     while let Some(frame) = poll_fn(&mut next).await {
         let Ok(frame) = frame else {
-            stream.stop_stream(Code::H3_INTERNAL_ERROR); // the client must not mistake it for complete
+            stream.stop_stream(Code::H3_INTERNAL_ERROR); // the client must not mistake the response for complete
             return Ok(false); // quinn does not report when the client has seen the reset
         };
         match frame.into_data() {

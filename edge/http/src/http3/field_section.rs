@@ -57,11 +57,11 @@ impl<'s> StringLiteral<'s> {
     }
 }
 
-/// What was found in a valid section.
+/// The result of checking a valid field section.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Checked {
     pub(super) priority: Option<Priority>,
-    /// The section with an escaped path, if it needs that.
+    /// The re-encoded section, if its path needed escaping.
     pub(super) escaped: Option<Vec<u8>>,
 }
 
@@ -107,7 +107,7 @@ pub(super) fn check_section(section: &[u8], is_head: bool) -> Result<Checked, Pr
     Ok(checked)
 }
 
-/// A line with the name `:path` from the static table, and this value.
+/// Encodes a field line with the name `:path` from the static table, and this value.
 fn encode_path(path: &[u8]) -> Vec<u8> {
     const PREFIX_MAX: usize = 0x7f;
     let low_byte = |number: usize| u8::try_from(number & PREFIX_MAX).unwrap_or_default();
@@ -144,7 +144,7 @@ fn decode_line<'s>(lines: &mut &'s [u8]) -> Option<(HeaderKind, Option<StringLit
     }
 }
 
-/// The name of an entry of the static table.
+/// Classifies a static table entry by its name.
 const fn classify_static(entry: usize) -> HeaderKind {
     match entry {
         0 => HeaderKind::Pseudo(AUTHORITY),

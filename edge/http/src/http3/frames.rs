@@ -42,7 +42,7 @@ enum Phase {
 enum State {
     /// In the type of a unidirectional stream.
     StreamType,
-    /// The stream has no frames.
+    /// A unidirectional stream other than the control stream; its bytes are passed on unchecked.
     Unframed,
     /// In the type and length of a frame.
     FrameHeader,
@@ -85,7 +85,7 @@ impl FrameFilter {
         }
     }
 
-    /// Consumes `input` up to the next bytes for h3. `None`: more input is needed.
+    /// Consumes `input` until there are bytes to pass to h3. `None` if more input is needed.
     pub(super) fn next_bytes(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, ProtocolError> {
         while !input.is_empty() {
             let passed = match self.state {
@@ -209,7 +209,7 @@ impl FrameFilter {
     }
 }
 
-/// A `HEADERS` frame, with its length in eight bytes.
+/// Encodes a `HEADERS` frame, with its length as an eight-byte varint.
 fn encode_headers(section: &[u8]) -> Bytes {
     let length = 0b11 << 62 | section.len() as u64;
     [&[0x1][..], &length.to_be_bytes(), section].concat().into()

@@ -56,8 +56,8 @@ impl HandshakeTokenKey for QuicKeys {
     }
 }
 
-/// The keys of one token. The first encrypts it; after a rotation of the secrets another one
-/// decrypts it.
+/// The keys for one token. The first encrypts; all are tried for decryption, because the secrets
+/// may have rotated since.
 struct TokenKeys(Vec<LessSafeKey>);
 
 /// A fixed nonce is safe, because each key encrypts only one token.

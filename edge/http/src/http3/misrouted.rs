@@ -75,8 +75,8 @@ impl ConnectionIdGenerator for CoreIdGenerator {
     }
 
     /// Decides whether an unknown ID gets a stateless reset. An ID issued by this endpoint does
-    /// not: after a migration, a late packet has a retired ID, and its reset would end a live
-    /// connection of ngtcp2.
+    /// not: after a migration, a late packet has a retired ID, and the reset would make ngtcp2
+    /// clients close a live connection.
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
         if id.starts_with(&self.0) { Err(InvalidCid) } else { Ok(()) }
     }
@@ -108,8 +108,8 @@ impl fmt::Debug for CoreSocket {
 
 impl CoreSocket {
     /// The queue of the core that owns this datagram, unless that is this core. Addresses change
-    /// only after the handshake (RFC 9000 §9), when a packet is one byte, the ID, and the rest
-    /// (§17.3).
+    /// only after the handshake (RFC 9000 §9), so only short-header packets matter, whose ID starts
+    /// at the second byte (§17.3).
     fn owner_queue(&self, datagram: &[u8]) -> Option<&mpsc::Sender<MisroutedDatagram>> {
         match datagram {
             [first, core, ..] if first & LONG_HEADER == 0 && *core != self.core => {
@@ -161,7 +161,7 @@ impl CoreSocket {
             *meta = source_meta;
             match buffer.get_mut(..datagram.len()) {
                 Some(slot) => slot.copy_from_slice(&datagram),
-                None => meta.len = 0, // all cores have buffers of the same size
+                None => meta.len = 0, // unreachable: all cores have buffers of the same size
             }
             count += 1;
         }

@@ -1,5 +1,5 @@
-//! What HTTP/3 needs from the matching TCP listener: its limits, connection admission, and the
-//! request handler.
+//! The interface between HTTP/3 and the matching TCP listener: its limits, connection admission,
+//! and the request handler.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::listener::limits::TimeoutKind;
 pub struct Limits {
     /// Limits of a request's headers.
     pub headers: HeaderLimits,
-    /// From the beginning of a request to the end of its head.
+    /// Max time from the beginning of a request to the end of its head.
     pub head_timeout: Duration,
     /// A client that is silent for this long is considered gone.
     pub send_timeout: Duration,
-    /// Concurrent requests of a connection.
+    /// Max concurrent requests per connection.
     pub streams: u32,
     /// Time from the stop until requests in flight are aborted.
     pub drain_timeout: Duration,
@@ -34,7 +34,7 @@ pub struct Limits {
 pub trait Listener: Send + Sync + 'static {
     /// Handles requests.
     type Handler: Handler;
-    /// Dropped at the end of a connection.
+    /// A guard that is dropped when the connection ends.
     type Entry: Send + 'static;
 
     /// Admits a new connection from `peer`. `None`: there are too many.
@@ -50,7 +50,7 @@ pub trait Listener: Send + Sync + 'static {
 /// A new connection.
 #[derive(Debug)]
 pub struct Accepted<H: Handler, E> {
-    /// Its state.
+    /// The per-connection state.
     pub connection: Arc<H::Connection>,
     /// Handles its requests.
     pub handler: H,

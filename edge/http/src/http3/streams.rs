@@ -34,8 +34,8 @@ pub(super) const MIN_UNSENT: u64 = 128 << 10;
 /// Max send window of a connection, like the kernel's limit for TCP.
 const MAX_UNSENT: u64 = 4 << 20;
 
-/// A bare 431 response, for heads that are not passed to h3: `:status` by its name in the static
-/// table.
+/// A pre-encoded 431 response, for heads that are too large to pass to h3. Its only field is
+/// `:status`, with the name from the static table.
 const RESPONSE_431: &[u8] = b"\x01\x08\0\0\x5f\x09\x03431";
 
 /// The IDs of request streams are four apart (RFC 9000 §2.1).
@@ -48,7 +48,7 @@ pub(super) type Delivered = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Request state of a connection that h3 does not expose.
 #[derive(Default)]
 pub(super) struct RequestTracker {
-    /// For the last request passed to h3.
+    /// The delivery future of the last request passed to h3.
     delivered: Mutex<Option<Delivered>>,
     /// The stream ID of the next request.
     next: AtomicU64,
@@ -175,7 +175,7 @@ impl<C: Connection> OpenStreams<Bytes> for QuicAdapter<C> {
     type BidiStream = RequestHalves<C>;
     type SendStream = SendHalf<C>;
 
-    /// Servers open none.
+    /// Always fails: servers open no bidirectional streams.
     fn poll_open_bidi(
         &mut self,
         _context: &mut Context<'_>,

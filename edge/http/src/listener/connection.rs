@@ -56,13 +56,14 @@ pub struct Connection {
     handshake: OnceLock<Handshake>,
     idle: Arc<IdleConnections>,
     state: Mutex<State>,
-    /// A head has begun, which brings the deadline forward.
+    /// Notified when a head or handshake begins, which brings the deadline forward.
     head_started: Notify,
-    /// The task must close the connection immediately.
+    /// Tells the connection's task to close it immediately.
     pub(super) closed: Notify,
-    /// The task must end it after the current requests: another connection needs its permit.
+    /// Tells the task to close the connection after the current requests, because another one needs
+    /// its permit.
     pub(super) drain: Arc<Notify>,
-    /// The task must poll again: there is data to flush.
+    /// Tells the task to poll the connection again, because there is data to flush.
     pub(super) repoll: Notify,
     pub(super) interims: Http1Interims,
     is_reset: AtomicBool,
@@ -81,7 +82,7 @@ struct State {
     idle_since: Instant,
     handshake_since: Option<Instant>,
     head_since: Option<Instant>,
-    /// Since when the socket accepts no data.
+    /// When writes to the socket became blocked.
     blocked_since: Option<Instant>,
     written_at: Instant,
     /// Bytes arrived between two requests: the next head has begun.
@@ -90,7 +91,7 @@ struct State {
     has_body: bool,
     /// A response has ended, but the kernel may not have all its bytes yet.
     is_unsent: bool,
-    /// Set once it is asked to close: how long it may then stay idle.
+    /// Set once the connection is draining: how long it may then stay idle.
     drain_timeout: Option<Duration>,
     /// The body framing of the last HTTP/1 head, until the socket has taken it.
     body_framing: Option<BodyFraming>,
@@ -172,8 +173,8 @@ impl Connection {
         self.handshake.get()
     }
 
-    /// Runs `tunnel` once the 101 response is sent. It keeps the connection's permit, and is
-    /// dropped when the listener closes idle connections.
+    /// Runs `tunnel` once the 101 response is sent. The tunnel keeps the connection's permit, and
+    /// is dropped when the listener closes idle connections.
     pub fn upgrade_to_tunnel(&self, tunnel: impl Future<Output = ()> + Send + 'static) {
         let tunnel = Tunnel(Box::pin(tunnel));
         self.set_body_framing(BodyFraming::Tunnel);
@@ -187,29 +188,29 @@ impl Connection {
         Some(tunnel.0)
     }
 
-    /// Closes it immediately; buffered data is lost.
+    /// Closes the connection immediately; buffered data is lost.
     pub fn close(&self) {
         self.closed.notify_one();
     }
 
-    /// Closes it immediately with RST instead of FIN.
+    /// Closes the connection immediately with RST instead of FIN.
     pub fn reset(&self) {
         self.is_reset.store(true, Ordering::Relaxed);
         self.closed.notify_one();
     }
 
-    /// Closes it as soon as the kernel has everything written so far.
+    /// Closes the connection as soon as everything written so far is flushed to the kernel.
     pub fn close_when_flushed(&self) {
         self.closes_when_flushed.store(true, Ordering::Release);
         self.repoll.notify_one();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Only counters and times, so a panic leaves them usable.
+        // The state is only counters and times, so it stays usable after a panic.
         self.state.lock()
     }
 
-    /// Removes it from the idle connections.
+    /// Removes the connection from the listener's idle list.
     fn leave_idle(&self, state: &mut State) {
         if let Some(entry) = state.entry.take() {
             self.idle.remove(entry);
@@ -293,7 +294,7 @@ impl Connection {
     }
 
     /// Marks the connection as closing after its current requests. It is aborted if it is still
-    /// open this long after the last one.
+    /// open `timeout` after the last one.
     pub(super) fn start_drain(&self, timeout: Duration) {
         let mut state = self.state();
         self.leave_idle(&mut state);
@@ -326,7 +327,7 @@ impl Connection {
         }
     }
 
-    /// The socket has no more bytes for now: an incomplete request is a partial head.
+    /// A read would block. Starts the head timeout if part of a head has arrived.
     pub(super) fn on_read_pending(&self) {
         let mut state = self.state();
         if state.requests == 0 && state.has_partial_head && state.head_since.is_none() {
@@ -346,7 +347,7 @@ impl Connection {
         }
     }
 
-    /// The kernel has everything written so far.
+    /// Everything written so far has been flushed to the kernel.
     pub(super) fn on_flush(&self) {
         let mut state = self.state();
         if state.requests == 0 && std::mem::take(&mut state.is_unsent) && !state.has_partial_head {
@@ -358,7 +359,7 @@ impl Connection {
         }
     }
 
-    /// Whether it closes with RST.
+    /// Whether the connection must close with RST.
     pub(super) fn is_reset(&self) -> bool {
         self.is_reset.load(Ordering::Relaxed)
     }

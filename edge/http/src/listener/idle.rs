@@ -21,7 +21,7 @@ pub(super) const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// How long an idle connection may take to close.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When a connection may be closed, and its number.
+/// Key of an idle connection: the earliest time at which it may be closed, and a sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry {
     closable_at: Instant,
@@ -31,7 +31,7 @@ pub(super) struct Entry {
 /// The idle connections of a listener, the longest idle first.
 #[derive(Debug, Default)]
 pub(super) struct IdleConnections {
-    /// Asks the connection to close.
+    /// Each idle connection, with the `Notify` that asks it to close.
     entries: Mutex<BTreeMap<Entry, Arc<Notify>>>,
     added: Notify,
     next_number: AtomicU64,

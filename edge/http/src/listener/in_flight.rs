@@ -48,7 +48,8 @@ pub(super) fn dispatch<S: HttpService>(
         if S::IS_PUBLIC && needs_body_detection(&request) {
             Box::pin(detect_body(&mut request)).await; // boxed, as few requests need its timer
         }
-        // Created here: a captured future would be in the box twice.
+        // The future is created inside this block: a captured one would take up space in the box
+        // twice.
         let mut response = service.call(request, connection).await;
         if must_close {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -87,8 +88,8 @@ impl Drop for InFlight {
 
 /// The body of a response. Its request is in flight until this is dropped.
 ///
-/// While it is not polled, the client must read; while it is pending, the service must produce
-/// data.
+/// Tracks who is stalling the response: the client while the body is not polled, and the service
+/// while it is pending. The send timeout applies only to the client.
 #[derive(Debug)]
 pub(crate) struct TrackedBody<B> {
     /// `None`: the listener rejects the request.

@@ -8,23 +8,23 @@ use meridian_edge_http2::HeaderLimits;
 /// Limits of the connections of a listener.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Open connections; more wait in the backlog.
+    /// Max open connections; more wait in the backlog.
     pub connections: usize,
-    /// A request's head, in bytes.
+    /// Max size of a request head, in bytes.
     pub head_size: usize,
     /// Max number of headers of a request.
     pub max_headers: usize,
-    /// Concurrent streams of an HTTP/2 connection.
+    /// Max concurrent streams of an HTTP/2 connection.
     pub streams: u32,
-    /// From the first byte of a head to its end.
+    /// Max time from the first byte of a head to its end.
     pub head_timeout: Duration,
-    /// Time without a request.
+    /// Max time without a request.
     pub idle_timeout: Duration,
-    /// Time without the client reading a byte of a waiting response.
+    /// Max time that a client may read nothing of a pending response.
     pub send_timeout: Duration,
-    /// Time between the stop and the closing of idle connections.
+    /// Time from the start of shutdown until idle connections are closed.
     pub lame_duck: Duration,
-    /// Time from the stop until requests in flight are aborted.
+    /// Time from the start of shutdown until requests in flight are aborted.
     pub drain_timeout: Duration,
     /// TLS at the same port, if the listener offers it.
     pub tls: Option<Tls>,

@@ -1,8 +1,8 @@
 //! HTTP/3 alongside a TCP listener, with the same service and limits.
 //!
 //! # Invariants
-//! - It has as many permits as the listener. Clients that get none are refused immediately, and use
-//!   TCP.
+//! - HTTP/3 has as many connection permits as the TCP listener. Clients that get none are refused
+//!   immediately, and use TCP.
 
 use std::fmt;
 use std::io;
@@ -85,7 +85,7 @@ impl<S: HttpService> Listener for QuicListener<S> {
     type Entry = (OwnedSemaphorePermit, Box<dyn Send>);
 
     fn accept(&self, peer: SocketAddr) -> Option<Accepted<QuicHandler<S>, Self::Entry>> {
-        // QUIC has no PROXY header.
+        // QUIC has no PROXY header, so refuse proxies that are required to send one.
         if self.service.proxy_protocol() == ProxyProtocol::Required
             && self.service.trusts_proxy(peer.ip())
         {
@@ -115,7 +115,7 @@ pub(crate) struct QuicConnection {
     limits: Arc<Limits>,
     /// Counts an expired timeout.
     on_timeout: Box<dyn Fn(TimeoutKind) + Send + Sync>,
-    /// Cancelled when it must close after its current requests.
+    /// Cancelled when the connection must close after its current requests.
     drain: CancellationToken,
 }
 
@@ -133,7 +133,7 @@ impl http3::connection::Connection for QuicConnection {
     fn on_handshake_done(&self, name: Option<&str>) {
         let server_name = name.map(str::to_ascii_lowercase);
         let peer_names = Vec::new();
-        let is_http2 = true; // HTTP/3 is used like HTTP/2
+        let is_http2 = true; // HTTP/3 is treated like HTTP/2
         self.state.on_handshake_done(Handshake { server_name, peer_names, is_http2 });
         self.state.set_protocol(Protocol::Http2);
     }

@@ -82,8 +82,8 @@ impl<S: HttpService> ConnectionServer<S> {
         }
     }
 
-    /// Reads what precedes the first request: the PROXY header of a trusted proxy, if it sends one,
-    /// the TLS handshake, and enough to detect the protocol.
+    /// Reads everything that precedes the first request: the PROXY header of a trusted proxy, if it
+    /// sends one, the TLS handshake, and enough bytes to detect the protocol.
     async fn negotiate_protocol(
         &self,
         socket: &mut Socket,
@@ -104,8 +104,8 @@ impl<S: HttpService> ConnectionServer<S> {
             }
             detected = detect_protocol(socket).await?;
         }
-        // The HTTP/1.1 parser rejects a TLS handshake, with a response that TLS clients can
-        // recognize as plaintext.
+        // If TLS is not configured, the HTTP/1.1 parser rejects a handshake, with a response that
+        // TLS clients can recognize as plaintext.
         Ok(if detected == Detected::Http2 { Protocol::Http2 } else { Protocol::Http1 })
     }
 
@@ -148,7 +148,7 @@ impl<S: HttpService> ConnectionServer<S> {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(None) // it would count idle time, unlike `overdue`
+            .header_read_timeout(None) // it would count idle time, unlike `wait_for_timeout`
             .max_headers(self.limits.max_headers)
             .max_header_size(self.limits.head_size)
             .max_buf_size(self.limits.head_size.max(MIN_BUFFER_SIZE));
@@ -175,8 +175,9 @@ impl<S: HttpService> ConnectionServer<S> {
         self.drive(serving, shut_down, connection, &self.stop, linger).await;
     }
 
-    /// Polls a connection until it ends by itself, by a deadline, by its service or by the
-    /// listener. `shut_down` asks it to end after the requests in flight; after `stop` it has `linger` for that.
+    /// Polls a connection until it finishes, times out, or is closed by its service or the
+    /// listener. `shut_down` starts a graceful shutdown. If `stop` caused that, the connection may
+    /// stay open for `linger` after its last request.
     async fn drive<E: Display, C: Future<Output = Result<(), E>>>(
         &self,
         serving: C,

@@ -47,7 +47,7 @@ pub trait HttpService: Clone + Send + Sync + 'static {
         ProxyProtocol::Optional
     }
 
-    /// Counts a connection: the result is dropped when the connection ends.
+    /// Counts an open connection. The returned guard is dropped when the connection ends.
     fn track_connection(&self) -> impl Send + 'static {}
 
     /// Counts a connection that timed out.

@@ -1,4 +1,5 @@
-//! A client's socket, which reports its events to its [`Connection`] and closes as that demands.
+//! A client's socket, which reports its I/O events to its [`Connection`] and closes in the way that
+//! the connection requests.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,7 +17,6 @@ use crate::http2::service::Transport;
 use crate::linger::{Linger, LingerLimits};
 use crate::listener::connection::Connection;
 
-/// A client's socket.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
@@ -87,7 +87,8 @@ impl Socket {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns whether a line of a head ended with a bare LF.
+    /// Reads into `buf`, up to the end of the current head or body if framing is enabled. Returns
+    /// whether a line of a head ended with a bare LF.
     fn poll_read_framed(
         &mut self,
         context: &mut Context<'_>,
@@ -184,7 +185,8 @@ impl AsyncWrite for Socket {
         self.stream.is_write_vectored()
     }
 
-    /// HTTP flushes when its own buffer is empty: then interim responses are sent, and the kernel has all bytes so far.
+    /// hyper flushes only when its own buffer is empty, so interim responses can be written here.
+    /// Afterwards the kernel has all bytes written so far.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_interims(context))?;
         self.interims = self.connection.interims.take().into();

@@ -33,7 +33,7 @@ const OVERFLOW: ProtocolError =
 const TOO_MANY_RESETS: ProtocolError =
     ProtocolError::new(Code::EnhanceYourCalm, "too many requests were cancelled or refused");
 
-/// What the caller has to act on.
+/// An event that the caller must handle.
 #[derive(Debug)]
 pub enum Event<'b> {
     /// A new stream.
@@ -60,7 +60,7 @@ pub struct StreamInfo {
     pub body: BodyInfo,
     /// The priority sent by the client, if any.
     pub priority: Option<Priority>,
-    /// Roughly the memory of the request, which may be a thousand times its encoded size.
+    /// Approximate memory use of the request, which may be a thousand times its encoded size.
     pub memory_size: usize,
 }
 
@@ -134,7 +134,7 @@ impl Session {
             }
             (frame::SETTINGS, 0) => self.handle_settings(frame),
             (frame::PING, 0) => self.handle_ping(frame),
-            // It forbids new streams to its receiver, not to its sender (§6.8).
+            // A client's GOAWAY forbids new streams to the server, not to the client itself (§6.8).
             (frame::GOAWAY, 0) => {
                 self.graceful_shutdown();
                 Ok(None)

@@ -16,20 +16,21 @@ pub(crate) struct Credentials {
     authorization: Option<HeaderValue>,
     /// The signatures that were found so far.
     pub(super) signatures: Vec<String>,
-    /// The client's target, once the request has another one: its query may have a signature.
+    /// The client's original target, set once the request's target has changed: its query may
+    /// contain a signature.
     pub(super) client_target: Option<Uri>,
     /// The target before a rewrite. A signature for its path is valid for the rewritten one.
     pub(super) rewritten_from: Option<Uri>,
     /// The client's cookies, for subrequests.
     pub(super) cookies: Option<HeaderValue>,
-    /// Whether the headers of the request are those of a function, and not the client's.
+    /// Whether the request's headers come from a function rather than from the client.
     is_subrequest: bool,
     /// Set for subrequests, as a function may change the header that names the country.
     country: Option<Option<Country>>,
 }
 
 impl Credentials {
-    /// For the subrequests of a function that received this request.
+    /// Derives the credentials for the subrequests of the function that handles this request.
     pub(super) fn for_subrequests(
         mut self,
         target: &Uri,
@@ -42,12 +43,14 @@ impl Credentials {
         Self { cookies, is_subrequest: true, country: Some(country), ..self }
     }
 
-    /// For a subrequest to another site, which only accepts what the function sends.
+    /// The credentials for a subrequest to another site: only the country carries over, as that
+    /// site only accepts what the function sends.
     pub(super) fn for_other_site(&self) -> Self {
         Self { country: self.country, ..Self::default() }
     }
 
-    /// The client's `Authorization`, which is taken out of the request. One that a function has set for the origin stays.
+    /// Removes the client's `Authorization` from `headers` and returns it. A value that a function
+    /// has set for the origin is left in place.
     pub(super) fn take_authorization(&mut self, headers: &mut HeaderMap) -> Option<&HeaderValue> {
         if !self.is_subrequest && self.authorization.is_none() {
             self.authorization = headers.remove(AUTHORIZATION);
@@ -57,7 +60,8 @@ impl Credentials {
         self.authorization.as_ref()
     }
 
-    /// `headers` with the client's own cookies and `Authorization`, if they are those of a function.
+    /// For a subrequest, returns `headers` with the client's own cookies and `Authorization`
+    /// restored. Otherwise returns them unchanged.
     pub(super) fn restore<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
         let mut restored = Cow::Borrowed(headers);
         if self.is_subrequest {
@@ -69,7 +73,7 @@ impl Credentials {
         restored
     }
 
-    /// The client's country, if it is known. `is_trusted`: whether the headers are those of a trusted proxy.
+    /// The client's country, if known. `is_trusted`: whether the headers come from a trusted proxy.
     pub(super) fn find_country(
         &self,
         core: &Core,

@@ -37,16 +37,17 @@ pub(crate) enum AccessDecision {
     Wait(PendingDecision),
 }
 
-/// What an auth service adds to a request that it lets pass.
+/// The headers that an auth service adds to an allowed request and to its response.
 #[derive(Default)]
 pub(crate) struct Grant {
-    /// Each of its identity headers, with the lines that it has sent.
+    /// Each identity header, with the values that the service returned.
     pub(super) identity: Vec<(HeaderName, Vec<HeaderValue>)>,
     pub(crate) effects: AccessEffects,
 }
 
 impl Grant {
-    /// Replaces the identity in the `headers` of the request, and returns the changes of the response.
+    /// Replaces the identity headers in the request's `headers`, and returns the changes to apply
+    /// to the response.
     pub(crate) fn apply(self, headers: &mut HeaderMap) -> AccessEffects {
         for (name, lines) in self.identity {
             headers.remove(&name);
@@ -58,14 +59,15 @@ impl Grant {
 
 pub(crate) type PendingDecision = Pin<Box<dyn Future<Output = AccessDecision> + Send>>;
 
-/// The address of the client, as far as this edge knows.
+/// The client's IP address: the forwarded address if the peer is a trusted proxy, otherwise the
+/// peer's.
 pub(crate) fn client_address(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> IpAddr {
     let is_proxy = |address| core.edge.is_trusted_proxy(address);
     let forwarded = state.peer.trusted.then(|| find_client_address(headers, is_proxy)).flatten();
     forwarded.unwrap_or(state.peer.address.ip()).to_canonical()
 }
 
-/// What rules know of the client of a request.
+/// The client's address, country and request ID, for use in rules.
 pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> Visitor {
     if state.child.is_some() {
         let text = headers.get(VISITOR).and_then(|value| value.to_str().ok());

@@ -6,7 +6,7 @@ use meridian_config::site_rule::forward_auth::AuthScope;
 
 use crate::access_rules::{passwords, signed};
 
-/// Max number of networks that are shown of one list.
+/// Max number of networks shown per list.
 const MAX_NETWORKS: usize = 20;
 
 /// One line per layer, in the order in which they run.

@@ -42,7 +42,7 @@ const BODY_HEADERS: [HeaderName; 10] = [
 #[derive(Clone, Copy)]
 pub(super) struct HasCustomBody;
 
-/// The pages for errors of one request.
+/// The state needed to select an error page for one request.
 pub(crate) struct ErrorPages {
     core: Arc<Core>,
     site: Arc<Site>,
@@ -100,14 +100,14 @@ impl ErrorPages {
         }
     }
 
-    /// Whether the client has passed everything that protects the page at `target`.
+    /// Whether the client has passed all access rules that protect the page at `target`.
     fn may_show(&self, target: &Uri, headers: &HeaderMap) -> bool {
         let site = &self.site;
         let target = &Destination::resolve(target);
         let matched = evaluate::match_rules(site, &Method::GET, target, headers, &self.visitor);
         let required =
             AccessRules::select(site, matched, &Method::GET, target, headers, &self.visitor);
-        // An auth service decides for each URL.
+        // An auth service decides per URL, so having passed it for another URL does not count.
         let limits = RuleSet::NONE;
         let miss_auth = RuleSet::NONE;
         let auth = required.auth;

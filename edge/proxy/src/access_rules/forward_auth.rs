@@ -244,7 +244,7 @@ fn build_grant(service: &AuthService, headers: &HeaderMap) -> Grant {
     for name in &service.copy_headers {
         grant.identity.push((name.clone(), headers.get_all(name).iter().cloned().collect()));
     }
-    // Services refresh sessions this way.
+    // Auth services refresh sessions with `Set-Cookie`, so pass it on to the client.
     for cookie in headers.get_all(header::SET_COOKIE) {
         grant.effects.push(header::SET_COOKIE, HeaderAction::Add(cookie.clone()));
     }

@@ -99,7 +99,7 @@ pub(crate) fn handle(
     Some(begins.start(std::mem::take(request), state))
 }
 
-/// What a call needs besides the request.
+/// The inputs of a function call, apart from the request.
 struct CallSetup<'a> {
     core: &'a Arc<Core>,
     site: &'a Arc<Site>,
@@ -183,7 +183,7 @@ impl CallSetup<'_> {
     }
 }
 
-/// `request.cf`. Behind a front door, the connection is not the client's.
+/// Builds `request.cf`. Behind a front door, the connection is not the client's.
 fn describe_client(
     function: &SiteFunction,
     headers: &ClientHeaders,

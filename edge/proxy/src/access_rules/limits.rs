@@ -53,7 +53,8 @@ fn list_limits(site: &Site, rules: RuleSet) -> impl Iterator<Item = &Limit> {
     rules.filter_map(|layers| layers.limits.as_ref()?.as_ref()).flat_map(Limits::iter)
 }
 
-/// Counts a request for the limits that count hits, or for the others. `None`: there are none.
+/// Counts a request against the limits whose `count_hits` setting equals `count_hits`. `None`:
+/// there are no such limits.
 fn apply_limits(
     core: &Core,
     site: &Site,

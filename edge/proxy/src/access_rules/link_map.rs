@@ -26,7 +26,8 @@ pub(crate) struct LinkMap {
     scheme: &'static str,
     target: Uri,
     host: Option<HeaderValue>,
-    /// Empty unless a rewrite depends on headers, which saves hits an allocation.
+    /// The request headers. Empty unless a rewrite depends on headers, to save an allocation on
+    /// hits.
     headers: HeaderMap,
     matched: RuleSet,
     visitor: Visitor,
@@ -76,7 +77,7 @@ impl LinkMap {
         }
     }
 
-    /// The link for a client that follows it with `method`. `None`: it stays as it is.
+    /// Maps a link for a client that will follow it with `method`. `None`: leave it unchanged.
     fn map_link(&self, site: &Site, method: &Method, text: &str) -> Option<String> {
         let link = Link::parse(text)?;
         let in_target = self.target.authority().map(|authority| authority.as_str());
@@ -127,7 +128,8 @@ impl LinkMap {
     }
 }
 
-/// `/a?b=1&$query` leaves a separator at the end if there is no query.
+/// Trims trailing query separators, which a rewrite like `/a?b=1&$query` leaves if there is no
+/// query.
 fn trim_query(target: &str) -> &str {
     if target.contains('?') { target.trim_end_matches(['&', '?']) } else { target }
 }

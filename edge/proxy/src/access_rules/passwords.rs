@@ -106,7 +106,7 @@ impl HashCheck {
         }
         let work = move || {
             let is_valid = hash::verify_password(&hash, &password);
-            drop((worker, permit)); // here, as the client may have left meanwhile
+            drop((worker, permit)); // released on this thread, as the client may have disconnected meanwhile
             is_valid
         };
         let is_valid = sys::blocking(work).await.unwrap_or(false);
@@ -144,7 +144,7 @@ impl Rejection {
         self.respond(Outcome::Denied, response)
     }
 
-    /// After too many wrong passwords of this client.
+    /// A 429 for a client that has sent too many wrong passwords.
     fn too_many_attempts(&self, wait: Duration) -> AccessDecision {
         let status = StatusCode::TOO_MANY_REQUESTS;
         let detail = "too many wrong passwords came from this address: try again later";

@@ -14,10 +14,11 @@ use crate::site::rules::RuleSet;
 /// Which URL of a request is being checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The URL with which it reached the site. All layers apply.
+    /// The URL with which the request reached the site. All layers apply.
     #[default]
     Client,
-    /// The same, after a signature was taken out of its path. That is the first of the credentials' signatures.
+    /// Like `Client`, after a signature was removed from the path. That signature is the first in
+    /// `Credentials::signatures`.
     SignedLink,
     /// A URL that the site's function fetches before the rewrite. Access rules and the rewrite
     /// apply.
@@ -31,7 +32,8 @@ pub(super) enum Stage {
 pub(crate) enum AccessCheck {
     #[default]
     Required,
-    /// It is for the URL that the function received, which the client has passed.
+    /// The subrequest is for the URL that the function received, whose rules the client has already
+    /// passed.
     Passed,
     /// The function has set `skipAccessRules`.
     Skipped,
@@ -42,7 +44,8 @@ pub(crate) enum AccessCheck {
 pub(crate) struct AccessContext {
     pub(super) credentials: Credentials,
     pub(crate) passed: AccessRules,
-    /// The rules that have restricted which clients get here. Only for sites with a function.
+    /// The access rules that have restricted which clients reach this point. Only tracked for sites
+    /// with a function.
     pub(super) guards: RuleSet,
     /// The rule whose auth service decides on a miss.
     pub(crate) miss_auth: Option<u16>,
@@ -54,23 +57,24 @@ pub(crate) struct AccessContext {
 #[derive(Default)]
 pub(crate) struct AccessProgress {
     pub(super) stage: Stage,
-    /// The rules that match the client's URL, which choose security headers and error pages. None for a subrequest of
-    /// the site's own function.
+    /// The rules that match the client's URL, which select security headers and error pages. Empty
+    /// for a subrequest of the site's own function.
     pub(crate) client_matched: RuleSet,
     /// The rules that match the current URL.
     pub(crate) matched: RuleSet,
-    /// Its access rules. They stay the same while layers change the request.
+    /// The access rules required for the current URL. Computed once, so they stay the same while
+    /// layers change the request.
     pub(super) required: Option<AccessRules>,
-    /// The number of its steps that are done.
+    /// Number of completed steps for the current URL.
     pub(super) done: usize,
-    /// The access rules that it has passed if the current step lets it go on.
+    /// The access rules that the request will have passed if the current step allows it.
     pub(super) pending: AccessRules,
     pub(crate) access: AccessContext,
-    /// What the layers add to the response.
+    /// The layers' changes to the response.
     pub(crate) effects: AccessEffects,
     /// The client's URLs, if they differ from the current one.
     pub(crate) client_targets: Option<Arc<ClientTargets>>,
-    /// The rules that matched the URL before the rewrite. None without a rewrite.
+    /// The rules that matched the URL before the rewrite. Empty without a rewrite.
     pub(super) rewritten_by: RuleSet,
 }
 
@@ -107,7 +111,7 @@ impl AccessProgress {
         }
     }
 
-    /// Records that the current step has let the request go on.
+    /// Records that the current step has allowed the request.
     pub(crate) fn complete_step(&mut self, effects: AccessEffects) {
         self.done += 1;
         self.access.passed = self.pending;

@@ -30,7 +30,7 @@ pub(crate) fn check_redirect(
     let headers = response.headers_mut();
     headers.insert(header::LOCATION, location);
     if matches!(status, StatusCode::MOVED_PERMANENTLY | StatusCode::PERMANENT_REDIRECT) {
-        headers.remove(header::CACHE_CONTROL); // browsers may remember these
+        headers.remove(header::CACHE_CONTROL); // browsers may cache permanent redirects
     }
     Some(AccessDecision::Respond(core.count_response(site, Outcome::Redirected, response)))
 }

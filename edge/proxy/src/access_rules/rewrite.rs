@@ -29,7 +29,7 @@ pub(super) fn apply_rewrite(
     let client_targets = progress.client_targets.as_deref();
     let rewritten = rewrite_target(site, progress.matched, scheme, target, headers, client_targets);
     let Some((to, client_targets)) = rewritten else { return false };
-    // The function may guard the client's URL, so a rewrite must not lead past it.
+    // The function may protect the client's URL, so a rewrite must not bypass it.
     let destination = Destination::resolve(&to);
     let has_function = |target| select_function(site, method, target, headers, state).is_some();
     if has_function(target) && !has_function(&destination) {

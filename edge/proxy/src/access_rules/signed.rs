@@ -34,8 +34,8 @@ pub(super) fn check_signature(
 ) -> Option<AccessDecision> {
     let credentials = &mut progress.access.credentials;
     collect_signatures(rule, request, credentials);
-    // A signature is valid only for its own path. Some load balancers always add such a header, so
-    // it is not rejected.
+    // A signature is valid only for its own path. Path override headers are removed rather than
+    // rejected, because some load balancers always add one.
     remove_path_overrides(request.headers_mut());
     if let Some(client_targets) = &mut progress.client_targets {
         *client_targets = client_targets.map(|url| remove_parameter(url, &rule.parameter));
@@ -52,8 +52,9 @@ pub(super) fn check_signature(
     Some(reject(core, site, request.method(), rejection))
 }
 
-/// A signature in the path must be valid for the client's URL even if no rule demands one there. Otherwise any page
-/// could be requested under a path that proxies in front of the edge, and browsers, take for another.
+/// Checks a signature in the path. It must be valid for the client's URL even if no rule requires
+/// one there. Otherwise any page could be requested under a path that browsers, and proxies in
+/// front of the edge, mistake for another page's.
 pub(super) fn check_path_signature(
     core: &Core,
     site: &Arc<Site>,
@@ -122,7 +123,8 @@ pub(crate) fn describe_rule(rule: &SiteRule) -> Option<String> {
     })
 }
 
-/// Adds the signatures of a request to the client's, with those that a rewrite or a function has dropped.
+/// Moves the request's signatures into `credentials`, and adds any of the client's that a rewrite
+/// or a function has dropped.
 fn collect_signatures(
     rule: &SignaturePolicy,
     request: &mut Request<ClientBody>,
@@ -148,14 +150,14 @@ fn collect_signatures(
     }
 }
 
-/// A path and query without the parameter `name`. `None`: it has none.
+/// Removes the parameter `name` from a path and query. `None` if it is absent.
 fn remove_parameter(url: &str, name: &str) -> Option<String> {
     let (path, query) = url.split_once('?')?;
     let (_signature, rest) = extract_from_query(query, name)?;
     Some(rest.map_or_else(|| path.to_owned(), |rest| format!("{path}?{rest}")))
 }
 
-/// Takes all signatures out of a request.
+/// Removes all signatures from a request's query and cookies, and returns them.
 fn take_signatures(rule: &SignaturePolicy, request: &mut Request<ClientBody>) -> Vec<String> {
     let mut found = Vec::new();
     let target = request.uri();

@@ -1,9 +1,10 @@
-//! Links with a signature in their path: takes it out before any rule sees the request, and puts it back into
-//! redirects. [`crate::access_rules::signed`] checks it.
+//! Links with a signature in their path. The signature is removed before any rule sees the request,
+//! and restored in redirects. [`crate::access_rules::signed`] checks it.
 //!
 //! # Invariants
-//! - One token is taken out, where the client comes in. If a shield or a subrequest took out a second one, the
-//!   request would reach a path that no rule or function has checked.
+//! - Only one token is removed, at the edge that the client connects to. If a shield or a
+//!   subrequest removed a second one, the request would reach a path that no rule or function has
+//!   checked.
 //! - Cached redirects never contain a signature, and other hosts never get one.
 
 use http::header::{Entry, LOCATION, REFERER};
@@ -23,7 +24,7 @@ use crate::site::signatures::replace_target;
 /// A request that had a signature in its path.
 pub(crate) struct SignedLink {
     pub(super) signature: String,
-    /// Without the signature.
+    /// The request target without the signature.
     target: Uri,
     host: Option<String>,
     is_https: bool,
@@ -31,8 +32,8 @@ pub(crate) struct SignedLink {
 }
 
 impl SignedLink {
-    /// Takes the signature out of a client's path and `Referer`. `None`: the path has none.
-    #[inline(never)] // keeps it out of the code that hits of other sites run
+    /// Removes the signature from a client's path and `Referer`. `None`: the path has none.
+    #[inline(never)] // keeps this code out of the hit path of other sites
     pub(crate) fn take<B>(request: &mut Request<B>, state: &RequestState<'_>) -> Option<Box<Self>> {
         if state.child.is_some() {
             return None;
@@ -60,7 +61,8 @@ impl SignedLink {
         Some(Box::new(link))
     }
 
-    /// Makes a redirect keep the signature inside the signed prefix, and lose it outside.
+    /// Adds the signature to a redirect whose target is inside the signed prefix, and omits it
+    /// otherwise.
     pub(crate) fn map_redirect<B>(&self, site: &Site, response: &mut Response<B>) {
         if response.status().is_redirection()
             && let Some(location) = response.headers_mut().get_mut(LOCATION)

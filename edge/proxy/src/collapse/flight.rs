@@ -1,4 +1,4 @@
-//! A flight: one running fetch, its result, and the requests that wait for it.
+//! `Flight`: one in-flight fetch, its result, and the requests that wait for it.
 //!
 //! # Invariants
 //! - Every waiting request gets the result, even if other requests are cancelled.
@@ -58,7 +58,8 @@ pub(crate) enum FetchResult {
     /// No fetch was needed, because the response has been cached in the meantime. Waiting requests
     /// repeat their lookup.
     AlreadyCached,
-    /// The fetch was given up without a result. A request that has joined meanwhile starts a new one.
+    /// The fetch was cancelled without a result. A request that has joined meanwhile starts a new
+    /// one.
     Cancelled,
     /// The head of a file that is cached in slices, and the status of the upstream response.
     Sliced { object: CacheObject, status: StatusCode },
@@ -74,10 +75,10 @@ pub(crate) enum FetchResult {
 /// One running fetch.
 #[derive(Debug)]
 pub(crate) struct Flight {
-    /// Distinguishes it from other flights with the same key.
+    /// Distinguishes this fetch from others with the same key.
     id: u64,
     started_at: Instant,
-    /// Taken before the request is sent, and held while the result may be used.
+    /// The purge stamp, taken before the request is sent and held while the result may be used.
     stamp: Stamp,
     /// An earlier stamp that overrides `stamp`.
     backdated: OnceLock<Arc<Stamp>>,
@@ -96,7 +97,7 @@ pub(crate) struct Flight {
     fill_stamp: OnceLock<u64>,
     /// `Vary` of the stored response that the leader's request selected.
     leader_vary: OnceLock<Vary>,
-    /// Taken before the request is sent.
+    /// The store's ticket for caching the response, issued before the request is sent.
     ticket: OnceLock<Ticket>,
     /// Headers of a shared response that only the leader gets.
     personal_headers: OnceLock<Box<HeaderMap>>,
@@ -136,16 +137,15 @@ impl Flight {
         self.backdated.get().map_or(self.stamp.epoch(), |earlier| earlier.epoch())
     }
 
-    /// Treats the fetch as if it had started when its site was `retired`. Call it before completing
-    /// the flight.
+    /// Treats the fetch as if it had started when its site was `retired`. Call it before
+    /// `complete`.
     pub(crate) fn backdate(&self, retired: Option<&Arc<Stamp>>) {
         if let Some(retired) = retired.filter(|retired| retired.epoch() < self.stamp.epoch()) {
             self.backdated.get_or_init(|| Arc::clone(retired));
         }
     }
 
-    /// Records that the response reflects purges only up to `stamp`. Call it before completing the
-    /// flight.
+    /// Records that the response reflects purges only up to `stamp`. Call it before `complete`.
     pub(crate) fn set_fill_stamp(&self, stamp: u64) {
         let _first = self.fill_stamp.set(stamp);
     }
@@ -170,12 +170,12 @@ impl Flight {
         self.ticket.get().unwrap_or(&NO_TICKET)
     }
 
-    /// Call it before completing the flight.
+    /// Sets the headers that only the leader gets. Call it before `complete`.
     pub(crate) fn set_personal_headers(&self, headers: Box<HeaderMap>) {
         drop(self.personal_headers.set(headers));
     }
 
-    /// Completes the leader's response from the cached head.
+    /// Adds the leader-only headers to a response built from the cached head.
     pub(crate) fn add_personal_headers(&self, response: &mut HeaderMap) {
         if let Some(personal) = self.personal_headers.get() {
             response.extend(HeaderMap::clone(personal));
@@ -183,7 +183,7 @@ impl Flight {
     }
 
     /// Records the `Vary` of the stored response that the leader selected. Call it before
-    /// completing the flight.
+    /// `complete`.
     pub(crate) fn set_leader_vary(&self, forward: &Forward<CacheObject>) {
         if let Some(vary) = selected_vary(forward) {
             let _first = self.leader_vary.set(vary.clone());
@@ -208,8 +208,8 @@ impl Flight {
         self.result.lock()
     }
 
-    /// Sets the result, and wakes all waiting requests. None may depend on another to wake it: an HTTP/2 stream is not
-    /// polled while its client does not read.
+    /// Sets the result, and wakes all waiting requests. No waiter may depend on another to wake it:
+    /// an HTTP/2 stream is not polled while its client does not read.
     pub(crate) fn complete(&self, result: FetchResult) {
         let _previous = self.result().replace(result); // dropped after the lock is released
         self.completed.notify_waiters();
@@ -244,7 +244,7 @@ impl Flight {
         let _first = self.fails_until.set(until);
     }
 
-    /// A failed flight stays in the table, so it must release the connection of an error response
+    /// A failed `Flight` stays in the table, so it must release the connection of an error response
     /// that its leader never took.
     pub(crate) fn release_failed_response(&self) {
         if self.fails_until.get().is_some() && !self.has_waiters() {
@@ -303,8 +303,8 @@ impl Flight {
         }
     }
 
-    /// Whether any request is waiting. Check it before the readers: a request that drops its guard
-    /// is already reading, or never will.
+    /// Whether any request is waiting. Check this before the body's reader count: a request that
+    /// drops its `WaiterGuard` is already reading, or never will.
     pub(crate) fn has_waiters(&self) -> bool {
         self.waiters.load(Ordering::SeqCst) > 0
     }
@@ -336,7 +336,8 @@ pub(crate) fn cancelled_result() -> FetchResult {
     FetchResult::Failed(Arc::new(FetchError::ProxyInternalError))
 }
 
-/// Held by every request that waits for a flight, including the leader, until it has its response.
+/// Held by every request that waits for a `Flight`, including the leader, until it has its
+/// response.
 #[derive(Debug)]
 pub(crate) struct WaiterGuard(Arc<Flight>);
 

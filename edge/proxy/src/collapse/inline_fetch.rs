@@ -32,7 +32,8 @@ impl<'a> InlineFetch<'a> {
     /// Runs the fetch until its `flight` has a result.
     pub(crate) async fn run_until_result(mut self, flight: &Flight) -> FetchResult {
         poll_fn(|context| {
-            // Taken, so that a panic drops it.
+            // Move the future out of `self`, so that a panic drops it instead of spawning it as a
+            // task.
             if let Some(mut future) = self.future.take()
                 && future.as_mut().poll(context).is_pending()
             {

@@ -28,7 +28,7 @@ use slab::Slab;
 
 /// Bytes that a spilled body buffers for the slowest of several readers.
 pub(crate) const WINDOW: u64 = 256 * 1024;
-/// Bytes buffered for a single reader, which delays no other.
+/// Bytes that a spilled body buffers if it has only one reader, which cannot delay any other.
 const SINGLE_WINDOW: u64 = 16 * 1024;
 
 /// A body with one writer and many readers.
@@ -66,7 +66,7 @@ struct State {
 struct ReaderPosition {
     /// Index of the reader's next chunk.
     next: u64,
-    /// Set while it waits for that chunk.
+    /// Set while the reader waits for that chunk.
     waker: Option<Waker>,
 }
 
@@ -80,8 +80,8 @@ pub(crate) enum PushResult {
 }
 
 impl SharedBody {
-    /// An announced `length` is reserved up front. Otherwise many large bodies would each get part
-    /// of the memory, and none would be cached.
+    /// Memory for an announced `length` is reserved up front. Otherwise many large bodies would
+    /// each get part of the memory, and none would be cached.
     pub(crate) fn new(
         memory: &Arc<MemoryTracker>,
         max_buffered: u64,

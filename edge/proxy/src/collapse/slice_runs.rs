@@ -1,8 +1,10 @@
-//! The running fetches of slices. A run is one upstream response with consecutive slices; clients join it at any of them.
+//! In-flight fetches of slices. A `SliceRun` ("run") is one upstream response that covers
+//! consecutive slices; clients can join it at any slice.
 //!
 //! # Invariants
-//! - A run reads a slice only when a client waits for it or a later one, or after the last client has left. So it
-//!   needs memory for one slice, and cannot evict slices before its fastest client has read them.
+//! - A run reads a slice only when a client waits for it or a later one, or after the last client
+//!   has left. So it needs memory for one slice, and cannot evict slices before its fastest client
+//!   has read them.
 //! - A slice is in the store before its run moves on.
 //! - Lock order: the table, then a run or the store.
 
@@ -34,10 +36,10 @@ pub(crate) enum SliceError {
 pub(crate) type SliceResult = Result<(SharedBodyReader, Arc<Vary>), SliceError>;
 
 pub(crate) struct SliceRun {
-    /// The head of the file.
+    /// The cached response head of the sliced file.
     pub(crate) object: CacheObject,
     pub(crate) slice_size: u64,
-    /// Holds the stamp of all slices. Its waiters are the clients of the run.
+    /// Holds the purge stamp for all slices. Its waiters are the clients of this `SliceRun`.
     pub(crate) flight: Arc<Flight>,
     state: Mutex<State>,
     requested: Notify,
@@ -67,7 +69,7 @@ impl SliceRun {
         self.state.lock().remaining.clone()
     }
 
-    /// Waits for a slice. The channel closes if this run cannot deliver it.
+    /// Requests slice `index`. The channel closes if this `SliceRun` cannot deliver it.
     pub(crate) fn request_slice(&self, index: u64) -> oneshot::Receiver<SliceResult> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
@@ -76,6 +78,7 @@ impl SliceRun {
                 deliver_slice(sender, body, vary)
             }
             _ if state.remaining.contains(&index) => {
+                // Drop the waiters of disconnected clients before the vector has to grow.
                 if state.waiters.len() == state.waiters.capacity() {
                     state.waiters.retain(|(_, sender)| !sender.is_closed());
                 }
@@ -119,14 +122,15 @@ impl SliceRun {
         state.remaining.start += 1;
     }
 
-    /// Shortens the run. Clients that wait for a slice from `end` on need another run.
+    /// Stops fetching before slice `end`. Clients that wait for that slice or a later one need
+    /// another `SliceRun`.
     pub(crate) fn set_end(&self, end: u64) {
         let mut state = self.state.lock();
         state.remaining.end = end;
         state.waiters.retain(|(index, _)| *index < end);
     }
 
-    /// Ends the run, with an error for all waiting clients if there is one.
+    /// Ends the `SliceRun`, and sends `error`, if any, to all waiting clients.
     pub(crate) fn close(&self, error: Option<&SliceError>) {
         let mut state = self.state.lock();
         (state.remaining.end, state.arriving) = (state.remaining.start, None);
@@ -138,7 +142,8 @@ impl SliceRun {
     }
 }
 
-/// A spilled slice moves at the speed of its slowest reader, so it gets only one reader.
+/// Sends a reader of the slice to a waiting client. A spilled slice moves at the speed of its
+/// slowest reader, so it gets only one reader.
 fn deliver_slice(sender: oneshot::Sender<SliceResult>, body: &Arc<SharedBody>, vary: &Arc<Vary>) {
     if (!body.is_spilled() || body.reader_count() == 0)
         && let Some(reader) = body.new_reader()
@@ -147,12 +152,12 @@ fn deliver_slice(sender: oneshot::Sender<SliceResult>, body: &Arc<SharedBody>, v
     }
 }
 
-/// The runs of all files, by the key of their head.
+/// All active `SliceRun`s, by the cache key of the file's head.
 #[derive(Default)]
 pub(crate) struct SliceRuns(Mutex<HashMap<CacheKey, Vec<Arc<SliceRun>>, RandomState>>);
 
 impl SliceRuns {
-    /// Reads or changes the runs of one file atomically.
+    /// Reads or changes the `SliceRun`s of one file atomically.
     pub(crate) fn update<T>(
         &self,
         key: &CacheKey,

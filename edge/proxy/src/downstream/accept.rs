@@ -40,7 +40,7 @@ pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Idle time, in milliseconds, after which a connection is parked: it then waits without a task.
 const PARK_AFTER_MS: u64 = 1_000;
 /// An idle connection is parked immediately once this many newer ones have been accepted. Otherwise
-/// a burst of clients would have all its tasks at the same time, and the process would keep their
+/// all tasks of a burst of clients would exist at the same time, and the process would retain their
 /// memory.
 const PARK_AFTER_ACCEPTS: u64 = 128;
 /// How long clients may send a last request to a process that is being replaced.
@@ -57,9 +57,10 @@ pub fn listen(address: SocketAddr) -> Result<ReservedListener, RunError> {
 /// The limits and the handler of one listener.
 #[derive(Clone)]
 pub struct Listener<H> {
-    /// Its limits; a connection keeps most of those that applied when it was accepted.
+    /// The current settings. A connection keeps most of the limits that applied when it was
+    /// accepted.
     pub settings: SharedSettings,
-    /// Shared by all listeners of the process.
+    /// Connection permits, shared by all listeners of the process.
     pub slots: Arc<ConnectionSlots>,
     pub clock: SharedClock,
     pub load: Arc<CoreLoad>,
@@ -274,7 +275,7 @@ impl<H: Handler> Listener<H> {
                             return Some((parked, peer));
                         }
                     }
-                    // Boxed, so that plaintext connections need no memory for it.
+                    // Boxed, so that plaintext connections need no memory for the TLS futures.
                     (None, Some(node_acceptor)) => {
                         let handshake = Box::pin(node_acceptor.accept(stream, peeked, &connection));
                         Box::pin(serve_tls(handshake, &limits, service)).await;

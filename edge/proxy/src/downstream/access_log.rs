@@ -44,7 +44,7 @@ const THREAD: &str = "access-log";
 
 #[derive(Debug)]
 pub struct AccessLog {
-    /// `log.access`.
+    /// Whether `log.access` is enabled.
     is_traced: AtomicBool,
     /// The share of requests logged to `[access_log]`, as the bits of an `f64`.
     sample_rate: AtomicU64,
@@ -54,7 +54,7 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Blocks.
+    /// Opens the configured access logs. Blocks.
     ///
     /// # Errors
     /// As for [`Self::apply`].
@@ -65,7 +65,7 @@ impl AccessLog {
         Ok(log)
     }
 
-    /// Off until [`Self::apply`].
+    /// Creates a log that is disabled until [`Self::apply`].
     fn new(cores: usize, clock: &SharedClock) -> Self {
         let shared = Arc::new(QueueShared::default());
         let queues = (0..cores).map(|_| CoreQueue::new(&shared)).collect();
@@ -102,7 +102,8 @@ impl AccessLog {
                 let failed = |source| RunError::AccessLog { to: config.to.to_string(), source };
                 let sink = LogSink::open(config).map_err(failed)?;
                 let queues = self.context.queues.len().max(1);
-                // While the writer is busy with one half, the other one fills.
+                // Each queue is double-buffered: one half fills while the writer processes the
+                // other.
                 self.context
                     .shared
                     .capacity
@@ -131,7 +132,7 @@ impl AccessLog {
         let writer = Writer::new(Arc::clone(&self.context), sink);
         let spawned = thread::Builder::new().name(THREAD.to_owned()).spawn(|| writer.run());
         let failed = |source| RunError::Thread { name: THREAD.to_owned(), source };
-        spawned.map(drop).map_err(failed) // `flush` waits for it
+        spawned.map(drop).map_err(failed) // detached: `flush` waits for the thread to finish
     }
 
     /// Masks the query parameters that carry the signatures of these sites.

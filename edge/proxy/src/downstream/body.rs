@@ -39,18 +39,18 @@ pub struct Body {
     guard: BodyGuard,
     /// Set while the rest of the body waits for the client's flow-control window.
     client_wait: Option<ClientWaitGuard>,
-    /// The record of its request. Written when this body is dropped.
+    /// The request's record for metrics and logs. Written when this body is dropped.
     pub(crate) record: Option<Box<RequestRecord>>,
-    /// The response head, if it is already written, without its final empty line.
+    /// The response head, if it is already serialized, without its final empty line.
     head: Option<Vec<u8>>,
 }
 
-/// What the body releases on drop.
+/// Resources that the body releases on drop.
 #[derive(Debug)]
 enum BodyGuard {
     /// Permits of concurrency limits.
     Permits(InFlightPermits),
-    /// The request's guard on its connection, which includes those permits.
+    /// Marks the request as in flight on its connection, and also holds the concurrency permits.
     Request(RequestGuard),
 }
 
@@ -146,7 +146,7 @@ impl Body {
         self.head.take()
     }
 
-    /// Its bytes, if they are contiguous in memory.
+    /// The body's bytes, if they are contiguous in memory.
     pub(crate) fn as_slice(&self) -> Option<&[u8]> {
         match &self.kind {
             Kind::Empty => Some(&[]),
@@ -166,7 +166,7 @@ impl Body {
         Self::new(Kind::Segmented { remaining: length, current: Box::new(Kind::Empty), rest })
     }
 
-    /// Sets the source of the remaining bytes if that of its segments fails.
+    /// Sets the source of the remaining bytes in case the segments' own source fails.
     pub(crate) fn set_fallback(&mut self, fallback: FallbackSource) {
         if let Kind::Segmented { rest, .. } = &mut self.kind {
             rest.set_fallback(fallback);
@@ -210,7 +210,7 @@ impl Body {
         Self { kind: Kind::Range(range_body), ..self }
     }
 
-    /// Compresses it from now on.
+    /// Gzips the rest of the body as it is sent.
     pub(crate) fn compress(&mut self, stream: GzipStream) {
         let original = std::mem::replace(&mut self.kind, Kind::Empty);
         self.kind = Kind::Compressed(Box::new((original, stream)));
@@ -219,7 +219,8 @@ impl Body {
     /// Marks the connection as busy until this body is dropped.
     pub fn hold_request(&mut self, mut request_guard: RequestGuard) {
         request_guard.permits = self.take_permits();
-        // Not for stored bodies: they hold no scarce resource while they wait.
+        // Waiting for the client is not tracked for in-memory bodies: they hold no scarce resource
+        // meanwhile.
         self.client_wait = match &self.kind {
             Kind::Empty
             | Kind::Full(_)
@@ -242,7 +243,7 @@ impl Body {
         *self = Self { record, ..body };
     }
 
-    /// Makes it the response to `request`.
+    /// Attaches the record of the client request that this body responds to.
     pub(crate) fn attach_record(&mut self, request: RequestRecord, status: StatusCode) {
         self.record.get_or_insert_default().attach_request(request, status);
     }
@@ -262,7 +263,7 @@ impl HttpBody for Body {
         if let Poll::Ready(Some(Err(error))) = frame
             && !has_failed
         {
-            // hyper discards its unsent bytes on an error, so the error has to wait.
+            // hyper discards its unsent bytes on an error, so defer the error to the next poll.
             self.kind = Kind::Failed(error);
             context.waker().wake_by_ref();
             return Poll::Pending;

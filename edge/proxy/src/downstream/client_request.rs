@@ -49,7 +49,7 @@ pub(crate) struct ClientRequest {
     /// Without hop-by-hop headers. The origin does not see a header that `Connection` names, so
     /// that header must not select a variant either.
     pub(crate) headers: HeaderMap,
-    /// The kinds of its headers as they arrived.
+    /// The kinds of headers that the request arrived with.
     pub(crate) kinds: HeaderKinds,
     /// Host and port as the client wrote them.
     pub(crate) authority: Option<String>,
@@ -59,35 +59,35 @@ pub(crate) struct ClientRequest {
     pub(crate) scheme: &'static str,
     pub(crate) public_url: PublicUrl,
     pub(crate) address: IpAddr,
-    /// Whether the edge trusts its forwarding headers.
+    /// Whether the edge trusts the peer's forwarding headers.
     pub(crate) trusted: bool,
     /// Destination of interim responses, if any.
     pub(crate) interims: Option<Arc<Interims>>,
-    /// The rules of its site that match it.
+    /// The site's rules that match the request.
     pub(crate) matched: RuleSet,
     pub(crate) visitor: Visitor,
-    /// Time of its arrival.
     pub(crate) received_at: Instant,
-    /// Set if another edge of this CDN sent it.
+    /// Set if another edge of this CDN sent the request.
     pub(crate) child: Option<Arc<ChildEdge>>,
-    /// Whether it is plain ([`crate::request::fast_path`]): the client may get heads as they are
-    /// stored.
+    /// Whether the request is plain ([`crate::request::fast_path`]), so that stored response heads
+    /// can be sent unchanged.
     pub(crate) is_plain: bool,
     /// The client-facing URL, if it differs from `target`.
     pub(crate) client_targets: Option<Arc<ClientTargets>>,
-    /// See [`RequestState::said`].
+    /// The cache key component for headers that a function has set or changed. See
+    /// [`RequestState::said`].
     pub(crate) function_key: Option<Arc<str>>,
-    /// Set if a function sent it.
+    /// Set if a function sent the request.
     pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
-    /// See [`RequestState::is_logged_in`].
+    /// Set for an NTLM or Negotiate login. See [`RequestState::is_logged_in`].
     pub(crate) login: Option<Login>,
-    /// The cause of its miss, if the fetch has found a more specific one than the outcome.
+    /// The cause of the miss, if the fetch has found a more specific one than the outcome.
     pub(crate) miss: Mutex<Option<MissDetail>>,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
-    /// Computed when a decision needs it.
+    /// The client's identity, computed lazily when a cache decision needs it.
     pub(crate) identity: OnceLock<Identity>,
-    /// Set if it relies on a cached response, or may change one without a shared fetch.
+    /// Set if the request relies on a cached response, or may change one without a shared fetch.
     pub(crate) ticket: OnceLock<Ticket>,
 }
 
@@ -133,7 +133,8 @@ impl ClientRequest {
         }
     }
 
-    /// A GET of the edge itself for the same URL and rules. It has these `headers`, and an address that no origin trusts.
+    /// Builds an anonymous GET from the edge itself for the same URL and rules, with these
+    /// `headers` and an address that no origin trusts.
     pub(crate) fn to_anonymous(&self, headers: HeaderMap, now: Instant) -> Self {
         let address = Ipv4Addr::UNSPECIFIED.into();
         Self {
@@ -165,7 +166,7 @@ impl ClientRequest {
         }
     }
 
-    /// Its URL. `None`: the target does not parse.
+    /// The request's URL. `None`: the target does not parse.
     pub(crate) fn to_uri(&self) -> Option<Uri> {
         let authority =
             self.authority.as_deref().filter(|host| !host.is_empty()).unwrap_or("localhost");
@@ -177,7 +178,7 @@ impl ClientRequest {
             .ok()
     }
 
-    /// The inputs of its cache key, if it is for `destination` and matches these rules.
+    /// The cache key inputs for this request, given `destination` and the `matched` rules.
     pub(crate) fn describe_key<'a>(
         &'a self,
         destination: &'a Destination<'a>,
@@ -214,7 +215,7 @@ impl ClientRequest {
         self
     }
 
-    /// Forwards an interim response of upstream, without the headers that are for this edge.
+    /// Forwards an upstream's interim response, without the headers that are meant for this edge.
     pub(crate) fn forward_interim(&self, status: StatusCode, headers: &HeaderMap) {
         let Some(interims) = &self.interims else { return };
         let is_internal = |name: &HeaderName| {
@@ -246,7 +247,7 @@ impl ClientRequest {
         self.kinds.contains(HeaderKinds::CREDENTIALS) && has_credentials(&self.headers)
     }
 
-    /// Whether its credentials may sign its headers.
+    /// Whether the request's credentials may include a signature over its headers.
     pub(crate) fn is_signed(&self) -> bool {
         self.kinds.contains(HeaderKinds::CREDENTIALS) && is_signed(&self.headers)
     }
@@ -293,7 +294,8 @@ impl ClientRequest {
         self.target.split_once('?').map(|(_, query)| query)
     }
 
-    /// The host that the client used, as far as this edge knows.
+    /// The host that the client used: a trusted proxy's `X-Forwarded-Host`, or else the request's
+    /// authority.
     pub(crate) fn effective_host(&self) -> Option<&str> {
         let host = self.trusted.then(|| self.headers.get(X_FORWARDED_HOST)).flatten();
         host.filter(|host| is_authority(host.as_bytes()))

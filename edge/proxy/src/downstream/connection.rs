@@ -45,7 +45,7 @@ pub(crate) struct ClientTimeouts {
 const IDLE: u64 = 0;
 const HEAD: u64 = 1;
 const SERVING: u64 = 2;
-/// A handshake or a tunnel, which have their own timeouts.
+/// The phase of a handshake or a tunnel, which have their own timeouts.
 const EXEMPT: u64 = 3;
 
 /// Body framing packed into a `u64`: values from `LENGTH` on encode a length.
@@ -55,7 +55,7 @@ const CHUNKED: u64 = 2;
 const TUNNEL: u64 = 3;
 const LENGTH: u64 = 4;
 
-/// Requests in flight on the connections of one core. Has its own cache lines.
+/// Number of requests in flight on the connections of one core. Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct CoreLoad(AtomicU64);
@@ -76,7 +76,7 @@ pub struct Connection {
     phase: AtomicU64,
     /// The `phase` in which the task was last woken to park the connection.
     park_requested: AtomicU64,
-    /// When writes started to block, in milliseconds plus one; 0: they do not.
+    /// When writes started to block, in milliseconds plus one; 0: not blocked.
     write_blocked: AtomicU64,
     /// Time of the last message byte in either direction, in milliseconds.
     last_byte: AtomicU64,
@@ -86,7 +86,7 @@ pub struct Connection {
     served: AtomicU32,
     max_requests: u32,
     is_closing: AtomicBool,
-    /// Whether bytes between requests may be something else than a request head.
+    /// Set for HTTP/2 and HTTP/3, where bytes between requests need not be a request head.
     is_http2: AtomicBool,
     /// The client is an edge or a front door, which closes its side only to cancel a request.
     pub(crate) is_from_node: AtomicBool,
@@ -229,7 +229,8 @@ impl Connection {
         }
     }
 
-    /// The result of a step before the first request; `None`: the connection has to close first.
+    /// Runs `step` before the first request. `None` if the connection is asked to close before it
+    /// completes.
     pub(crate) async fn unless_closing<T>(&self, step: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased; // read what has already arrived
@@ -359,7 +360,7 @@ impl Connection {
         self.sni.get().map(Option::as_deref)
     }
 
-    /// Whether its bytes are encrypted, for a client or for another node.
+    /// Whether the connection uses TLS, with a client or with another node.
     pub(crate) fn is_tls(&self) -> bool {
         self.sni.get().is_some() || self.node.get().is_some()
     }
@@ -519,7 +520,7 @@ pub enum TimeoutKind {
 impl TimeoutKind {
     pub const ALL: [Self; 5] = [Self::Head, Self::Idle, Self::Send, Self::Rate, Self::Stall];
 
-    /// Its name in metrics and logs.
+    /// The label used in metrics and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Head => "head_timeout",
@@ -536,7 +537,7 @@ impl TimeoutKind {
 pub struct RequestGuard {
     connection: Arc<Connection>,
     is_stream: bool,
-    /// Its permits of concurrency limits.
+    /// The request's concurrency limit permits.
     pub(crate) permits: InFlightPermits,
 }
 

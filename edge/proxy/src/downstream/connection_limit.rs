@@ -11,11 +11,12 @@ use tracing::warn;
 
 /// The idle timeout while there are no file descriptors for new connections.
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
-/// Range of the unsent bytes that the kernel holds for a connection. Linux allows the max by default.
+/// Bounds on the unsent bytes that the kernel buffers for a connection. Linux allows the max by
+/// default.
 const MIN_UNSENT: u32 = 32 << 10;
 const MAX_UNSENT: u32 = 4 << 20;
 
-/// The permits for connections, and what happens as they run out.
+/// Connection permits, and the limits that tighten as they run out.
 #[derive(Debug)]
 pub struct ConnectionSlots {
     pub permits: Arc<Semaphore>,
@@ -47,7 +48,8 @@ impl ConnectionSlots {
     }
 }
 
-/// Cancel-safe: the permit is returned, and the connection stays in the backlog.
+/// Acquires a permit, then accepts a connection. Cancel-safe: the permit is returned, and the
+/// connection stays in the backlog.
 pub(super) async fn accept_with_permit(
     socket: &TcpListener,
     slots: &ConnectionSlots,
@@ -56,7 +58,7 @@ pub(super) async fn accept_with_permit(
     let (stream, peer) = socket.accept().await?;
     stream.set_nodelay(true)?;
     if let Some(max) = slots.max_unsent() {
-        drop(limit_unsent(&stream, max)); // it only saves memory
+        drop(limit_unsent(&stream, max)); // best effort: the limit only saves memory
     }
     Ok((stream, peer, permit))
 }

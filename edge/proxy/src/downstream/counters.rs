@@ -1,4 +1,4 @@
-//! Counters of the whole edge that are updated outside the hit path.
+//! Edge-wide counters that are updated outside the hit path.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,11 +16,11 @@ const MAX_READY_DELAY: Duration = Duration::from_secs(300);
 pub enum RecheckResult {
     /// The page is still public.
     Restored,
-    /// The origin denies it to everyone.
+    /// The origin denies the page to everyone.
     Confirmed,
     /// The origin sent no usable response.
     Failed,
-    /// It could not run, or further rejections superseded it.
+    /// The recheck could not run, or further rejections superseded it.
     Skipped,
 }
 
@@ -48,15 +48,16 @@ pub struct EdgeCounters {
     pub rechecks: [AtomicU64; RecheckResult::ALL.len()],
     pub rechecks_running: AtomicU64,
     pub registrations: AtomicU64,
-    /// Changes from one control replica to another.
+    /// Number of switches from one control replica to another.
     pub rotations: AtomicU64,
     /// 1 while the change stream is open.
     pub stream_open: AtomicU64,
     /// 1 once the change stream has caught up.
     pub caught_up: AtomicU64,
-    /// `control.ready_after` counts from this long after the start; `u64::MAX` while sites arrive.
+    /// Delay after startup before `control.ready_after` starts counting; `u64::MAX` while sites are
+    /// still arriving.
     pub ready_delay_ms: AtomicU64,
-    /// Streams opened.
+    /// Number of change streams opened.
     pub streams: AtomicU64,
     /// Successful acknowledgements.
     pub acks: AtomicU64,
@@ -72,8 +73,8 @@ pub struct EdgeCounters {
 }
 
 impl EdgeCounters {
-    /// How much longer than `control.ready_after` readiness waits. It is limited, because a stream
-    /// may fail again and again.
+    /// How much longer than `control.ready_after` readiness waits. Capped, because the change
+    /// stream may fail repeatedly.
     pub(crate) fn ready_delay(&self) -> Duration {
         Duration::from_millis(self.ready_delay_ms.load(Ordering::Relaxed)).min(MAX_READY_DELAY)
     }

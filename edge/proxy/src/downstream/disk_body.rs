@@ -28,8 +28,8 @@ use tokio::time::{Sleep, sleep};
 
 use crate::downstream::body::{Body, FallbackSource, Segment, Segments};
 
-/// Size of one read, which equals the block that a checksum covers. Two are in memory for each
-/// response, however slow its client is.
+/// Size of one read, which equals the block that a checksum covers. At most two blocks are in
+/// memory per response, however slow its client is.
 const READ_SIZE: u64 = 64 << 10;
 
 /// Timeout of a read if there is a fallback source. A busy disk takes a few milliseconds.
@@ -48,7 +48,7 @@ pub(crate) struct DiskSegments {
 struct PendingRead {
     part: ByteRange,
     receiver: oneshot::Receiver<io::Result<Bytes>>,
-    /// Runs while the client waits for it.
+    /// Started once the client is waiting for this read.
     timeout: Option<Pin<Box<Sleep>>>,
 }
 
@@ -125,6 +125,7 @@ impl Segments for DiskSegments {
         let part = pending.part;
         let read = match Pin::new(&mut pending.receiver).poll(context) {
             Poll::Ready(read) => read.ok().and_then(Result::ok),
+            // Without a fallback a timeout could only abort the body, so keep waiting.
             Poll::Pending if self.fallback.is_none() => return Poll::Pending,
             Poll::Pending => {
                 let timeout = pending.timeout.get_or_insert_with(|| Box::pin(sleep(MAX_WAIT)));
@@ -157,7 +158,7 @@ pub(crate) fn full_disk_body(body: &DiskBody) -> Body {
     disk_ranges_body(body, [BodySegment::Body(body.full_range())])
 }
 
-/// The unsent rest of a body that the kernel sends from its file.
+/// The unsent remainder of a body that is sent with `sendfile`.
 #[derive(Debug)]
 pub(crate) struct DiskSendfile {
     file: Arc<FileRange>,

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(60);
 const BUCKET: Duration = Duration::from_secs(10);
 
-/// A few errors on a quiet site are no incident.
+/// Min errors to report: a few errors on a quiet site are not an incident.
 const MIN_ERRORS: u64 = 5;
-/// As in the alert `MeridianServerErrors`.
+/// Min error rate to report, as in the alert `MeridianServerErrors`.
 const MIN_PERCENT: u64 = 5;
 
 /// The window closes early after this many successes in a row, over at least [`RECOVERY_TIME`].
@@ -39,7 +39,7 @@ impl ErrorCounts {
 #[derive(Debug, Default)]
 pub(crate) struct ErrorWindow {
     last: ErrorCounts,
-    /// With their start times, oldest first.
+    /// The counts of each bucket with its start time, oldest first.
     buckets: VecDeque<(Instant, ErrorCounts)>,
     /// The time and the total of the last sample with a new error.
     last_error: Option<(Instant, u64)>,

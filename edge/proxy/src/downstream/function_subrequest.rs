@@ -12,13 +12,13 @@ use crate::functions::runtime::MAX_FETCHES;
 
 #[derive(Debug, Clone)]
 pub(crate) struct FunctionSubrequest {
-    /// The scheme of its URL.
+    /// The scheme of the fetched URL.
     pub(crate) scheme: &'static str,
     /// The sites whose functions have already run for this client request.
     pub(crate) call_chain: Arc<[String]>,
     /// The cache key component for headers that the function has set or changed.
     pub(crate) function_key: Option<Arc<str>>,
-    /// The headers with credentials that it has set or changed.
+    /// The credential headers that the function has set or changed.
     pub(crate) credentials: Vec<HeaderName>,
     /// Shared by all functions that run for this client request.
     pub(crate) fetches: Arc<FetchCounter>,

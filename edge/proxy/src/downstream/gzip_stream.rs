@@ -13,7 +13,8 @@ use http_body::Frame;
 use meridian_edge_base::error::BodyError;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Concurrent streams of a process, at about 300 KiB each. Further responses are sent as they are.
+/// Limits concurrent gzip streams per process, at about 300 KiB each. Further responses are sent
+/// uncompressed.
 static STREAMS: Semaphore = Semaphore::const_new(128);
 /// Low, because compression runs on a thread that serves other clients.
 const MAX_LEVEL: u8 = 3;
@@ -37,7 +38,7 @@ impl GzipStream {
         Some(Self { encoder: Some(encoder), trailers: None, _permit: permit })
     }
 
-    /// The next frame, from that of the original body.
+    /// Polls the original body, and returns the next compressed frame.
     pub(super) fn poll_frame(&mut self, poll_original: impl FnOnce() -> FramePoll) -> FramePoll {
         let Some(encoder) = &mut self.encoder else {
             return Poll::Ready(self.trailers.take().map(|trailers| Ok(Frame::trailers(trailers))));

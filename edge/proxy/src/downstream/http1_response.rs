@@ -31,8 +31,9 @@ use crate::downstream::http1_socket::{
 /// Spare capacity for additional headers.
 const EXTRA_HEAD_CAPACITY: usize = 128;
 
-/// Waits for a response, and sends interim responses before it. Returns it, unless it is small and is sent like a hit.
-/// Boxed, so that idle connections need no memory for it.
+/// Waits for a response, and sends interim responses meanwhile. A small response is sent like a
+/// hit, and `None` is returned. Any other is returned boxed, so that idle connections need no
+/// memory for it.
 ///
 /// # Errors
 /// If the client has left.
@@ -98,7 +99,7 @@ pub(crate) fn is_small(response: &Response<Body>, connection: &Connection) -> bo
         && !ends_connection(response, connection)
 }
 
-/// Writes a small response like a hit. Takes the record and the permits of its body.
+/// Serializes a small response like a hit. Takes the record and the permits of its body.
 pub(crate) fn write_small(response: &mut Response<Body>, connection: &Connection) -> DirectWrite {
     let (mut bytes, length) = write_head(response, connection, false);
     let body = response.body_mut();
@@ -116,8 +117,8 @@ fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
             .is_some_and(|value| value == "close")
 }
 
-/// The head of the response to an HTTP/1.1 GET or POST without `TE` (RFC 9112 §6.3), and the length of its body, unless that
-/// is chunked.
+/// Serializes the head of the response to an HTTP/1.1 GET or POST without `TE` (RFC 9112 §6.3).
+/// Also returns the body length, or `None` if the body is chunked.
 fn write_head(
     response: &mut Response<Body>,
     connection: &Connection,

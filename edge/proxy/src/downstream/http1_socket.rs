@@ -39,7 +39,7 @@ use crate::downstream::record::RequestRecord;
 /// Size of a read between requests: most heads are smaller.
 const READ_SIZE: usize = 4096;
 
-/// Every HTTP/1 response begins with it.
+/// The first byte of every HTTP/1 response.
 const FIRST_BYTE: &[u8] = b"H";
 /// Interval of the disconnect check for half-closed clients.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,7 +60,7 @@ pub(crate) async fn try_close_notify<S: Socket>(socket: &mut S) {
 pub struct DirectWrite {
     heads: Cursor<Vec<u8>>,
     body: UnsentBody,
-    /// Written when everything is sent, or when the client has left.
+    /// The request's record, written when everything is sent or the client has left.
     record: Option<RequestRecord>,
     /// Permits of concurrency limits, released at the same time.
     _permits: InFlightPermits,
@@ -75,7 +75,7 @@ pub(crate) enum UnsentBody {
         file: Arc<MemoryFile>,
         offset: u64,
     },
-    /// From disk.
+    /// A body that is sent from disk with `sendfile`.
     Disk(DiskSendfile),
 }
 
@@ -122,9 +122,9 @@ pub(crate) struct Http1Socket<S, A> {
     batch: JoinBatch,
     handler: A,
     connection: Arc<Connection>,
-    /// A part of the response to the last request is sent.
+    /// Part of the response to the last request has been sent.
     response_started: bool,
-    /// Only [`FIRST_BYTE`] is sent.
+    /// Only [`FIRST_BYTE`] has been sent so far.
     sent_first_byte: bool,
     /// The socket itself may have buffered bytes that are not flushed.
     needs_flush: bool,
@@ -234,7 +234,7 @@ impl DirectWrite {
         Self { record: Some(record), ..self }
     }
 
-    /// Attaches it to a client request that arrived at `received_at`.
+    /// Attaches the record to a client request that arrived at `received_at`.
     pub(crate) fn attach_client(
         mut self,
         connection: &Arc<Connection>,
@@ -364,7 +364,7 @@ impl<S: Socket, A: FastPathHandler> Http1Socket<S, A> {
         self.direct.is_done() && !self.response_started && !self.is_half_closed
     }
 
-    /// Sends a response like a hit, in [`Self::poll_fast_path`].
+    /// Queues a response, which [`Self::poll_fast_path`] then sends like a hit.
     pub(crate) fn send_direct(&mut self, output: DirectWrite) {
         self.direct = output;
     }

@@ -25,7 +25,7 @@ pub(super) struct IdleState {
     pub(super) idle_since: u64,
     /// Requests so far. 0: the connection is new, and a PROXY header may still change `client`.
     pub(super) served: u32,
-    /// It was idle for too long.
+    /// The connection has exceeded the idle timeout.
     pub(super) is_expired: bool,
     /// Set over HTTP/2.
     pub(super) http2: Option<Box<Http2State>>,
@@ -41,14 +41,15 @@ impl IdleState {
         Self { client, permit, idle_since, served: 0, is_expired: false, http2: None }
     }
 
-    /// Marks it as expired if it has been idle since before `cutoff`, and returns that.
+    /// Marks the connection as expired if it has been idle since before `cutoff`, and returns
+    /// whether it is.
     pub(super) const fn expire_if_before(&mut self, cutoff: u64) -> bool {
         self.is_expired = self.idle_since < cutoff;
         self.is_expired
     }
 
-    /// Whether it can be closed without a task. An HTTP/2 connection needs one to send GOAWAY
-    /// first.
+    /// Whether the connection has expired and can be closed without a task. An HTTP/2 connection
+    /// needs a task to send GOAWAY first.
     pub(super) const fn can_close_now(&self) -> bool {
         self.is_expired && self.http2.is_none()
     }

@@ -1,11 +1,11 @@
-//! Clients that log in with NTLM or Negotiate: which requests bypass the cache, and which may use a pinned origin
-//! connection (`meridian_edge_upstream::pinned`).
+//! Clients that log in with NTLM or Negotiate: which requests bypass the cache, and which may use a
+//! pinned origin connection (`meridian_edge_upstream::pinned`).
 //!
 //! # Invariants
-//! - Only a connection that carries one client gets pinned connections. On any other, the credentials apply to their
-//!   own request, and the origin connection is closed afterwards.
-//! - A function never gets the client's pinned connection, nor the client that of a function: a function may log in
-//!   with other credentials, or share what it fetches.
+//! - Only a connection that carries one client gets pinned connections. On any other, the
+//!   credentials apply to their own request, and the origin connection is closed afterwards.
+//! - A client and a function never use each other's pinned connection: a function may log in with
+//!   other credentials, or share what it fetches.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,7 +23,7 @@ pub(crate) struct ConnectionLogins {
     is_dedicated: AtomicBool,
 }
 
-/// Who sends a request.
+/// The kind of sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SenderKind {
     /// A trusted proxy, a front door or another edge.
@@ -31,11 +31,11 @@ pub(crate) struct SenderKind {
     pub(crate) is_function: bool,
 }
 
-/// A request whose response is for its client alone.
+/// The login state of a request whose response is private to its client.
 #[derive(Debug)]
 pub(crate) enum Login {
     Pinned(Arc<PinOwner>),
-    /// Its connection may carry other clients.
+    /// The client connection may carry other clients, so no origin connection is pinned to it.
     Unpinned,
 }
 

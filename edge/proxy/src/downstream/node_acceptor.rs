@@ -82,7 +82,8 @@ impl NodeTlsAcceptor {
         connection: &Arc<Connection>,
     ) -> io::Result<DownstreamTls> {
         let socket = RawSocket::new(stream, peeked.freeze(), connection);
-        // Anyone can start a handshake here. Clients that stall halfway must not block nodes.
+        // Read the `ClientHello` before taking a permit: anyone can start a handshake here, and
+        // clients that stall halfway must not block nodes.
         let hello = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let stream = complete_handshake(hello, config, &self.permits).await?;
         connection.set_tls_version(stream.get_ref().1.protocol_version());

@@ -17,7 +17,7 @@ pub struct ProblemTracker {
     raised: Mutex<BTreeMap<&'static str, BTreeMap<String, String>>>,
     pub reloader: OnceLock<Arc<Reloader<EdgeConfig>>>,
     pub(crate) history: Mutex<ProblemHistory>,
-    /// Cached for heartbeats, which are too frequent to scan every site.
+    /// The problem list, cached for heartbeats, which are too frequent to scan every site.
     pub summary: Mutex<Vec<NodeProblem>>,
 }
 
@@ -26,11 +26,11 @@ pub struct ProblemTracker {
 pub(crate) struct ProblemHistory {
     pub(crate) sites: HashMap<String, SiteWindows>,
     pub(crate) all_sites: ErrorWindow,
-    /// State changes of each breaker.
+    /// State changes of each circuit breaker.
     pub(crate) breakers: HashMap<String, ErrorWindow>,
     pub(crate) access_log: ErrorWindow,
     pub(crate) traces: ErrorWindow,
-    /// Since when the edge has lacked a replica or its stream.
+    /// Since when the edge has been without a control replica or its change stream.
     pub(crate) disconnected: Option<Instant>,
 }
 

@@ -26,12 +26,12 @@ pub(crate) struct RequestRecord {
     /// This core's counters of the site that served the request.
     site: Option<Arc<SiteCounters>>,
     meter: Meter,
-    /// It was already counted, except for its bytes.
+    /// The response was already counted, except for its bytes.
     is_done: bool,
     /// The response goes to a child edge.
     pub(crate) is_for_edge: bool,
     pub(crate) outcome: Option<Outcome>,
-    /// Why it went upstream.
+    /// Why the request went upstream.
     cause: Option<Cause>,
     /// 0: the client left before there was a response.
     status: u16,
@@ -39,9 +39,9 @@ pub(crate) struct RequestRecord {
     upstream_time: Option<Duration>,
     /// `None`: the response is not, or not yet, attached to a client request.
     start: Option<RequestStart>,
-    /// Set if a log wants it.
+    /// The pending access log line, if the request is logged.
     line: Option<Box<PendingLine>>,
-    /// Set if its trace is recorded.
+    /// Set if the request's trace is recorded.
     pub(crate) span: Option<Span>,
 }
 
@@ -130,7 +130,8 @@ impl RequestRecord {
         }
     }
 
-    /// A function's response is counted with the summary of its last fetch.
+    /// The outcome and upstream time. A function's response is counted with the summary of its last
+    /// fetch.
     pub(crate) const fn upstream_summary(&self) -> UpstreamSummary {
         UpstreamSummary {
             outcome: self.outcome,

@@ -1,4 +1,4 @@
-//! What the edge knows about a request besides its message. The phases of [`crate::request`] fill it in.
+//! Per-request state apart from the HTTP message. The phases of [`crate::request`] fill it in.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto
 pub(crate) struct Peer<'c> {
     pub(crate) connection: Cow<'c, Arc<Connection>>,
     pub(crate) address: SocketAddr,
-    /// Whether the edge trusts its forwarding headers (`accept.trusted_proxies`).
+    /// Whether the edge trusts the peer's forwarding headers (`accept.trusted_proxies`).
     pub(crate) trusted: bool,
     /// The HTTPS port of the front door, if the client came through one.
     pub(crate) https_port: Option<u16>,
@@ -46,7 +46,7 @@ impl Peer<'_> {
     }
 }
 
-/// Each request has one, and so has each subrequest of a function.
+/// The state of one client request, or of one subrequest of a function.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestState<'c> {
     pub(crate) peer: Peer<'c>,
@@ -56,13 +56,13 @@ pub(crate) struct RequestState<'c> {
     pub(crate) limited_by: RuleSet,
     /// The rule whose auth service has yet to decide whether the request may go upstream.
     pub(crate) miss_auth: Option<u16>,
-    /// Known only if the site's rules use it.
+    /// The client's address, country and request ID. Set only if the site's rules use them.
     pub(crate) visitor: Visitor,
     /// Set if the client is another edge of this CDN.
     pub(crate) child: Option<Arc<ChildEdge>>,
     /// Whether the request is plain ([`crate::request::fast_path`]).
     pub(crate) is_plain: bool,
-    /// Where the client sees the response, if a rule has rewritten the path.
+    /// The client-facing URLs, if a rule has rewritten the path.
     pub(crate) seen_as: Option<Arc<ClientTargets>>,
     /// Set for a subrequest of a function.
     pub(crate) inner: Option<Arc<FunctionSubrequest>>,
@@ -108,7 +108,8 @@ impl<'c> RequestState<'c> {
         }
     }
 
-    /// What the key has to say of fields that a function has set or changed, here or at the edge that asks.
+    /// The cache key component for headers that a function has set or changed, on this edge or on
+    /// the child edge that sent the request.
     pub(crate) fn said(&self) -> Option<&Arc<str>> {
         match (&self.inner, &self.child) {
             (Some(inner), _) => inner.function_key.as_ref(),
@@ -137,7 +138,8 @@ impl<'c> RequestState<'c> {
         if let Some(inner) = &self.inner {
             return inner.scheme;
         }
-        // A proxy in front of the edge knows what its client used; its own connection may differ.
+        // Prefer the scheme that a trusted proxy reports: its connection to the edge may use a
+        // different one than its client did.
         let said = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
         let is_https = match said {
             Some(said) => said.as_bytes().eq_ignore_ascii_case(b"https"),
@@ -146,7 +148,7 @@ impl<'c> RequestState<'c> {
         if is_https { "https" } else { "http" }
     }
 
-    /// What the variables of rules stand for in this request.
+    /// The values of rule variables for this request.
     pub(crate) fn values<'r>(
         &'r self,
         target: &'r Uri,

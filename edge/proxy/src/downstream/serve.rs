@@ -44,7 +44,8 @@ const HYPER_DEFAULT_MAX_HEADERS: usize = 100;
 
 /// Handles the requests of a connection.
 pub trait Handler: Clone + Send + Sync + Unpin + 'static {
-    /// Whether it serves the admin listener, which probes and scrapers reach without a load balancer.
+    /// Whether this handler serves the admin listener, which probes and scrapers reach without a
+    /// load balancer.
     const IS_ADMIN: bool = false;
 
     /// The future of the response.
@@ -95,12 +96,12 @@ pub(super) enum HttpProtocol {
     /// To be detected from its first bytes.
     Unknown,
     Http1,
-    /// With its state, unless it is new.
+    /// HTTP/2 with its saved state; `None` for a new connection.
     Http2(Option<Box<Http2State>>),
 }
 
 impl HttpProtocol {
-    /// For a parked `connection` that has been idle `idle_since` that time.
+    /// Restores the protocol of a parked `connection` that became idle at `idle_since`.
     pub(super) fn resume(
         http2: Option<Box<Http2State>>,
         idle_since: u64,
@@ -206,7 +207,7 @@ async fn serve_http1<S: Socket + Send + 'static, H: Handler>(
                 let response = waiting.await?;
                 drop(pending);
                 let Some(response) = response else { continue };
-                // Boxed, so that idle connections need no memory for it.
+                // Boxed, so that idle connections need no memory for this future.
                 if Box::pin(send_response(&mut socket, connection, response)).await? {
                     continue;
                 }

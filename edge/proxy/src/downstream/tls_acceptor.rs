@@ -42,7 +42,7 @@ const PLAINTEXT_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: te
     Content-Length: 59\r\nConnection: close\r\n\r\n\
     This address speaks HTTPS: use https:// instead of http://\n";
 
-/// The handshakes of one core.
+/// Runs the client TLS handshakes of one core.
 pub struct ClientTlsAcceptor {
     tls: Arc<Tls>,
     /// The current sites, which decide whether a client certificate is requested.
@@ -118,8 +118,8 @@ impl ClientTlsAcceptor {
         Ok(stream)
     }
 
-    /// The settings for the SNI `name`, and the name of its site if they request a client certificate. Other sites
-    /// must not, since browsers prompt their users.
+    /// The TLS config for the SNI `name`, plus the site's name if the config requests a client
+    /// certificate. Other sites must not request one, since browsers would prompt their users.
     fn select_config(
         &self,
         name: Option<&str>,

@@ -43,7 +43,7 @@ pub(super) struct DownstreamTls {
     tls: Box<TlsStream<RawSocket>>,
     /// Nothing was written since the last read.
     is_response_start: bool,
-    /// Counts it as an open TLS client connection.
+    /// Counts this connection among the open TLS client connections.
     _guard: Option<TlsConnectionGuard>,
 }
 

@@ -1,14 +1,15 @@
 //! Tunnels: connections that have switched to another protocol (RFC 9110 §7.8). Checks what clients
 //! may request, and copies bytes in both directions.
 //!
-//! A tunnel starts when the origin answers 101 to a request for one of the site's protocols. It
-//! runs in the task of the client connection and keeps its permit. It returns the one at the origin:
-//! tunnels last for hours and would starve requests, so `accept.max_tunnels` bounds them instead. It
-//! ends when either side closes, after `accept.tunnel_idle_timeout` without a byte, or when the
-//! edge drains: a drain has to end, and a tunnel may not. Purges do not affect tunnels.
+//! A tunnel starts when the origin responds with 101 to a request for one of the site's protocols.
+//! It runs in the task of the client connection and keeps that connection's permit. It releases the
+//! origin connection's permit: tunnels last for hours and would starve requests, so
+//! `accept.max_tunnels` bounds them instead. It ends when either side closes, after
+//! `accept.tunnel_idle_timeout` without a byte, or when the edge drains: a drain has to finish, and
+//! a tunnel might never end. Purges do not affect tunnels.
 //!
-//! Absent on purpose: `CONNECT` tunnels, since the client would choose their target; and WebSocket
-//! over HTTP/2 (RFC 8441), which hyper does not offer by default.
+//! Deliberately unsupported: `CONNECT` tunnels, since the client would choose their target; and
+//! WebSocket over HTTP/2 (RFC 8441), which hyper does not offer by default.
 
 use std::fmt;
 use std::pin::Pin;
@@ -42,7 +43,7 @@ pub struct Tunnels {
     permits: Arc<Semaphore>,
     limit: usize,
     idle_timeout: Duration,
-    /// From clients, and to them.
+    /// Bytes transferred: `[from clients, to clients]`.
     pub bytes: [AtomicU64; 2],
 }
 
@@ -147,7 +148,7 @@ struct TunnelEnds {
     origin: ConnectionLease,
     _permit: OwnedSemaphorePermit,
     tunnels: Arc<Tunnels>,
-    /// Its permits of concurrency limits.
+    /// The request's concurrency limit permits.
     permits: InFlightPermits,
     record: Option<Box<RequestRecord>>,
 }
@@ -183,9 +184,9 @@ impl Tunnel {
     }
 }
 
-/// The bytes of one tunnel. Recorded on drop, so also if its connection is aborted.
+/// The byte counts of one tunnel. Recorded on drop, so also if its connection is aborted.
 struct TunnelTraffic {
-    /// From the client, and to it.
+    /// `[from the client, to the client]`
     bytes: [AtomicU64; 2],
     record: Option<Box<RequestRecord>>,
 }
@@ -245,7 +246,7 @@ async fn wait_until_idle(traffic: &TunnelTraffic, idle_timeout: Duration) {
     }
 }
 
-/// One end that counts the bytes read from it.
+/// Wraps one end of a tunnel, and counts the bytes read from it.
 struct CountingStream<'c, S> {
     io: S,
     total: &'c AtomicU64,

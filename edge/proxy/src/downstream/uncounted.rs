@@ -25,7 +25,7 @@ impl UncountedMarker {
         &self.0
     }
 
-    /// Compares a header value with it, in constant time.
+    /// Whether a header value equals the marker. Compares in constant time.
     pub(crate) fn matches(&self, value: &HeaderValue) -> bool {
         self.0.as_bytes().ct_eq(value.as_bytes()).into()
     }

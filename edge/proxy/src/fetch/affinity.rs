@@ -17,7 +17,8 @@ use crate::site::Site;
 #[derive(Clone)]
 struct NewCookie(HeaderValue);
 
-/// The same at every edge, and not the origin's address.
+/// The cookie value for `origin`. It is the same at every edge, and does not contain the origin's
+/// address.
 fn format_token(origin: &Upstream) -> String {
     format!("{:016x}", xxh3_64(origin.name.as_bytes()))
 }
@@ -35,7 +36,8 @@ pub(super) fn is_chosen(
     find_cookies(&headers, name).any(|value| value == token.as_bytes())
 }
 
-/// Records in a response of `origin` that the client should stay there.
+/// Records an affinity cookie for `origin` in the response's extensions, if the client needs one.
+/// `set_cookie` turns it into a header.
 pub(super) fn offer_cookie(
     site: &Site,
     client: &ClientRequest,

@@ -1,4 +1,5 @@
-//! Judges an upstream response, and applies the verdict to what is cached already.
+//! Decides whether an upstream response may be cached, and applies that `Verdict` to the responses
+//! already in the cache.
 
 use http::HeaderMap;
 use meridian_edge_cache::store::CacheObject;
@@ -14,14 +15,15 @@ use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
 use crate::state::request_context::RequestContext;
 
-/// Why a response is for its own client only, and its last-resort copy, if any.
+/// Why a response may not be cached or shared, and its last-resort copy, if any.
 pub(crate) struct Uncacheable {
     pub(crate) reason: NotStorable,
     pub(crate) last_resort: Option<Box<Storable>>,
 }
 
 impl Fetch {
-    /// Decides whether a response may be cached, and what it means for older ones. It changes nothing.
+    /// Decides whether a response may be cached, and how it affects older ones. Has no side
+    /// effects.
     #[inline]
     pub(crate) fn judge(
         &self,
@@ -63,7 +65,8 @@ impl Fetch {
     }
 }
 
-/// Applies a response that will not be cached. With [`Source::Get`], a cacheable one outdates nothing.
+/// Outdates or withdraws cached responses based on a response that will not be cached itself. With
+/// [`Source::Get`], a cacheable response outdates nothing.
 pub(crate) fn apply_uncached(
     context: &RequestContext,
     key: &CacheKey,

@@ -89,17 +89,19 @@ struct Attempts<'a> {
     withheld: &'a WithheldHeaders,
     purpose: Purpose<'a>,
     priority: Priority<'a>,
-    /// The body, if any, is buffered, so no attempt waits for the client.
+    /// Whether latency can be attributed to the upstream: any request body is buffered, so no
+    /// attempt waits for the client.
     is_timed: bool,
-    /// The site's origins in the order of the attempts.
+    /// The shields and origins, in the order in which they are tried.
     order: UpstreamOrder<'a>,
 }
 
-/// The next origin, by its index in the order, and its admission.
+/// The next upstream to try, by its index in the order, and the call that its circuit breaker has
+/// admitted.
 struct NextAttempt {
     index: usize,
     call: UpstreamCall,
-    /// When it was admitted, or the end of a pause after that.
+    /// When the call was admitted, or when the retry delay ended.
     since: Instant,
 }
 
@@ -217,8 +219,9 @@ fn choose_next_step(
 }
 
 impl<'a> Attempts<'a> {
-    /// A shield matches the rules again, on a request that lacks dropped parameters, checked credentials and more. If
-    /// it would treat the request differently, its response does not belong under this edge's key.
+    /// Skips the shields if they would treat the request differently, as their response would not
+    /// belong under this edge's key. A shield matches the rules again, on a request that lacks
+    /// dropped parameters, checked credentials and more.
     fn skip_disagreeing_shields(&mut self) {
         let Self { site, client, .. } = *self;
         let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
@@ -247,10 +250,11 @@ impl<'a> Attempts<'a> {
         self.order.get(index).copied().ok_or(FetchError::ProxyInternalError)
     }
 
-    /// The first of `count` origins, cyclically from index `from`, whose breaker admits a call.
+    /// The first of `count` upstreams, cyclically from index `from`, whose circuit breaker admits a
+    /// call.
     ///
     /// # Errors
-    /// That of the last breaker, if none admits the call.
+    /// The last breaker's error, if none admits the call.
     fn admit_next(
         &self,
         from: usize,
@@ -261,7 +265,7 @@ impl<'a> Attempts<'a> {
         for index in from..from + count {
             let Some(upstream) = self.order.get(index % self.order.len().max(1)) else { continue };
             if upstream.guard.is_hung() {
-                continue; // a shield, so an origin follows
+                continue; // only shields are marked as hung, so an origin comes later
             }
             let client =
                 self.client.client_network(|address| self.core.edge.is_trusted_proxy(address));
@@ -326,7 +330,8 @@ impl<'a> Attempts<'a> {
         .then_some(delay)
     }
 
-    /// Makes one attempt, and reports the result to the guard of the origin. `prior_attempts`: attempts before it.
+    /// Makes one attempt, and records the result in the upstream's circuit breaker and health
+    /// state. `prior_attempts`: the number of earlier attempts.
     async fn run_attempt(
         &self,
         upstream: &Arc<Upstream>,
@@ -348,7 +353,7 @@ impl<'a> Attempts<'a> {
             biased;
             exchanged = self.exchange(upstream, &mut call, since, body, deadline, span_ref) => exchanged,
             error = wait_until_abandoned(upstream, can_fail_over) => Err(error.into()),
-            // This says nothing about the origin.
+            // Preemption is not an upstream failure, so it is not recorded.
             () = self.priority.wait_until_preempted(upstream) => return Err(FetchError::Cancelled.into()),
         };
         let head = exchanged.as_ref().map(|(response, ..)| response.status());
@@ -383,8 +388,8 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// The response, its latency if that says something about the origin, and the time of its
-    /// arrival.
+    /// Sends the request. Returns the response, its latency if that is attributable to the
+    /// upstream, and its arrival time.
     async fn exchange(
         &self,
         upstream: &Arc<Upstream>,
@@ -395,14 +400,14 @@ impl<'a> Attempts<'a> {
         span: Option<&Span>,
     ) -> Result<(Response<UpstreamBody>, Option<Duration>, Instant), ExchangeFailure> {
         let core = self.core;
-        // The time that a client needs to send its body says nothing about the origin.
+        // The time that a client needs to send its body does not count as upstream latency.
         let is_timed = !body.is_streaming();
         let rank = match (self.priority.urgency, is_timed) {
             (Urgency::Background, _) => None,
             (Urgency::Client | Urgency::HasFallback, true) => Some(RequestKind::Client),
             (Urgency::Client | Urgency::HasFallback, false) => Some(RequestKind::Upload),
         };
-        // Read after all stamps that the response may get.
+        // Read the cursor after all purge stamps that the response may get have been taken.
         let need = if upstream.is_shield { core.edge.cursors.required_cursor() } else { None };
         let mut request = self.build_request(upstream, body, need.as_ref())?;
         span::add_trace_headers(&mut request.headers, self.client, span, self.purpose.is_shared());
@@ -526,14 +531,16 @@ impl<'a> Attempts<'a> {
             let counters = self.core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
             return Ok(Some(ShieldFill::from_headers(headers, need, cursors, counters)));
         }
-        // It did not understand the required purges, so its response may be of any age.
+        // The upstream is not acting as a shield and has ignored the required purges, so its
+        // response may be of any age.
         protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
         let upstream = upstream.name.clone();
         let reason = "it is not a shield of this edge: check the secret and the site";
         Err(FetchError::HttpProtocolError { upstream, reason })
     }
 
-    /// The client's target. A shared response must not depend on anything outside the cache key.
+    /// The client's target, without unkeyed query parameters if the response is shared: it must not
+    /// depend on anything outside the cache key.
     fn find_target(&self) -> Cow<'a, str> {
         let Self { site, client, .. } = *self;
         let key_query =
@@ -615,7 +622,8 @@ impl<'a> Attempts<'a> {
         Ok(request)
     }
 
-    /// Waits for a permit; `rank`: the priority of the waiting client, if there is one.
+    /// Waits for a bulkhead permit. `rank`: the priority of the waiting client; `None` for a
+    /// background fetch, which does not wait.
     async fn acquire_permit(
         &self,
         upstream: &Upstream,

@@ -63,7 +63,7 @@ impl Fetch {
 
     fn insert_complete(&self, entry: NewEntry) -> CacheObject {
         let RequestContext { core, site, client, .. } = &self.context;
-        // First, so that the disk waits for the compressed copy.
+        // Before the commit, so that the disk write waits for the compressed copy.
         negotiate::precompress(core, site, &client.headers, Some(&entry));
         core.record_for_estimate(self.key.as_str(), || entry.weight());
         core.edge.store.commit(self.leader.flight.ticket(), entry, &client.headers)
@@ -79,7 +79,8 @@ impl Fetch {
     ) {
         let Self { context: RequestContext { core, site, .. }, key, leader, .. } = self;
         let edge = &core.edge;
-        // Without a TTL and a validator it is only kept in case of an outage; cameras and logs send `no-cache`.
+        // Expect an end only with a TTL or a validator. Without either, the response is only cached
+        // in case of an outage, and may be an endless stream: cameras and logs send `no-cache`.
         if let UpstreamBody::Arriving(transfer) = &mut body
             && (head.ttl(times.received) > 0
                 || head.validators.conditional_headers().next().is_some())
@@ -138,8 +139,8 @@ impl Fetch {
         shared.end(result);
     }
 
-    /// If a stale response may replace an incomplete one, requests get that for a while, since the next fetch would
-    /// probably fail, too.
+    /// Records that the body was incomplete. If a stale response may replace it, requests get the
+    /// stale one for a while, since the next fetch would probably fail, too.
     fn record_incomplete(&self, upstream: &Upstream, source: BodyError) {
         let Self { context, key, forward, leader } = self;
         let RequestContext { core, site, .. } = context;
@@ -182,7 +183,8 @@ pub(crate) async fn pump_body(
         };
         if shared.push(data) == PushResult::Spilled {
             if !std::mem::replace(&mut has_spilled, true) {
-                // Requests that cannot join it must not queue behind each other.
+                // No new request can join a spilled body, so stop collapsing: they must not queue
+                // behind each other.
                 core.edge.collapse.mark_uncacheable(leader.key(), core.mono());
             }
             if !wait_for_capacity(leader, shared).await {
@@ -231,7 +233,7 @@ async fn next_frame(
     }
 }
 
-/// Waits for capacity in a body with bounded memory. `false`: no client reads it any more.
+/// Waits until a spilled body can accept more data. `false`: no client reads it any more.
 async fn wait_for_capacity(leader: &LeaderGuard, shared: &SharedBody) -> bool {
     while !shared.wait_for_capacity().await {
         if leader.flight.has_waiters() {

@@ -25,7 +25,7 @@ use crate::site::verdict::predict_head;
 use crate::state::miss_count::strip_query;
 use crate::state::request_context::RequestContext;
 
-/// Cookies of one response that are named in a detail.
+/// Max cookie names listed in the miss detail of one response.
 const MAX_COOKIES: usize = 4;
 
 /// Records whether the last response for `key` was evicted, purged or has expired. Call it before
@@ -100,8 +100,8 @@ pub(super) fn compare_stored(
     });
 }
 
-/// Notes why a response is not stored. If only `Set-Cookie` prevents that, it is compared with the
-/// last one, too.
+/// Records why a response is not stored. If only `Set-Cookie` prevents that, also compares it with
+/// the last response for its path.
 pub(super) fn examine_unstored(
     context: &RequestContext,
     key: &CacheKey,
@@ -135,8 +135,8 @@ pub(super) fn examine_unstored(
     });
 }
 
-/// A parameter such as `?preview=TOKEN` can turn a stored page into a private one. That is a
-/// difference, although the two bodies are not compared.
+/// Records the query parameters that turned a cached page into a private one, such as
+/// `?preview=TOKEN`. That counts as a difference, although the two bodies are not compared.
 fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Response<UpstreamBody>) {
     let (path, inputs) = RequestInputs::split_key(key.as_str());
     let coding = HeadDigest::new(response.status(), response.headers()).coding;
@@ -164,7 +164,7 @@ fn list_set_cookies(headers: &HeaderMap) -> String {
     names.join(" ")
 }
 
-/// Makes this the last fetch of its path, and returns it with the one before.
+/// Records this as the latest fetch of its path. Returns its entry and the previous one.
 fn record_fetch(
     context: &RequestContext,
     key: &CacheKey,
@@ -173,7 +173,7 @@ fn record_fetch(
 ) -> Option<(RecentFetch, Option<RecentFetch>)> {
     let RequestContext { core, client, .. } = context;
     let paths = &core.edge.traffic.recent_paths;
-    // Responses for a signed-in user are no evidence for what everyone may share.
+    // Responses for a signed-in user do not show what all clients could share.
     if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
         return None;
     }

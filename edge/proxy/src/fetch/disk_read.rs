@@ -31,9 +31,9 @@ use crate::state::Core;
 /// takes some milliseconds.
 const MIN_DISK_WAIT: Duration = Duration::from_millis(50);
 const MAX_DISK_WAIT: Duration = Duration::from_secs(1);
-/// The wait if the origin's latency is unknown.
+/// The disk timeout if the origin's latency is unknown.
 const DEFAULT_DISK_WAIT: Duration = Duration::from_millis(250);
-/// The wait if the origin is down.
+/// The disk timeout if the origin is down.
 const OUTAGE_DISK_WAIT: Duration = Duration::from_secs(10);
 
 /// The start of a body, which has to be read from disk before the response is sent.
@@ -58,9 +58,10 @@ pub(crate) enum DiskLookup {
     /// Not on disk, or already in memory.
     #[default]
     Miss,
-    /// The variants. A full memory cache may have rejected or immediately evicted them.
+    /// The variants that were read. A full memory cache may have rejected or immediately evicted
+    /// them.
     Ready(Vec<CacheObject>),
-    /// It is being read: see [`wait_for_read`].
+    /// A read is in progress: see [`wait_for_read`].
     Pending(Arc<PendingRead>),
 }
 
@@ -172,7 +173,8 @@ pub(crate) async fn wait_for_read(
     }
 }
 
-/// The bytes to read from disk before `stored` is served: an error must come before the head.
+/// The bytes to read from disk before `stored` is served, so that a disk error is detected before
+/// the head is sent.
 pub(crate) fn find_unread_prefix(
     core: &Core,
     site: &Site,
@@ -193,7 +195,7 @@ pub(crate) fn find_unread_prefix(
         RangeSelection::Multiple(ranges) if has_ranges => *ranges.first()?,
         _ => body.full_range(),
     };
-    // As in `after_disk`.
+    // Whether the rest could be fetched from upstream, as in `disk_fallback::build_fallback`.
     let has_other_source =
         ptr::eq(selected.body, stored.body()) && if_range(&stored.head().validators).is_some();
     let part = precheck_range(part, has_other_source);

@@ -51,7 +51,8 @@ fn find_own_variant(
 ) -> Option<Fallback> {
     let found_before = forward.stale.as_ref()?;
     if context.client.ticket().is_void() {
-        // It was withdrawn while the request waited, even if it has left the cache since.
+        // The response was withdrawn while the request waited, even if it has left the cache since.
+        // Look it up again.
         return check_fallback(context, &look_up(context, key, &context.client.headers)?, failure);
     }
     check_fallback(context, found_before, failure)

@@ -13,7 +13,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
 use crate::state::request_context::RequestContext;
 
-/// Keeps the cause of an error for the function's log.
+/// Records the cause of an error for the function's log.
 pub(super) fn record_failure(context: &RequestContext, error: &FetchError) {
     let Some(subrequest) = &context.client.subrequest else { return };
     subrequest.failure.get_or_init(|| {
@@ -44,7 +44,7 @@ pub(super) fn tag_response<B>(
         sources.forbid_puts("a fetch had a header that overrides its URL or method");
     }
     if !purpose.is_shared() && client.method.is_safe() {
-        // It may have had no lookup, and so no key.
+        // The request may have skipped the cache lookup, so its key may not be recorded yet.
         sources.add_key(&widen_to_path(&format!("{} http  {}", site.name, client.target)));
     }
     let headers = response.headers();

@@ -1,11 +1,12 @@
-//! Takes and serves last-resort copies ([`meridian_edge_semantics::last_resort`]).
+//! Stores and serves last-resort copies ([`meridian_edge_semantics::last_resort`]).
 //!
-//! A cacheable response is its own copy. Any other is copied while its only client reads it, so requests never
-//! collapse on it.
+//! A cacheable response is its own copy. Any other is copied while its only client reads it, so
+//! requests never collapse on it.
 //!
 //! # Invariants
-//! - A copy has the stamp and ticket of its fetch, so a purge or withdrawal during the transfer keeps it out.
-//! - A copy is served only after upstream has failed, and no other cache may keep it.
+//! - A copy has the stamp and ticket of its fetch, so a purge or withdrawal during the transfer
+//!   prevents it from being cached.
+//! - A copy is served only after upstream has failed, and no other cache may store it.
 
 use std::time::Duration;
 
@@ -77,7 +78,8 @@ pub(crate) fn store_when_read(
     let surrogate = prepare_head(&context.site, &mut head, times);
     let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
     let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
-    // The body outlives its flight, and purges since its start must not be forgotten.
+    // The body outlives its `Flight`, so hold the stamp: purges since the fetch started must not be
+    // forgotten.
     let stamp = edge.epochs.hold_stamp(leader.flight.stamp());
     let ticket = leader.flight.ticket().clone();
     let context = context.clone();

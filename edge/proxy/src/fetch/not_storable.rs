@@ -13,7 +13,7 @@ use crate::collapse::flight::FetchResult;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::task::Fetch;
 
-/// Gives a response of unknown age at the shield to the leader only. The next one may have a known
+/// Delivers a shield's response of unknown age to the leader only. The next one may have a known
 /// age, so later requests still share fetches.
 pub(crate) fn deliver_unknown_age(task: &Fetch, response: Response<UpstreamBody>, received: Now) {
     let Fetch { context, key, leader, .. } = task;

@@ -17,7 +17,8 @@ use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
 use crate::site::origin_links::{is_origin_host, is_site_host};
 
-/// The edge's own response, if `origin` is a bucket and the request reads none of its objects.
+/// The edge's own rejection, if `origin` is a bucket and the request is not a read of one of its
+/// objects.
 pub(super) fn reject_for_bucket(
     site: &Site,
     client: &ClientRequest,
@@ -42,7 +43,7 @@ pub(super) struct OriginPath<'a> {
 }
 
 impl<'a> OriginPath<'a> {
-    /// `None`: they are the same.
+    /// `None` if the origin uses the client's paths unchanged.
     pub(super) fn for_origin(
         site: &'a Site,
         client: &'a ClientRequest,
@@ -61,7 +62,7 @@ impl<'a> OriginPath<'a> {
             scheme: self.client.scheme,
             host: self.client.authority.as_deref().unwrap_or_default(),
             path,
-            query: query.filter(|_| self.origin.bucket.is_none()), // it is not in the cache key
+            query: query.filter(|_| self.origin.bucket.is_none()), // for a bucket, the query is not in the cache key
         }
     }
 

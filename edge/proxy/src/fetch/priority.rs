@@ -2,10 +2,9 @@
 //! still waits.
 //!
 //! # Invariants
-//! - A client waits from its own arrival on, whatever it waited for before. Its deadline counts
-//!   from then.
-//! - A fetch without waiting clients continues for the store. It gives its permit to a request with
-//!   a waiting client, and never waits for one itself.
+//! - A client's deadline counts from the arrival of its request, including any earlier waits.
+//! - A fetch without waiting clients continues in order to fill the cache. It yields its permit to
+//!   a request with a waiting client, and never waits for a permit itself.
 
 use std::future::pending;
 use std::time::{Duration, Instant};
@@ -33,18 +32,18 @@ pub(crate) struct Priority<'a> {
     pub(crate) since: Instant,
     /// The max wait of the clients. A shared fetch outlives the deadline of its first client.
     pub(crate) timeout: Duration,
-    /// The flight, if only clients need it.
+    /// The fetch's leader, set if the fetch may be preempted once no client waits for it.
     leader: Option<&'a LeaderGuard>,
 }
 
 impl<'a> Priority<'a> {
-    /// For a single client: its request ends when it leaves.
+    /// The priority of a single client's request, which ends when the client disconnects.
     pub(crate) fn for_client(client: &ClientRequest, has_fallback: bool) -> Self {
         let urgency = if has_fallback { Urgency::HasFallback } else { Urgency::Client };
         Self { urgency, since: client.received_at, timeout: client.child_timeout(), leader: None }
     }
 
-    /// For all requests that wait for a flight.
+    /// The priority of a shared fetch, on behalf of all requests that wait for it.
     pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
         let urgency = match leader.purpose {
             FetchPurpose::Background => Urgency::Background,

@@ -1,7 +1,7 @@
-//! Finds out whether a withdrawn page is closed to everyone.
+//! Rechecks whether the origin denies a withdrawn page to everyone.
 //!
-//! One refusal cannot tell a closed page from a bot filter. So the edge withdraws the page at once, and then requests it
-//! without the client's headers and address.
+//! A single rejection may come from a bot filter rather than from a restricted page. So the edge
+//! withdraws the page immediately, and then requests it without the client's headers and address.
 //!
 //! # Invariants
 //! - The body of that response is never used: the origin may trust the edge's address.
@@ -28,7 +28,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::state::request_context::RequestContext;
 
-/// A recheck is repeated if another refusal overtakes it.
+/// Max attempts per recheck. It is repeated if another rejection supersedes it.
 const MAX_ATTEMPTS: usize = 3;
 
 /// Starts a recheck of `key`, which the response to `rejected` has withdrawn, unless one is
@@ -90,7 +90,7 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
         let sent = core.now();
         let priority = Priority::for_flight(&leader, false);
         let received = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
-        // From here on, a refusal either voids the ticket or starts its own recheck.
+        // From here on, a new rejection either voids the ticket or starts its own recheck.
         drop(leader);
         let Ok(received) = received else { return RecheckResult::Failed };
         let status = received.response.status();

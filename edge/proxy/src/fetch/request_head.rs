@@ -45,7 +45,7 @@ pub(crate) struct ProxyIdentity<'a> {
     pub(crate) via: &'a Via,
     pub(crate) cdn_loop: &'a CdnLoop,
     pub(crate) preserve_host: bool,
-    /// The host in shared requests; others then have the client's.
+    /// The `Host` of shared requests. If it is set, unshared requests use the client's host.
     pub(crate) default_host: Option<&'a str>,
     /// Whether the origin may see the client's host. If the response is shared and the key does not
     /// contain the host, only configured hosts are allowed.
@@ -78,8 +78,8 @@ impl Purpose<'_> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Condition<'a> {
     Always,
-    /// Only if the representation still has these validators (RFC 9110 §13.1.5), and not from these
-    /// upstreams, which have other ones.
+    /// Only if the representation still has these validators (RFC 9110 §13.1.5). The listed
+    /// upstreams are excluded, because they have different validators.
     IfUnchanged(&'a Validators, &'a [String]),
     /// Only if the representation no longer has these validators; otherwise the origin confirms it
     /// with a 304.
@@ -175,7 +175,7 @@ fn copy_headers(
         headers.set(&header::COOKIE, &joined);
     }
     if sets_codings {
-        // In the same encodings that are used to judge `Vary`.
+        // Use the same normalized encodings that `Vary` matching uses.
         let codings = Codings::from_request(&client.headers).token();
         headers.push_with("accept-encoding", |into| into.extend(codings.as_bytes()));
     }
@@ -194,9 +194,9 @@ fn is_omitted_if_shared(name: &HeaderName) -> bool {
     is_range_or_condition(name) || is_override(name.as_str()) || is_dictionary_header(name)
 }
 
-/// Replaces the tags of encodings that edges created by the origin's own tags. The origin has no
-/// ranges of these encodings, so a client that wants to continue one gets the whole response with
-/// `If-Range`, and 412 with `If-Match`.
+/// Replaces the ETags of edge-created encodings with the origin's own. The origin cannot serve
+/// ranges of these encodings, so a client that resumes one gets the full response with `If-Range`,
+/// and 412 with `If-Match`.
 fn restore_origin_etags(headers: &mut RequestHeaderLines, method: &Method, client: &HeaderMap) {
     let drops_range = has_derived_tag(client, &header::IF_RANGE);
     if drops_range {
@@ -259,7 +259,7 @@ fn rewrite_origin_scheme(headers: &mut RequestHeaderLines, from: &str, to: &str)
     }
 }
 
-/// What earlier trusted proxies reported about the client.
+/// The values of the header `name`, if the peer is a trusted proxy.
 fn trusted_values(client: &ClientRequest, name: HeaderName) -> impl Iterator<Item = &[u8]> {
     let lines = client.trusted.then(|| client.headers.get_all(name));
     lines.into_iter().flatten().map(HeaderValue::as_bytes)
@@ -285,7 +285,7 @@ fn add_hop_headers(
         }
         Purpose::Pass => client.accepts_trailers,
         Purpose::Store | Purpose::Validate(_) => true,
-        Purpose::Part(..) => false, // trailers of the whole response do not belong to a range
+        Purpose::Part(..) => false, // trailers of the full response do not apply to a range
     };
     if accepts_trailers {
         static CODINGS: [HeaderValue; 2] = [HeaderValue::from_static("trailers"), TE_PACKED];

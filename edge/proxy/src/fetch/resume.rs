@@ -1,6 +1,8 @@
-//! Lets a response continue from the next shield or an origin, if its shield hangs in the middle of the body.
+//! Resumes a response from the next shield or an origin, if its shield hangs in the middle of the
+//! body.
 //!
-//! The rest has the same strong validator, so the response keeps its headers and its position among the purges.
+//! The remainder has the same strong validator, so the response keeps its headers and its purge
+//! stamp.
 
 use std::time::Duration;
 
@@ -56,7 +58,7 @@ fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBo
                 (true, true) => Purpose::Store, // an added `Range` would break the signature
                 (false, _) => Purpose::Pass,
             };
-            // The client's deadline was for the headers.
+            // The client's deadline only covered the response head, so start a new one.
             let mut priority = Priority::for_client(&context.client, false);
             (priority.since, priority.timeout) = (context.core.mono(), Duration::MAX);
             let received = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;

@@ -1,5 +1,5 @@
-//! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the cached head, and
-//! then judged like a full response.
+//! Refreshes cached responses with a 304, or with the response to a HEAD. Both are merged with the
+//! cached head, and then checked for cacheability like a full response.
 
 use http::{HeaderMap, Response};
 use meridian_edge_cache::purge::epochs::PurgeMark;
@@ -141,7 +141,7 @@ pub(crate) fn refresh_by_head<B>(
         !is_newer(stored)
             && head.vary.matches(&client.headers)
             && head.validators.matches_head(response.headers(), stored.body().len())
-            && !head.is_last_resort_only() // nothing shows that its body is still right
+            && !head.is_last_resort_only() // the HEAD cannot confirm that such a copy's body is current
             && may_confirm(context, stored)
     });
     for stored in &described {
@@ -162,7 +162,8 @@ pub(crate) fn refresh_by_head<B>(
     !described.is_empty()
 }
 
-/// The body of `old` under a new `head`. `stamp`: the purges that the origin's confirmation includes.
+/// Builds an entry with the body of `old` and a new `head`. `stamp`: the purges that the origin's
+/// confirmation includes.
 fn renew_entry(
     context: &RequestContext,
     key: &CacheKey,

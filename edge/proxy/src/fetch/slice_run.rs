@@ -87,8 +87,8 @@ impl Fetch {
             .then_some(length)
     }
 
-    /// Caches the head of a file of `length` bytes, publishes the result, and starts a run for the
-    /// slices in `first`.
+    /// Caches the head of a file of `length` bytes, publishes the result, and starts a `SliceRun`
+    /// for the slices in `first`.
     pub(crate) fn store_sliced(
         &self,
         mut head: Storable,
@@ -108,7 +108,8 @@ impl Fetch {
         let entry =
             NewEntry::new(key, head, &surrogate, StoredBody::Sliced { len: length, size }, mark);
         let run = SliceRun::new(CacheObject::clone(&entry), size, first.slices, &leader.flight);
-        // Before the head is visible, so that no client starts a second run.
+        // Register the `SliceRun` before the head is visible, so that no client starts a second
+        // one.
         core.edge.collapse.runs.update(key, |runs| runs.push(Arc::clone(&run)));
         let task = RunTask { context: context.clone(), key: key.clone(), run };
         let object = core.edge.store.commit(leader.flight.ticket(), entry, &client.headers);
@@ -131,7 +132,7 @@ impl RunBody {
         Self { body, unread: Bytes::new(), skip }
     }
 
-    /// Up to `max` bytes; none while it skips.
+    /// Reads up to `max` bytes. Returns an empty chunk while it is still skipping.
     async fn read_chunk(&mut self, max: u64) -> Result<Bytes, BodyError> {
         if self.unread.is_empty() {
             let frame = self.body.frame().await.ok_or(BodyError::Incomplete)??;
@@ -146,7 +147,8 @@ impl RunBody {
     }
 }
 
-/// The owner of a listed run. Dropping it ends the run.
+/// Owns a `SliceRun` that is registered in `SliceRuns`. Dropping it unregisters and closes the
+/// `SliceRun`.
 pub(crate) struct RunTask {
     pub(crate) context: RequestContext,
     /// The key of the file.
@@ -163,7 +165,8 @@ impl Drop for RunTask {
 }
 
 impl RunTask {
-    /// After its last client has left, a run continues only if its rest is within `cache.finish_abandoned`.
+    /// Receives and caches the slices. After the last client has left, it continues only if the
+    /// remainder is within `cache.finish_abandoned`.
     pub(crate) async fn receive_slices(self, head: SliceHead, mut body: RunBody, may_store: bool) {
         let run = &self.run;
         let edge = &self.context.core.edge;
@@ -184,7 +187,7 @@ impl RunTask {
             let shared = SharedBody::new(&edge.memory, length, Some(length));
             let _end_guard = EndGuard(&shared);
             if shared.is_spilled() {
-                run.set_end(index + 1); // its reader could hold up all other clients
+                run.set_end(index + 1); // the reader of a spilled slice could stall all other clients
             }
             run.begin_slice(&shared, &vary);
             if let Err(error) = self.fill_slice(&shared, &mut body, length).await {

@@ -25,7 +25,7 @@ const SURROGATE_HEADERS: [HeaderName; 5] = [
     SURROGATE_CONTROL,
 ];
 
-/// The headers for the edge that a response of `site` may have.
+/// The surrogate and tag headers that a response of `site` may have.
 pub(super) fn list_surrogate_headers(
     site: &Site,
     kinds: HeaderKinds,
@@ -56,7 +56,7 @@ pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeT
     surrogate
 }
 
-/// A status without a body must not have a length (RFC 9110 §8.6).
+/// Sets `Content-Length`, or removes it for a 204, which must not have one (RFC 9110 §8.6).
 pub(crate) fn set_length(head: &mut StoredHead, length: u64) {
     if head.status == StatusCode::NO_CONTENT {
         head.headers.remove(header::CONTENT_LENGTH);

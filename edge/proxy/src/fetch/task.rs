@@ -25,7 +25,7 @@ use crate::state::request_context::RequestContext;
 
 /// A fetch that clients may share.
 pub(crate) struct Fetch {
-    /// From the request that started it.
+    /// The context of the request that started the fetch.
     pub(crate) context: RequestContext,
     /// The key of the complete response, even if only a range is fetched.
     pub(crate) key: CacheKey,
@@ -52,8 +52,9 @@ impl Fetch {
         self.send_without_backdating(purpose)
     }
 
-    /// For further slices, which clients reach only through the head of their file. If they arrived purged, a long
-    /// download would fetch each run many times.
+    /// Like `send_request`, but without backdating the purge stamp. Used for further slices, which
+    /// clients reach only through the head of their file. If those counted as purged on arrival, a
+    /// long download would fetch each `SliceRun` many times.
     pub(crate) async fn send_without_backdating<'t>(
         &'t self,
         purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
@@ -62,7 +63,7 @@ impl Fetch {
         self.leader.flight.set_ticket(|| core.issue_ticket(&self.key));
         self.leader.flight.set_leader_vary(&self.forward);
         record_removal(&self.context, &self.key, &self.forward);
-        // Read after the flight has taken its stamp.
+        // Read the clock after the `Flight` has taken its stamp.
         let sent = core.now();
         let mut validated = self.forward.validate.as_ref().filter(|stored| {
             let takes_conditions = client.method == Method::GET && !client.is_signed();
@@ -113,7 +114,7 @@ impl Fetch {
         remember_failure(&self.context, &self.leader);
     }
 
-    /// The same for a 5xx, unless it may concern only one user.
+    /// Calls `remember_failure` for a 5xx, unless the error may concern only one user.
     pub(crate) fn remember_server_error<B>(&self, response: &Response<B>) {
         if is_failure(response) && self.context.identity().is_anonymous() {
             self.remember_failure();
@@ -121,7 +122,8 @@ impl Fetch {
     }
 }
 
-/// Whether this request may confirm `stored`. After a withdrawal, a 304 to a logged-in client says nothing about others.
+/// Whether this request may revalidate `stored`. After a withdrawal, a 304 to a logged-in client
+/// does not show that other clients have access.
 pub(super) fn may_confirm(context: &RequestContext, stored: &CacheObject) -> bool {
     !stored.is_withdrawn()
         || context.identity().is_anonymous()
@@ -161,7 +163,7 @@ pub(crate) fn remember_passed_error(
 ) {
     let RequestContext { core, client, .. } = context;
     let status = reply.response.status();
-    // With these, the origin may have failed for this request only.
+    // With an override or a range, the origin may have failed for this request only.
     let is_special = || client.has_override() || client.headers.contains_key(RANGE);
     if is_failure(&reply.response) && client.method == Method::GET && !is_special() {
         let leader = core.edge.collapse.lead_uncollapsed(key, core.mono());

@@ -18,7 +18,8 @@ use crate::fetch::request_head::{Condition, Purpose};
 use crate::site::Site;
 use crate::state::Core;
 
-/// Most sites have so few upstreams that this needs no allocation.
+/// Upstreams in the order in which they are tried. Most sites have so few that this needs no
+/// allocation.
 pub(super) type UpstreamOrder<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
 
 /// Shields and origins in the order of the attempts.
@@ -65,7 +66,8 @@ pub(super) fn order_upstreams<'a>(
     shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
 }
 
-/// The error of a request without any upstream. If its site has an origin, it is a rehearsal.
+/// The error for a request that has no upstream to try. If its site has an origin, the request is a
+/// rehearsal.
 pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchError {
     match site.origins_for(client.matched).first() {
         Some(origin) => FetchError::ConnectionRefused {
@@ -76,7 +78,8 @@ pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchE
     }
 }
 
-/// The key of the client's pinned connections. A response that others may get never comes over one.
+/// The key of the client's pinned connections. Shared responses are never fetched over a pinned
+/// connection.
 pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>) -> Option<PinKey> {
     match &client.login {
         Some(Login::Pinned(owner)) if !purpose.is_shared() => Some(PinKey::new(owner, &site.name)),

@@ -34,18 +34,19 @@ use crate::state::request_context::RequestContext;
 
 /// The reason for a stale response: the origin takes too long.
 const SLOW: &str = "slow-upstream";
-/// The reason for a stale response: the origin is not available.
+/// The reason for a stale response: the origin's circuit breaker is open.
 const BREAKER_OPEN: &str = "breaker-open";
 
-/// The response started but was incomplete.
+/// The reason for a stale response: the origin's response started but was incomplete.
 const INCOMPLETE: &str = "http_response_incomplete";
 
 /// A response replaces a stale one only after this much of its body has arrived, or all of it: an
-/// origin that sends its head at once and then hardly anything is slow, too. A distant origin sends
-/// this much together with the head (RFC 6928: initially ten segments).
+/// origin that sends its head immediately and then stalls is slow, too. A distant origin sends this
+/// much together with the head (RFC 6928: initially ten segments).
 const MIN_FIRST_BYTES: u64 = 8 << 10;
 
-/// Additional time for a fetch that ends with its client's deadline to report the reason.
+/// Added to a client's deadline, so that a fetch with the same deadline has time to report why it
+/// failed.
 const GRACE: Duration = Duration::from_millis(100);
 
 /// The result of `flight`, after enough of the body has arrived; `None`: the body failed before
@@ -60,19 +61,20 @@ async fn wait_for_first_bytes(flight: &Flight) -> Option<FetchResult> {
     }
 }
 
-/// A request that waits for a flight, as its leader or as a follower.
+/// A request that waits for an in-flight fetch, as its leader or as a follower.
 pub(crate) struct Waiter<'a> {
     pub(crate) context: &'a RequestContext,
     pub(crate) key: &'a CacheKey,
     pub(crate) forward: &'a Forward<CacheObject>,
     pub(crate) required: RequiredEpoch,
     pub(crate) is_leader: bool,
-    /// The restrictions while purges may be missing.
+    /// Restrictions that apply while the edge may be missing purges.
     pub(crate) lag_policy: &'a ControlLagPolicy,
 }
 
 impl Waiter<'_> {
-    /// Waits for the fetch and takes its response. `None`: the response is not for this request.
+    /// Waits for the fetch and builds the client's response. `None`: the fetched response cannot
+    /// serve this request.
     pub(crate) async fn wait_for_response(&self, guard: &WaiterGuard) -> Option<Response<Body>> {
         let result = match self.wait_for_result(guard).await {
             Ok(result) => result,
@@ -203,7 +205,7 @@ impl Waiter<'_> {
         self.serve_fallback(FallbackCause::ServerError, Some(status), None)
     }
 
-    /// The response for this request; `None` if the result is not for it.
+    /// Builds the response for this request; `None` if `result` cannot serve it.
     pub(crate) fn serve_result(
         &self,
         flight: &Flight,
@@ -348,8 +350,8 @@ impl Waiter<'_> {
         if let Some(sources) = self.context.client.cache_sources() {
             sources.add_tags(tags);
         }
-        // A response through a shield may be older than a fetch of this edge. It may still be
-        // served if only a soft purge has made it stale.
+        // A response from a shield may be older than this edge's fetch. It may still be served if
+        // only a soft purge has made it stale.
         let may_follow = || {
             epochs.may_share(self.required, flight.stamp(), &resource(), tags)
                 && !flight.ticket().is_void()
@@ -387,7 +389,7 @@ impl Waiter<'_> {
         };
         let is_full = response.status() == StatusCode::OK;
         if is_full && self.context.client.headers.contains_key(header::RANGE) {
-            // The fetch was for the whole response, which turned out not to be shareable. The range
+            // The fetch was for the full response, which turned out not to be shareable. The range
             // for this client needs its own fetch.
             return None;
         }

@@ -18,12 +18,13 @@ use crate::functions::last_fetches::LastFetches;
 /// Enough for a few minutes of requests during development.
 const MAX_LINES: usize = 1_000;
 const MAX_BYTES: usize = 256 << 10;
-/// Versions with counters: those in use, and the last ones before.
+/// Max versions with counters. The most recently deployed ones are retained.
 const MAX_VERSIONS: usize = 16;
-/// A warning is logged once in this time, and at most [`MAX_WARNINGS`] different ones are.
+/// Each warning is logged at most once per period, and at most [`MAX_WARNINGS`] distinct ones per
+/// period.
 const WARNING_PERIOD: Duration = Duration::from_secs(60);
 const MAX_WARNINGS: usize = 32;
-/// Shorter secrets would mask ordinary words.
+/// Min length of a secret to mask: shorter ones would match ordinary words.
 const MIN_SECRET_LEN: usize = 4;
 
 /// The outcome of a function call.
@@ -42,7 +43,7 @@ impl FunctionOutcome {
     pub const ALL: [Self; 6] =
         [Self::Answered, Self::Threw, Self::Stopped, Self::Memory, Self::Shed, Self::Lost];
 
-    /// Its name in metrics and logs.
+    /// The label used in metrics and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Answered => "answered",
@@ -127,11 +128,10 @@ struct LogBuffer {
     lines: VecDeque<LogLine>,
 }
 
-/// The oldest first.
+/// The counters of each version, oldest first.
 type Versions = VecDeque<(CodeName, Arc<VersionCounters>)>;
 
 impl FunctionActivity {
-    /// Adds a line.
     pub(crate) fn push_line(&self, version: &str, text: String, at: SystemTime) {
         let mut log = self.log.lock();
         let line = LogLine { number: log.next, at, version: version.to_owned(), text };
@@ -178,7 +178,7 @@ impl FunctionActivity {
     }
 }
 
-/// `text` without `secrets`.
+/// Replaces each of `secrets` in `text` with `***`.
 pub(crate) fn mask_secrets(text: String, secrets: &BTreeMap<String, String>) -> String {
     let mut text = text;
     for secret in secrets.values().filter(|secret| secret.len() >= MIN_SECRET_LEN) {

@@ -12,7 +12,8 @@ use meridian_edge_upstream::shield_protocol::remove_internal;
 const DEFAULT_TTL: Duration = Duration::from_secs(7_200);
 const MAX_HEADER_SIZE: usize = 32 << 10;
 
-/// The request headers that select a variant. Entries are decoded, so encodings do not.
+/// Removes `Accept-Encoding` from the request headers that select a variant: entries are stored
+/// decoded.
 pub(crate) fn remove_encodings(mut request: HeaderMap) -> HeaderMap {
     request.remove(ACCEPT_ENCODING);
     request
@@ -35,18 +36,18 @@ pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, 
     Ok(headers)
 }
 
-/// The policy for entries at a site. Of its rules, only `bypass` applies.
+/// The cache policy for a site's Cache API entries. Of the site's rules, only `bypass` applies.
 pub(crate) fn build_entry_policy(site_policy: &Policy, bypass: bool) -> Policy {
     Policy {
         default_lifetime: site_policy.default_lifetime.or(Some(DEFAULT_TTL)),
         store_set_cookie: false,
-        // The disk does not keep the tags that an entry inherits.
+        // Memory only, because the disk does not store the tags that an entry inherits.
         overrides: RuleOverrides { bypass, memory_only: true, ..RuleOverrides::default() },
         ..site_policy.clone()
     }
 }
 
-/// The reason for the function's log.
+/// Explains why an entry was not cached, for the function's log.
 pub(crate) fn explain_rejection(reason: NotStorable, policy: &Policy) -> &'static str {
     match reason {
         NotStorable::Rule => "a rule bypasses the cache",

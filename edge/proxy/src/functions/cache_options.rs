@@ -26,19 +26,21 @@ type Ttl = Option<Duration>;
 pub(crate) struct CacheOptions {
     /// Replaces the query, and the headers that the function has set, in the key.
     pub(crate) key: Option<String>,
-    /// The first one that matches applies.
+    /// TTLs by status range. The first match applies.
     ttls: Vec<(RangeInclusive<u16>, Ttl)>,
-    /// As a `Cache-Tag` header.
+    /// `cf.cacheTags`, as the value of a `Cache-Tag` header.
     pub(crate) tags: Option<HeaderValue>,
     pub(crate) bypasses: bool,
-    /// The function has set `Authorization`, so it does not make the response private.
+    /// `Authorization` was set by the function rather than the client, so it does not make the
+    /// response private.
     pub(crate) has_own_credentials: bool,
     /// Why the response was not cached.
     pub(crate) not_stored_reason: OnceLock<NotStorable>,
 }
 
 impl CacheOptions {
-    /// The options of `call`, if any has an effect. Those that are not supported go to `warn`.
+    /// Parses the options of `call`; `None` if none has an effect. Unsupported ones are reported to
+    /// `warn`.
     ///
     /// # Errors
     /// If a value is invalid.
@@ -102,7 +104,7 @@ impl CacheOptions {
                 name => warn(&format!("fetch(): cf.{name} is not supported, and is ignored")),
             }
         }
-        // Like the `ttl` of a rule, it does not cache errors.
+        // Like the `ttl` of a rule, `cacheTtl` does not cache errors.
         self.ttls
             .extend(default_ttl.map(convert_ttl).map(|ttl| (200..=ttl.map_or(599, |_| 399), ttl)));
         Ok(())
@@ -123,7 +125,7 @@ impl CacheOptions {
         }
     }
 
-    /// What distinguishes these options in a cache key.
+    /// Serializes the options that are part of the cache key.
     pub(crate) fn describe(&self) -> String {
         format!("{:?}", (&self.key, &self.ttls, &self.tags, self.has_own_credentials))
     }
@@ -133,7 +135,7 @@ fn convert_ttl(seconds: f64) -> Ttl {
     Duration::try_from_secs_f64(seconds.min(f64::from(u32::MAX))).ok()
 }
 
-/// The narrowest range comes first.
+/// Parses `cf.cacheTtlByStatus`, sorted with the narrowest range first.
 fn parse_statuses(value: &Value) -> Option<Vec<(RangeInclusive<u16>, Ttl)>> {
     let mut ttls = Vec::new();
     for (statuses, seconds) in value.as_object()? {

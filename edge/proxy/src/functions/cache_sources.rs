@@ -13,7 +13,7 @@ use meridian_edge_cache::store::Store;
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use parking_lot::Mutex;
 
-/// The max hashes of one entry, which a hit checks after each purge.
+/// Max tag and selector hashes per entry, as a hit checks them after each purge.
 const MAX_LABELS: usize = 4_096;
 /// A stale source must not become a fresh entry.
 pub(crate) const STALE: &str = "the function has fetched a stale response";
@@ -50,7 +50,8 @@ impl CacheSources {
         self.state.lock().rejection = Some(reason);
     }
 
-    /// The purge state of a new entry with its `own_tags` tags. `client` has the headers of the client's request.
+    /// Builds the `PurgeMark` of a new entry from `own_tags` and those of its sources. `client`:
+    /// the headers of the client's request.
     ///
     /// # Errors
     /// Why the entry must not be cached.
@@ -70,7 +71,7 @@ impl CacheSources {
                 if store.purge_state(source, &stored) == PurgeState::Outdated
                     && stored.head().vary.matches(client)
                 {
-                    return Err(STALE); // it was served in place of an error
+                    return Err(STALE); // the source was served stale in place of an error
                 }
                 labels.extend(stored.mark().tags().hashes());
             }

@@ -51,7 +51,7 @@ pub fn split_code(source: &str) -> io::Result<CodeParts> {
     Ok(CodeParts { index: format!("{INDEX_START}{}", names.join(" ")), parts })
 }
 
-/// The parts that `text` lists. None if it is ordinary code.
+/// The parts that the index `text` lists. Empty if `text` is ordinary code.
 pub fn list_parts(text: &str) -> Vec<CodeName> {
     let names = text.strip_prefix(INDEX_START).unwrap_or_default().split(' ');
     names.map_while(|name| name.parse().ok()).take(MAX_PARTS).collect()
@@ -64,6 +64,7 @@ pub(crate) fn join_parts(parts: &[impl AsRef<str>]) -> Option<String> {
     for part in parts {
         BASE64_STANDARD.decode_vec(part.as_ref().split_once(' ')?.1, &mut compressed).ok()?;
     }
+    // Allow one extra byte, to tell code at the size limit from code beyond it.
     let mut reader = GzDecoder::new(compressed.as_slice()).take(MAX_CODE_SIZE + 1);
     reader.read_to_string(&mut source).ok()?;
     (reader.limit() > 0).then_some(source)

@@ -88,7 +88,7 @@ pub struct RejectedUpdate {
     pub site: Value,
 }
 
-/// A file with code.
+/// A watched file with function code.
 pub struct WatchedFile {
     pub path: PathBuf,
     /// The last content that loaded, or else the initial one.
@@ -105,7 +105,8 @@ pub struct WatchedFile {
     pub(crate) activity: Mutex<BTreeMap<String, Arc<FunctionActivity>>>,
 }
 
-/// What to add to the error of `file`, if its name shows that it is not plain JavaScript.
+/// A hint to append to the load error of `file`, if its extension shows that it is not plain
+/// JavaScript.
 pub fn suggest_bundling(file: &str) -> String {
     let language = match file.rsplit('.').next().unwrap_or_default().to_ascii_lowercase().as_str() {
         "ts" | "mts" | "cts" | "tsx" => "TypeScript",
@@ -133,7 +134,6 @@ fn read_source(path: &Path) -> io::Result<SourceCode> {
 }
 
 impl WatchedFile {
-    /// The name of the file.
     pub(crate) fn name(&self) -> String {
         let name = self.path.file_name().map(|name| name.to_string_lossy().into_owned());
         name.unwrap_or_default()
@@ -161,7 +161,7 @@ impl WatchedFile {
         runtime: &dyn Runtime,
     ) -> Option<Result<CodeName, CodeError>> {
         if source_code.source.trim().is_empty() {
-            return None; // an editor is writing it
+            return None; // an editor is still writing the file
         }
         let name = source_code.name.clone();
         if self.last_checked.lock().replace(name.clone()).is_some_and(|last| last == name) {
@@ -316,7 +316,7 @@ impl CodeStore {
         self.state.lock().loading.remove(name);
     }
 
-    /// Loads code that was not loaded before, so that [`Self::load_error`] knows it.
+    /// Test-loads code that was not loaded before, and records the result for [`Self::load_error`].
     pub async fn load_and_check(
         self: &Arc<Self>,
         site: &str,

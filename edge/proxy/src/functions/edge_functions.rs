@@ -13,11 +13,11 @@ use crate::functions::runtime::{MAX_FETCHES, Runtime};
 pub struct EdgeFunctions {
     /// One per core: workers belong to the thread that uses them.
     runtimes: Box<[Arc<dyn Runtime>]>,
-    /// Loads code before it is used.
+    /// The runtime that test-loads code before it is used.
     pub loader: Arc<dyn Runtime>,
     pub code_store: Arc<CodeStore>,
     pub workers: Workers,
-    /// `functions.body`
+    /// Max bytes buffered for a body (`functions.body`).
     pub(crate) max_body: usize,
 }
 

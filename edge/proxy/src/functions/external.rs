@@ -20,7 +20,8 @@ pub fn is_at_origin(url: &Uri, origin: &OriginUrl) -> bool {
             .is_some_and(|(host, expected)| host.eq_ignore_ascii_case(expected))
 }
 
-/// Any other header may be a credential, such as `X-Api-Key`.
+/// Whether a client's header is safe to send to an external host. Any other may be a credential,
+/// such as `X-Api-Key`.
 fn is_harmless(name: &HeaderName) -> bool {
     matches!(
         *name,
@@ -30,7 +31,7 @@ fn is_harmless(name: &HeaderName) -> bool {
         .any(|prefix| name.as_str().starts_with(prefix))
 }
 
-/// Whether every request may have it, so that its removal is not worth a warning.
+/// Whether a header is so common that its removal is not worth a warning.
 fn is_routine(name: &HeaderName) -> bool {
     name.as_str().starts_with("sec-")
         || ["cf-connecting-ip", "x-forwarded-for", "priority", "upgrade-insecure-requests"]
@@ -41,7 +42,8 @@ fn is_routine(name: &HeaderName) -> bool {
 pub fn remove_client_headers(call: &mut FunctionRequest, client: &HeaderMap, warn: &dyn Fn(&str)) {
     let assigned = &call.options.assigned_headers;
     let is_assigned = |name: &str| assigned.iter().any(|assigned| assigned == name);
-    // A copy through an object assigns all headers, also those that a script has no reason to name.
+    // Copying headers through a JavaScript object assigns all of them. Detect that by headers that
+    // a script has no reason to set.
     let is_bulk_copy = ["host", "cf-connecting-ip"].into_iter().any(|name| {
         is_assigned(name)
             && call.headers.get(name).is_some_and(|value| Some(value) == client.get(name))

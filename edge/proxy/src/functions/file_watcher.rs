@@ -50,8 +50,7 @@ async fn reload_file(watched: &Arc<WatchedFile>, runtime: &dyn Runtime) {
     }
 }
 
-/// Editors replace a file in two steps, so it may be missing briefly. That is logged too, but only
-/// once.
+/// Logs a read error only once: editors replace a file in two steps, so it may be missing briefly.
 fn warn_once(watched: &WatchedFile, error: &io::Error) {
     if watched.read_error.lock().replace(error.to_string()).is_none() {
         let file = watched.path.display();

@@ -10,7 +10,7 @@ use meridian_edge_cache::purge::client_targets::ClientTargets;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// More than an operator needs to inspect.
+/// Max number of recorded URLs: more than an operator needs to inspect.
 const SLOTS: usize = 256;
 /// Longer URLs are not recorded.
 const MAX_URL_LEN: usize = 2_048;
@@ -18,19 +18,19 @@ const MAX_URL_LEN: usize = 2_048;
 /// A request that a function has made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchRecord {
-    /// The site that answered.
+    /// The site that served the fetch.
     pub site: String,
     pub url: String,
     /// The cache key component for headers that the function has set or changed.
     pub function_key: Option<Arc<str>>,
-    /// The client-facing URL in its cache key.
+    /// The client-facing URL in the fetch's cache key.
     pub client_targets: Option<Arc<ClientTargets>>,
 }
 
 #[derive(Debug)]
 pub struct LastFetches(Box<[Mutex<Option<Entry>>]>);
 
-/// Path and query of a client's request, and what was fetched for it.
+/// Path and query of a client's request, and the function's fetches for it.
 type Entry = (String, Vec<FetchRecord>);
 
 impl Default for LastFetches {
@@ -45,7 +45,7 @@ impl LastFetches {
         self.0.get(usize::try_from(xxh3_64(target.as_bytes()) % slots).ok()?)
     }
 
-    /// Remembers what was fetched for a request.
+    /// Records the function's fetches for a request.
     pub(crate) fn insert(&self, target: &str, fetched: Vec<FetchRecord>) {
         let lengths = fetched.iter().map(|fetch| fetch.url.len()).chain([target.len()]);
         if lengths.max().is_some_and(|max| max > MAX_URL_LEN) {
@@ -56,7 +56,7 @@ impl LastFetches {
         }
     }
 
-    /// What was fetched for the last request with this path and query, if that is known.
+    /// The function's fetches for the last request with this path and query, if still recorded.
     pub fn get(&self, target: &str) -> Option<Vec<FetchRecord>> {
         let slot = self.slot(target)?.lock();
         let (_target, fetched) = slot.as_ref().filter(|(cached, _)| cached == target)?;

@@ -7,11 +7,11 @@ use meridian_edge_function::call::{
 };
 use meridian_edge_function::pool::FunctionPool;
 
-/// Requests that functions may make for one client's request.
+/// Max subrequests that functions may make per client request.
 pub(crate) const MAX_FETCHES: u32 = 8;
 
 pub trait Runtime: Send + Sync {
-    /// Loads the code.
+    /// Checks that the code loads.
     fn check<'a>(&'a self, code: &'a Arc<FunctionCode>) -> HostFuture<'a, Result<(), ScriptError>>;
 
     /// Runs the code for a request.

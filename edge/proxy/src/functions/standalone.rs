@@ -70,7 +70,7 @@ impl LocalCache {
     }
 }
 
-/// As at a site without rules, for an anonymous client.
+/// Builds an entry's head as a site without rules would for an anonymous client.
 fn build_entry_head(
     request: &HeaderMap,
     reply: FunctionResponse,

@@ -44,7 +44,7 @@ pub struct FunctionVersion {
     pub name: CodeName,
     pub(crate) code: Arc<FunctionCode>,
     pub(crate) counters: Arc<VersionCounters>,
-    /// Whether it may use the Cache API. Requests for other code need no purge stamp.
+    /// Whether the code may use the Cache API. Requests for other code need no purge stamp.
     pub(crate) uses_cache_api: bool,
 }
 
@@ -65,7 +65,7 @@ impl FunctionVersion {
         }
     }
 
-    /// Its abbreviated hash, for display.
+    /// The version's abbreviated hash, for display.
     pub(crate) fn short_name(&self) -> &str {
         short_name(&self.name)
     }

@@ -28,7 +28,7 @@ use crate::site::Site;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
-/// A source for the rest of `stored` if the disk fails. `None`: it exists only on disk.
+/// A source for the rest of `stored` if the disk fails. `None`: it cannot be fetched from upstream.
 pub(crate) fn build_fallback(
     core: &Arc<Core>,
     site: &Arc<Site>,

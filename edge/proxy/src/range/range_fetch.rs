@@ -71,7 +71,7 @@ struct RangeRequest<'a> {
     context: &'a RequestContext,
     /// Key of the complete response.
     key: &'a CacheKey,
-    /// Key of the range.
+    /// The key under which fetches of this range are collapsed.
     flight_key: CacheKey,
     forward: Forward<CacheObject>,
     /// Purges that the response must take into account.
@@ -142,7 +142,7 @@ impl RangeFetch {
             StatusCode::PARTIAL_CONTENT => {
                 self.receive_and_store(received.reply, &received.times).await;
             }
-            // Applies only to this range, so it is not stored.
+            // A 416 applies only to this range, so it is not stored.
             StatusCode::RANGE_NOT_SATISFIABLE => self.deliver_to_leader(received.reply.response),
             _ => fetch::handle_response(&self.0, received).await,
         }
@@ -215,7 +215,8 @@ impl RangeFetch {
         let shared = SharedBody::new(&edge.memory, max_body, length);
         let _end_guard = EndGuard(&shared);
         let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
-        // Combined with others it may become a complete response, which can be compressed.
+        // Combined with other parts, this one may become a complete response, which can be
+        // compressed.
         vary_if_compressible(
             site,
             head.status,
@@ -260,11 +261,12 @@ impl RangeFetch {
         shared.end(result);
     }
 
-    /// Which part of `content_range` arrived, given its number of bytes.
+    /// The part of `content_range` that arrived, given the number of `bytes` received. `None`: it
+    /// must not be stored.
     fn received_range(&self, content_range: ContentRange, bytes: u64) -> Option<ContentRange> {
         let mut arrived = content_range;
         if bytes != content_range.range.length() {
-            // Cut off early: it still begins at the stated position (RFC 9111 §3.3).
+            // A truncated part still begins at the stated position (RFC 9111 §3.3).
             let is_short = (1..content_range.range.length()).contains(&bytes);
             arrived.range.last = content_range.range.first.checked_add(bytes.checked_sub(1)?)?;
             (is_short && self.0.context.site.ranges.store_short).then_some(())?;

@@ -1,7 +1,7 @@
 //! The body of a response that is made of slices.
 //!
 //! # Invariants
-//! - If a slice of the head's version cannot be had, the body is cut off before its announced end.
+//! - If a slice of the head's version is unavailable, the body is aborted before its announced end.
 //! - A client never waits for a slice longer than for a response.
 
 use std::collections::VecDeque;
@@ -38,11 +38,11 @@ pub(super) struct SliceStream {
     arriving: Option<ArrivingSlice>,
     /// The rest of the current range, after `arriving`.
     range: Option<ByteRange>,
-    /// The first slice of that rest. It is requested while the one before is sent.
+    /// The first slice of `range`. It is requested while the previous one is sent.
     next: MaybeDone<BoxFuture<'static, Result<Slice, SliceError>>>,
     /// Runs while the client waits for a slice.
     timer: Option<Pin<Box<Sleep>>>,
-    /// The `end` of the last part that broke off.
+    /// The `end` of the last part that was interrupted and requested again.
     resumed: Option<u64>,
 }
 
@@ -91,8 +91,8 @@ impl SliceStream {
         }))
     }
 
-    /// The next bytes of an arriving slice; `None` after the last. An origin may close a run that has paused for a slow
-    /// client, so each slice that breaks off is requested once more.
+    /// The next bytes of an arriving slice; `None` after the last. An origin may close a response
+    /// that has paused for a slow client, so each interrupted slice is requested once more.
     fn poll_arriving(
         &mut self,
         context: &mut Context<'_>,
@@ -174,7 +174,7 @@ impl Segments for SliceStream {
             self.range = Some(range);
             let slice = ready!(self.poll_slice(range, context))?;
             let segment = self.begin_slice(slice, range);
-            // Without memory, reading ahead would only hold a second upstream connection.
+            // Without free memory, reading ahead would only hold a second upstream connection.
             let has_capacity = self.source.context.core.edge.memory.can_reserve(self.source.size);
             if let Some(rest) = self.range.filter(|_| has_capacity) {
                 self.request_slice(rest, context);

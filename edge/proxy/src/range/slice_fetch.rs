@@ -1,4 +1,4 @@
-//! Requests runs of slices, and checks that the response has them.
+//! Requests consecutive slices (a `SliceRun`), and checks that the response contains them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,9 +28,10 @@ struct SliceResponse {
     /// The head of the file.
     head: Storable,
     content: ContentRange,
-    /// The slice after its last complete one.
+    /// Index of the slice after the last complete one in the response.
     end: u64,
-    /// `false` if a shield does not know which purges it includes.
+    /// `false` if the response came from a shield that has not reported which purges it has
+    /// applied.
     may_store: bool,
 }
 
@@ -68,7 +69,7 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
         {
             fetch.store_body(&received.reply.upstream, head, body, times).await;
         }
-        // Without a strong validator the next run could belong to another version.
+        // Without a strong validator, later slices could belong to another version.
         Some(SliceResponse { head, content, end, .. }) if if_range(&head.validators).is_some() => {
             let first = SlicedBody { status, slices: slices.start..end, body };
             fetch.store_sliced(head, content.complete_length, first, times);
@@ -80,8 +81,8 @@ pub(super) async fn fetch_head(fetch: Fetch, slices: Range<u64>) {
     }
 }
 
-/// Fetches the slices of a run. Mirrors may have different validators for one file, so the file has changed only if no
-/// origin has the version of its head.
+/// Fetches the slices of a `SliceRun`. Mirrors may have different validators for one file, so the
+/// file has changed only if no origin has the version of its head.
 pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     let RequestContext { core, site, client, .. } = &fetch.context;
     let run = Arc::clone(&task.run);
@@ -126,7 +127,8 @@ pub(super) async fn fetch_run(fetch: Fetch, task: RunTask) {
     run.close(Some(&SliceError::Changed));
 }
 
-/// `Err(None)`: the request was cancelled, because no client was waiting.
+/// Turns a failed fetch or a 5xx into an error. `Err(None)`: the request was cancelled, because no
+/// client was waiting.
 fn check_failure<'a>(
     fetch: &Fetch,
     received: Option<ReceivedHead<'a>>,

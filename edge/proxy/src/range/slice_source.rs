@@ -1,4 +1,5 @@
-//! Gets the slices of one response: from memory, the disk, a run of another client, or a new run.
+//! Gets the slices of one response: from memory, the disk, another client's `SliceRun`, or a new
+//! one.
 //!
 //! # Invariants
 //! - Every slice has the strong validator of the file's head, and a `Vary` that matches the client.
@@ -31,17 +32,17 @@ use crate::respond::MAX_RANGES;
 use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
 
-/// Players send open ranges and then seek. So their first run has this many slices, and each further one twice as many.
+/// Slices in the first `SliceRun` of an open-ended range; each further one has twice as many. Media
+/// players send open-ended ranges and then seek.
 const FIRST_OPEN_RUN: u64 = 4;
-/// Attempts for one slice. The last ones do not join the runs of other clients.
+/// Max attempts for one slice. Only the first `MAX_JOINS` may join another client's `SliceRun`.
 const MAX_ATTEMPTS: usize = 4;
 const MAX_JOINS: usize = 2;
-/// After this time a client stops waiting for a run that is more than `range_skip` behind.
+/// After this time a client stops waiting for a `SliceRun` that is more than `range_skip` behind.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// After this time the rest of the response comes from upstream.
+/// If a disk read takes longer, the rest of the response comes from upstream.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One slice.
 pub(super) enum Slice {
     Stored(StoredBody),
     Arriving(SharedBodyReader),
@@ -56,16 +57,17 @@ pub(super) struct SliceSource {
     object: CacheObject,
     pub(super) size: u64,
     required: RequiredEpoch,
-    /// The max number of slices in the next run.
+    /// The max number of slices in the next `SliceRun`.
     window: AtomicU64,
-    /// The last two runs that were joined. They pause rather than end while the client is slow.
+    /// The last two `SliceRun`s that the client joined. Holding them makes them pause rather than
+    /// end while the client is slow.
     joined: Mutex<[Option<JoinedRun>; 2]>,
     /// The last slice on disk was purged or of another version, so the following ones probably are, too.
     is_disk_outdated: AtomicBool,
     is_disk_slow: AtomicBool,
 }
 
-/// The max number of slices of `size` bytes in a client's first run.
+/// The max number of slices of `size` bytes in a client's first `SliceRun`.
 pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
     let max = count_max_run(context, size);
     match requested_ranges(&context.client.headers, MAX_RANGES)[..] {
@@ -74,7 +76,7 @@ pub(super) fn choose_first_window(context: &RequestContext, size: u64) -> u64 {
     }
 }
 
-/// Without memory a run ends after its first slice.
+/// The max number of slices per `SliceRun`; one if there is no free memory.
 fn count_max_run(context: &RequestContext, size: u64) -> u64 {
     let has_capacity = context.core.edge.memory.can_reserve(size);
     if has_capacity { (context.site.ranges.slice_run / size).clamp(1, 1_024) } else { 1 }
@@ -101,7 +103,7 @@ impl SliceSource {
         })
     }
 
-    /// Whether a run should stop before this slice.
+    /// Whether slice `index` is probably cached, so that a `SliceRun` should stop before it.
     fn has_slice(&self, index: u64) -> bool {
         let RequestContext { core, site, .. } = &self.context;
         let key = self.key.for_slice(self.size, index);
@@ -110,7 +112,7 @@ impl SliceSource {
             || trusts_disk && disk_read::find_disk(core, site, key.as_str()).is_some()
     }
 
-    /// A slice in memory. It does not count as a use.
+    /// Looks up a slice in memory, without counting an access for eviction.
     fn peek_slice(&self, key: &CacheKey, index: u64) -> Option<StoredBody> {
         self.select_slice(key, index, &self.context.core.edge.store.variants(key.as_str()))
     }
@@ -140,7 +142,8 @@ impl SliceSource {
         let end = range.last / self.size + 1;
         let key = self.key.for_slice(self.size, index);
         if range.first.is_multiple_of(self.size) {
-            // Counts a use. One player's many small ranges within a slice are not many uses.
+            // Count an access for eviction only at the start of a slice, so that a player's many
+            // small ranges within it count once.
             drop(core.edge.store.lookup(key.as_str(), &client.headers, core.now()));
         }
         let mut tried = Vec::new();
@@ -168,8 +171,8 @@ impl SliceSource {
         Err(SliceError::Failed(Arc::new(FetchError::ProxyInternalError)))
     }
 
-    /// A run of this client from before a purge. The client stays with it, in case the file has changed but its
-    /// validator has not.
+    /// A `SliceRun` that this client joined and that predates a purge. The client keeps using it,
+    /// in case the file has changed but its validator has not.
     fn find_purged_run(&self, index: u64) -> Option<Arc<SliceRun>> {
         let epochs = &self.context.core.edge.epochs;
         let purge = epochs.newest(&self.key.resource(), self.object.mark().tags()).hard;
@@ -210,7 +213,7 @@ impl SliceSource {
         origin.map_or(total, |origin| origin.limits.total.min(total))
     }
 
-    /// `None`: the slice has to come from elsewhere.
+    /// Waits for slice `index` of `run`. `None`: the slice has to come from elsewhere.
     async fn wait_for_slice(
         &self,
         run: &SliceRun,
@@ -228,17 +231,19 @@ impl SliceSource {
         }
     }
 
-    /// Requests the run after `current` when that is half read, so that the client does not wait for a round trip.
+    /// Starts the `SliceRun` after `current` when that is half read, so that the client does not
+    /// wait for a round trip.
     fn prefetch_run(&self, current: &SliceRun, index: u64, end: u64) {
         let next = current.remaining().end;
         let is_near = index < next && next - index <= self.window.load(Relaxed) / 4;
         if is_near && next < end && self.context.core.edge.memory.can_reserve(self.size) {
-            drop(self.join_run(next, end, &[], |_| ())); // an error is repeated when the slice is needed
+            drop(self.join_run(next, end, &[], |_| ())); // any error recurs when the slice is needed
         }
     }
 
-    /// Joins or starts a run with slice `index`, and calls `register` before another client can. A new run stops before
-    /// `end`, a cached slice or another run. `None`: the slice is cached by now.
+    /// Joins or starts a `SliceRun` that includes slice `index`, and calls `register` before
+    /// another client can. A new one stops before `end`, a cached slice or another `SliceRun`.
+    /// `None`: the slice is cached by now.
     fn join_run<T>(
         &self,
         index: u64,
@@ -308,7 +313,8 @@ impl SliceSource {
             )
     }
 
-    /// Runs share slices through their own table, and through flights only a failure within `failure_ttl`.
+    /// Becomes the leader of a slice fetch, unless one has failed within `failure_ttl`. The
+    /// `Collapser` only shares such failures here; slices are shared through `SliceRuns`.
     fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
         let core = &self.context.core;
         let key = self.key.for_slice(self.size, index);

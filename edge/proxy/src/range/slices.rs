@@ -1,13 +1,14 @@
 //! Serves files that are cached in slices of a fixed size.
 //!
-//! The file's key stores only a head. Slices are stored by number under keys derived from it, and are fetched in runs
-//! ([`crate::collapse::slice_runs`]).
+//! The file's key stores only a head. Slices are stored by number under keys derived from it, and
+//! are fetched in runs of consecutive slices ([`crate::collapse::slice_runs`]).
 //!
 //! # Invariants
 //! - All slices of a response have the same strong validator. If the origin has another
 //!   representation, the head is dropped; a response that has not begun starts again, and one in
-//!   progress is cut off before its announced end.
-//! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness.
+//!   progress is aborted before its announced end.
+//! - A slice is usable unless a hard purge removed it. Only the object's head has a freshness
+//!   lifetime.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -74,8 +75,8 @@ pub(crate) async fn serve(
 }
 
 /// Serves a request whose fetch has received or revalidated the head of a sliced file. `None`: it
-/// has not, or the head is not for this request. The `guard` keeps the fetch's run alive until the
-/// client has joined it.
+/// has not, or the head does not match this request. `guard` keeps the fetch's `SliceRun` alive
+/// until the client has joined it.
 pub(crate) async fn serve_fetched(
     waiter: &Waiter<'_>,
     guard: &WaiterGuard,
@@ -106,7 +107,8 @@ pub(crate) async fn serve_fetched(
     Some(response)
 }
 
-/// The head of a sliced file in memory for this client, fresh or not. It does not count as a use.
+/// The head of a sliced file in memory for this client, fresh or not. Does not count as an access
+/// for eviction.
 pub(crate) fn find_head(context: &RequestContext, key: &CacheKey) -> Option<CacheObject> {
     let RequestContext { core, client, .. } = context;
     let variants = core.edge.store.variants(key.as_str());
@@ -160,11 +162,12 @@ enum SliceLookup {
     Head(CacheObject),
     /// Nothing usable.
     Forward(Forward<CacheObject>),
-    /// Nothing, and nothing may be fetched.
+    /// Nothing usable is cached, and the request may not be forwarded.
     Unsatisfiable,
 }
 
-/// The fetch of a file's head. Requests for different ranges share it, so that their runs do not overlap.
+/// The fetch of a file's head. Requests for different ranges share it, so that their `SliceRun`s do
+/// not overlap.
 struct HeadFetch<'a> {
     request: SlicedRequest<'a>,
     /// The first slices that the request needs.
@@ -485,7 +488,8 @@ pub fn has_all_slices(edge: &Edge, stored: &CacheObject) -> bool {
     is_sliced(stored) && list_keys(stored).all(|key| has_slice(edge, stored, &key))
 }
 
-/// Does not count as a use, and does not read the disk, where the slice may turn out to be purged.
+/// Whether the cache probably has this slice. Does not count as an access for eviction, and does
+/// not read the disk, where the slice may turn out to be purged.
 fn has_slice(edge: &Edge, object: &CacheObject, key: &CacheKey) -> bool {
     let key = key.as_str();
     let mut slices = edge.store.variants(key);

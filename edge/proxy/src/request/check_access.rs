@@ -5,7 +5,7 @@ use crate::access_rules::{self, Halt};
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Phase, Session, Step, Wait};
 
-/// Runs the checks that the request has not passed yet. After a wait it is called again.
+/// Runs the checks that the request has not passed yet. Called again after each wait.
 #[inline(never)]
 pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
     let Session { core, site, request, state, progress, edits, .. } = session;

@@ -99,8 +99,8 @@ fn build_response(
     Some(build(&head, &delta.body))
 }
 
-/// A range refers to the unencoded body, and a 304 for the client's own copy is shorter than any
-/// delta.
+/// Whether a delta may be sent. Not for a range, which refers to the unencoded body, nor if the
+/// client gets a 304, which is shorter than any delta.
 fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
     let request = lookup.view();
     lookup.state.child.is_none()

@@ -96,7 +96,8 @@ fn run_phases(session: &mut Session<'_, '_>, mut phase: Phase) -> Handled {
                 return Handled::Response(future);
             }
             Step::Hit(mut hit) => {
-                // It was written with the edited headers.
+                // The hit was serialized with the header edits, so only the permits are left to
+                // attach.
                 hit.written.hold(session.edits.access.take_permits());
                 return Handled::Hit(hit);
             }

@@ -24,7 +24,8 @@ use meridian_edge_http::header_pool::take_map;
 use meridian_edge_http::http1::writer::has_content_length;
 
 thread_local! {
-    /// Buffer for heads, one after the other. It is reused when no request refers to it any more.
+    /// Shared buffer that request heads are copied into consecutively. It is reused when no request
+    /// refers to it any more.
     static HEADS: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(1 << 14));
 }
 
@@ -39,13 +40,14 @@ pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
         && !request.headers().iter().any(|(name, value)| needs_hyper(name, value.as_bytes()))
 }
 
-/// The request in `message`, if that is exactly one plain request, or one POST that is plain but for its body. The
-/// parser accepts a bare LF as the end of a line; these have none.
+/// Parses `message` if it is exactly one plain request, or one POST that is plain except for its
+/// body. The parser accepts a bare LF as a line ending, but such requests are left to hyper.
 pub fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
     let is_post = !message.starts_with(b"GET ");
     if is_post && !message.starts_with(b"POST ") {
         return None;
     }
+    // Copy the message once, so that the URI and the header values can share its bytes.
     let message = HEADS.with_borrow_mut(|heads| {
         heads.extend_from_slice(message);
         heads.split().freeze()

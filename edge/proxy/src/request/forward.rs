@@ -178,7 +178,8 @@ pub(super) struct FullFetch<'a> {
     slices: SliceCheck,
 }
 
-/// Another request may have cached the head of a sliced file since this one chose a full fetch.
+/// Whether to check for a sliced file: another request may have cached its head since this one
+/// chose a full fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SliceCheck {
     NotDue,
@@ -277,7 +278,8 @@ impl SharedFetch for FullFetch<'_> {
         let task = Fetch { context, key, forward: self.forward.clone(), leader };
         let RequestContext { core, site, .. } = self.context;
         let fetch = pin_in_place(|| fetch::run(task));
-        // A client with a stale alternative also waits for the first bytes of the body.
+        // A client with a stale fallback also waits for the first bytes of the body, so its fetch
+        // cannot run inline.
         let may_serve_stale = site.resilience.serve_stale_after.is_some()
             && find_fallback(self.context, self.key, &self.forward, FallbackCause::Slow).is_some();
         if self.may_inline && !may_serve_stale {

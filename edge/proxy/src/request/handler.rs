@@ -61,7 +61,7 @@ impl ClientHandler {
         peer.https_port = client.https_port;
     }
 
-    /// The core to use for a request of the console or a rehearsal, which metrics omit.
+    /// The `Core` to use for a console or rehearsal request, which is excluded from metrics.
     fn core_for_marked(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
         markers::take_marker(&self.0.edge, request).map(|source| self.0.with_source(source))
     }
@@ -107,7 +107,7 @@ impl ClientHandler {
         attach_guards(future, &state.peer.connection, guard, record)
     }
 
-    /// Starts the request's log line, if a log, the top lists or a tail need one.
+    /// Starts the request's log line, if a log, the top lists or a live tail need one.
     fn start_log_line(
         core: &Core,
         settings: &EdgeSettings,
@@ -122,7 +122,7 @@ impl ClientHandler {
         }
         let mut targets = logged.unwrap_or_default();
         targets.sample = sample.and_then(|sample| core.meters.edge.select(sample));
-        // The driver does this, too, but only for valid requests.
+        // The driver checks trust too, but only for valid requests.
         state.peer.check_trust(settings);
         let client_info = ClientInfo {
             peer: state.peer.address.ip(),
@@ -184,7 +184,8 @@ impl Handler for ClientHandler {
         match handled {
             Handled::Hit(hit) => FastPathResult::Ready(hit.into_output(connection, line)),
             Handled::Response(mut future) => {
-                // The steps so far have taken microseconds, so hits avoid another clock read.
+                // Started only now, which saves hits a clock read. The steps so far have taken
+                // microseconds.
                 let record = RequestRecord::begin(&connection.rate, line);
                 if let ResponseFuture::Ready(Some(response)) = &mut future
                     && is_small(response, connection)

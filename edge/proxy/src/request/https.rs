@@ -33,7 +33,7 @@ pub(crate) fn check_request(
     state: &RequestState<'_>,
 ) -> Option<Response<Body>> {
     if state.child.is_some() {
-        return None; // that edge has checked its client
+        return None; // the child edge has checked its client
     }
     check_connection(edge, site, request, state).or_else(|| {
         check_client_certificate(edge, site, site.client_roots.as_ref()?, request.method(), state)
@@ -114,8 +114,9 @@ fn check_connection(
     Some(respond::proxy_error(&edge.name, error, method, status, "https_only", detail))
 }
 
-/// Browsers send requests for several hosts over one connection if its certificate has their names (RFC 9113
-/// §9.1.1). A proxy chooses its connections itself.
+/// Whether the request's host needs another certificate than this connection's. Browsers send
+/// requests for several hosts over one connection if its certificate has their names (RFC 9113
+/// §9.1.1). Proxies are exempt, as they choose their connections themselves.
 fn is_for_another_connection(
     edge: &Edge,
     request: &Request<ClientBody>,
@@ -139,7 +140,8 @@ fn https_url(port: u16, request: &Request<ClientBody>) -> Option<HeaderValue> {
     HeaderValue::from_str(&url).ok()
 }
 
-/// Browsers do not cache this redirect: `hsts` is for that, and it expires.
+/// Builds the redirect to HTTPS. Browsers do not cache it: `hsts` serves that purpose, and it
+/// expires.
 fn build_redirect(method: &Method, location: HeaderValue) -> Response<Body> {
     let status = StatusCode::PERMANENT_REDIRECT;
     let detail = "this site redirects to https";
@@ -163,7 +165,7 @@ pub(crate) fn needs_hsts(
     host::host(target, headers).is_some_and(is_eligible)
 }
 
-/// Names that lead to this machine (RFC 6761 §6.3).
+/// Whether `host` is a subdomain of `localhost`, which resolves to this machine (RFC 6761 §6.3).
 fn is_below_localhost(host: &str) -> bool {
     let end = host.len().checked_sub(LOCALHOST.len()).and_then(|from| host.get(from..));
     end.is_some_and(|end| end.eq_ignore_ascii_case(LOCALHOST))

@@ -228,7 +228,8 @@ fn request_view(request: &Request<ClientBody>) -> RequestView<'_> {
     RequestView { method: request.method(), headers: request.headers() }
 }
 
-/// `false`: the request has no cache key, as the origin may read its path differently.
+/// Writes the cache key. `false`: the request has none, as the origin may read its path
+/// differently.
 #[inline]
 fn write_key(
     into: &mut String,
@@ -244,7 +245,8 @@ fn write_key(
     let mut input =
         KeyInput::new(site, state.scheme(headers), &destination, headers, state.matched);
     input.client_targets = state.seen_as.as_deref();
-    // Other edges are trusted, so a direct client skips both.
+    // Only trusted peers, which include other edges, and subrequests can have these key parts, so
+    // direct clients skip both.
     let public_url;
     if state.peer.trusted || state.inner.is_some() {
         public_url = state.read_public_url(headers);
@@ -305,7 +307,7 @@ fn may_use_cache(request: &Request<ClientBody>, state: &RequestState<'_>) -> boo
             .is_some_and(|options| options.bypasses)
 }
 
-/// Whether a request asks for more than `max` ranges. A request that may be signed stays
+/// Whether a request has more than `max` ranges. `false` if it may be signed, as it must stay
 /// unchanged.
 fn has_more_ranges(headers: &HeaderMap, max: NonZeroU16) -> bool {
     let Some(ranges) = headers.get(header::RANGE) else { return false };

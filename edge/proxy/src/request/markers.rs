@@ -110,7 +110,7 @@ pub(super) fn serve_rehearsal_link<B>(
         headers.extend(HeaderValue::try_from(value).ok().map(|value| (name, value)));
     }
     if seconds > 0 {
-        // The browser's own cache would hide what the edge lacks.
+        // Clear the browser's cache, which would hide what the edge has not cached.
         headers.insert("clear-site-data", HeaderValue::from_static("\"cache\""));
     }
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(0));

@@ -45,7 +45,8 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
         trial::attach_shadow(core, site, request, state);
     }
     site.languages.negotiate(request.headers_mut());
-    // A function may fetch from a site that needs it, after changing the headers that it comes from.
+    // Also for functions: one may change the headers that `visitor` is derived from, and then fetch
+    // from a site that needs it.
     if site.rules.uses_visitor() || site.function.is_some() {
         state.visitor = find_visitor(core, request.headers(), state);
     }

@@ -73,7 +73,7 @@ pub(crate) fn handle_purge(
         match applied {
             Ok(response) => core.count_response(&site, Outcome::Purged, response),
             Err((status, code, detail)) => {
-                // Plugins seldom show the response.
+                // Log the rejection: plugins seldom show the response.
                 core.edge.log_limit(
                     "site.purge_allow",
                     Some(&site),
@@ -107,7 +107,8 @@ fn authorize(
         Err(denied) => return forbid(denied.to_string()),
     }
     let address = client_address(core, headers, state);
-    // The address of an unknown proxy, such as one on the same machine, says nothing about the sender.
+    // The address of an untrusted proxy, such as one on the same machine, does not identify the
+    // sender.
     let is_proxied = !state.peer.trusted
         && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
     if is_proxied {
@@ -121,7 +122,7 @@ fn authorize(
     }
 }
 
-/// Whether a token may come over the connection of this client.
+/// Whether tokens are accepted over this client's connection.
 fn accepts_tokens(edge: &Edge, state: &RequestState<'_>) -> bool {
     let is_https = state.peer.connection.sni().is_some();
     is_https

@@ -151,7 +151,8 @@ fn handle_options<B>(request: &Request<B>, limits: &Accept) -> Option<Response<B
     Some(response)
 }
 
-/// Off by default: `TRACE` would show a client the headers that proxies have added.
+/// Handles `TRACE`. It is off by default, because it would show a client the headers that proxies
+/// have added.
 fn handle_trace<B: HttpBody>(
     edge: &Edge,
     request: &Request<B>,

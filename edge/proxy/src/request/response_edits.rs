@@ -1,4 +1,4 @@
-//! What the edge changes in a response for one client. Phases collect the edits, and the driver applies them once.
+//! Per-client edits to a response. Phases collect the edits, and the driver applies them once.
 //!
 //! Cached and shared responses never contain them.
 
@@ -25,7 +25,7 @@ use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::state::Core;
 
-/// The fields are in the order in which they are applied.
+/// The edits for one response. The fields are in the order in which they are applied.
 #[derive(Default)]
 pub(super) struct ResponseEdits {
     /// Headers and permits added while forwarding: see [`Self::add_forwarding`].
@@ -41,16 +41,17 @@ pub(super) struct ResponseEdits {
     pub(super) access: AccessEffects,
     /// Puts the signature of the client's path back into a redirect.
     pub(super) signed_link: Option<Box<SignedLink>>,
-    /// Replaces the origin's `Alt-Svc`, which would lead clients past this edge.
+    /// Replaces the origin's `Alt-Svc`, which would let clients bypass this edge.
     pub(super) has_alt_svc: bool,
-    /// The edge for which the response is signed, so that it recognizes its shield.
+    /// The child edge for which the response is signed, so that it recognizes its shield.
     pub(super) child: Option<Arc<ChildEdge>>,
     /// In the response to a subrequest, a dictionary id would show the client which URL the function has fetched.
     pub(super) hides_dictionary_id: bool,
 }
 
 impl ResponseEdits {
-    /// Adds edits that are applied before those added earlier: the closer to the origin, the sooner.
+    /// Adds edits that are applied before those added earlier: edits made closer to the origin
+    /// apply first.
     pub(super) fn add_forwarding(&mut self, effects: AccessEffects) {
         if !effects.is_empty() {
             let earlier = mem::replace(&mut self.forwarding, effects);

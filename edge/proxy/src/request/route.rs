@@ -19,7 +19,8 @@ use crate::state::Core;
 
 pub(super) enum Route<'s> {
     Site(&'s Arc<Site>),
-    /// The site has to be selected again after the wait, since it may change meanwhile.
+    /// The request must first wait for missing purges. The site has to be selected again after
+    /// that, since it may change meanwhile.
     AfterPurges(&'s Arc<Site>, Box<MissingPurges>),
     Rejected(Box<Response<Body>>),
 }
@@ -89,7 +90,8 @@ pub(super) fn accept_edge<'s>(
     state: &mut RequestState<'_>,
     child: ChildEdge,
 ) -> &'s Arc<Site> {
-    // An edge outside a rollout gets neither the rules of that rollout, nor what they have cached.
+    // A child edge outside a rollout gets neither the rollout's rules nor the responses cached
+    // under them.
     let stage = site.stage.as_ref();
     let outsider = child.check_rollout(headers, stage.map(|stage| stage.id));
     let base = stage.filter(|_| outsider.is_some()).and_then(|stage| stage.base.as_ref());
@@ -101,7 +103,7 @@ pub(super) fn accept_edge<'s>(
     base.unwrap_or(site)
 }
 
-/// No site has this host (RFC 9110 §15.5.20).
+/// The 421 for a host that no site has (RFC 9110 §15.5.20).
 pub(super) fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
     core.edge.counters.misdirected.fetch_add(1, Ordering::Relaxed);
     let error = "destination_not_found";

@@ -30,13 +30,14 @@ use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-/// One request at its site. It only borrows: moving these values would be a measurable part of a hit.
+/// One request and its site. It only borrows: moving these values would be a measurable part of the
+/// cost of a hit.
 pub(super) struct Session<'a, 'c> {
     pub(super) core: &'a Arc<Core>,
     pub(super) site: &'a Arc<Site>,
     pub(super) request: &'a mut Request<ClientBody>,
     pub(super) state: &'a mut RequestState<'c>,
-    /// `None` if no access rule concerns the request.
+    /// `None` if no access rule applies to the request.
     pub(super) progress: &'a mut Option<AccessProgress>,
     pub(super) edits: &'a mut ResponseEdits,
     pub(super) hit_format: HitFormat,
@@ -82,18 +83,20 @@ impl Suspended {
     }
 }
 
-/// In the order in which they run. A request skips those that do not concern it.
+/// The request phases, in the order in which they run. A request skips those that do not apply to
+/// it.
 pub(super) enum Phase {
     Prepare,
     CheckAccess,
     RunFunction,
     LookUp,
-    /// With the variants that the disk has delivered.
+    /// Repeats the lookup with the variants that were read from disk.
     LookUpAfterDisk(CacheKey, Option<Vec<CacheObject>>),
     /// For requests that bypass the cache, with the reason.
     InterceptPurge(Fwd),
     CheckMiss(FetchPlan),
-    /// With the headers and permits of the limits for misses, which only a forwarded request keeps.
+    /// Carries the headers and permits of the miss-only rate limits, which only a forwarded request
+    /// keeps.
     StartFetch(FetchPlan, AccessEffects),
 }
 
@@ -106,7 +109,7 @@ pub(super) enum Step {
     Hit(Hit),
 }
 
-/// What a request waits for before it can go on.
+/// An event that a request must wait for before its next phase.
 pub(super) enum Wait {
     Purges(Box<MissingPurges>),
     /// A password check or an auth service.
@@ -133,7 +136,7 @@ pub(super) struct DiskRead {
 pub(super) enum FetchPlan {
     /// Concurrent requests share the fetch, and its response may be cached.
     Shared(CacheKey, Forward<CacheObject>),
-    /// The same for a sliced file whose slices are probably cached. It does not count as a miss.
+    /// Like `Shared`, for a sliced file whose slices are probably cached. Does not count as a miss.
     CachedSlices(CacheKey),
     /// For one client, but with a cache key, as for a HEAD. The response may change what is cached, and a stale one
     /// may replace a failure.
@@ -149,7 +152,7 @@ pub(super) enum FetchPlan {
 pub(super) enum HitFormat {
     /// The bytes of the complete message: a [`Hit`].
     Http1,
-    /// A response whose head is text, which spares a header map.
+    /// A response with a pre-serialized head, which avoids a header map.
     Http2,
     Response,
 }
@@ -162,7 +165,8 @@ pub(super) struct Hit {
 }
 
 impl Hit {
-    /// The output for the client at `connection`. `line`: if a log wants one.
+    /// Converts the hit into output for the client at `connection`. `line`: the access log line, if
+    /// the request is logged.
     pub(super) fn into_output(
         self,
         connection: &Arc<Connection>,

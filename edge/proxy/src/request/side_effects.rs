@@ -42,12 +42,12 @@ use crate::state::Core;
 use crate::state::request_context::RequestContext;
 use crate::{fetch, respond};
 
-/// Taken before the request is sent.
+/// State captured before the request is sent.
 pub(crate) struct SendSnapshot<'a> {
     sent: Now,
     /// Set for a GET or HEAD that was looked up.
     key: Option<&'a CacheKey>,
-    /// Only if the response to a POST may be stored.
+    /// The purge stamp; taken only if the response to a POST may be stored.
     stamp: Option<Stamp>,
 }
 
@@ -109,8 +109,8 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
         && !has_unkeyed_input(site, client)
 }
 
-/// The target as the client named it and as the origin knows it. An origin that gets its own
-/// authority as `Host` also uses that in `Location` headers, with the forwarded scheme.
+/// The request's URL under both the client's and the origin's host and scheme. An origin that gets
+/// its own authority as `Host` also uses that in `Location` headers, with the forwarded scheme.
 fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -> Vec<Uri> {
     let headers = reply.response.headers();
     if !headers.contains_key(header::LOCATION)
@@ -154,7 +154,8 @@ fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
     build_get_key(context, &client.to_uri().unwrap_or_default(), client.client_targets.as_deref())
 }
 
-/// Invalidates what an unsafe request has changed, and returns the number of that purge.
+/// Invalidates the URLs and groups that an unsafe request has changed, and returns the epoch of
+/// that purge.
 fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) -> u64 {
     let RequestContext { core, site, .. } = context;
     let mut keys = vec![own_key(context).0];
@@ -173,7 +174,7 @@ fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) ->
     let urls = keys.iter().flat_map(|key| key.resource().split_targets()).map(Selector::Url);
     let epoch = core.edge.epochs.apply(urls.chain(groups), PurgeStrength::Hard);
     for key in &keys {
-        core.edge.store.invalidate(key.as_str()); // frees the memory at once
+        core.edge.store.invalidate(key.as_str()); // frees the memory immediately
     }
     epoch
 }
@@ -183,12 +184,12 @@ struct PostEntry {
     key: CacheKey,
     head: Storable,
     mark: PurgeMark,
-    /// Keeps newer purges in the table.
+    /// Held so that newer purges stay in the purge table.
     _stamp: Stamp,
 }
 
 impl PostEntry {
-    /// Whether no purge since the request was sent matches it.
+    /// Whether no purge applied since the request was sent matches this entry.
     fn is_unpurged(&self, core: &Core) -> bool {
         core.edge.epochs.purge_state(&self.mark, || self.key.resource()) == PurgeState::Current
     }
@@ -218,7 +219,7 @@ fn build_post_entry(
     let request = SiteRequest { matched, ..context.site_request() };
     let verdict = request.judge(Source::Post, &view, times);
     if verdict.personal_headers.is_some() {
-        return None; // its client would not get them
+        return None; // the POST's client would not get its personal headers
     }
     let mut head = verdict.new.ok()?.finish(|| headers.clone());
     if let Some(fill) = ShieldFill::from_response(response) {
@@ -239,7 +240,7 @@ pub(crate) struct CacheablePost {
     times: ExchangeTimes,
 }
 
-/// Serves it while it is being cached.
+/// Serves the response to a POST while it is being cached.
 pub(crate) async fn serve_and_store(
     core: &Core,
     client: &ClientRequest,
@@ -270,7 +271,7 @@ pub(crate) async fn serve_and_store(
     respond::from_arriving(&plain_get, &arriving, reader, age, &status)
 }
 
-/// Lets the response to a GET or HEAD refresh, outdate or withdraw what is cached under `key`.
+/// Lets the response to a GET or HEAD refresh, outdate or withdraw the variants cached under `key`.
 fn apply_to_variants(
     context: &RequestContext,
     key: &CacheKey,

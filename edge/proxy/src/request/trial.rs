@@ -13,7 +13,8 @@ use crate::site::Site;
 use crate::site::traffic::shadow::{self, Shadow};
 use crate::state::{Core, RequestSource};
 
-/// Call it before any rule has changed the request. One from another edge has a shadow there.
+/// Attaches a `Shadow` if the site has a trial. Call it before any rule has changed the request. A
+/// request from a child edge already has its `Shadow` at that edge.
 #[cold]
 pub(super) fn attach_shadow(
     core: &Core,

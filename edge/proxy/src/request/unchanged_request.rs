@@ -39,7 +39,8 @@ pub(crate) fn must_pass_unchanged(
     forward: &Forward<CacheObject>,
 ) -> bool {
     let RequestContext { core, site, client, .. } = context;
-    // Only the origin can evaluate these (RFC 9111 §4.3.2). With a range they are about cached bytes.
+    // Only the origin can evaluate these preconditions (RFC 9111 §4.3.2). With a range, they refer
+    // to cached bytes.
     let has_precondition =
         client.headers.keys().any(|name| matches!(*name, IF_MATCH | IF_UNMODIFIED_SINCE));
     if has_precondition && forward.reason != Fwd::Partial && !client.headers.contains_key(RANGE) {

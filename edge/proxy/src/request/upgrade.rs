@@ -34,8 +34,9 @@ pub(crate) fn is_websocket(request: &Request<ClientBody>) -> bool {
     find_upgrade_protocol(&["websocket"], request).is_some()
 }
 
-/// Names the key that prevents a WebSocket, in the log and in `Proxy-Status`. The client would
-/// otherwise only see the origin's response to a request without `Upgrade`.
+/// Reports the configuration key that prevents a WebSocket upgrade, in the log and in
+/// `Proxy-Status`. The client would otherwise only see the origin's response to a request without
+/// `Upgrade`.
 pub(crate) fn report_ignored(core: &Core, site: &Site, reason: IgnoreReason) -> AccessEffects {
     let (key, detail) = match reason {
         IgnoreReason::NotListed => {

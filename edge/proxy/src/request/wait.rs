@@ -29,7 +29,8 @@ pub(super) async fn finish_wait(suspended: &mut Suspended, wait: Wait) -> Resump
     }
 }
 
-/// If the purges do not arrive in time, the request bypasses the cache.
+/// Waits for the purges that a child edge requires. If they do not arrive in time, the request
+/// bypasses the cache.
 async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> Resumption {
     let Suspended { core, site, request, state, edits, .. } = suspended;
     let MissingPurges { child, cursor } = missing;
@@ -61,7 +62,7 @@ async fn wait_for_access_rule(suspended: &mut Suspended, mut check: PendingDecis
             AccessDecision::Allow(effects) => break effects,
             AccessDecision::Granted(grant) => break grant.apply(request.headers_mut()),
             AccessDecision::Respond(rejection) => {
-                // Its permits are released now, not when the rejection is sent.
+                // Release the request's permits now, not when the rejection is sent.
                 drop(progress.effects.take_permits());
                 edits.add_access(core, site, progress, request.method(), &state.visitor);
                 return Break(rejection);

@@ -1,5 +1,6 @@
-//! Requests of routes that do not trust stored responses while purges may be missing
-//! (`meridian_edge_cache::purge::control_lag`): which fetches they may share, and what their responses say.
+//! Policy for routes that do not trust stored responses while purges may be missing
+//! (`meridian_edge_cache::purge::control_lag`): which fetches their requests may share, and what
+//! their responses report.
 //!
 //! `revalidate`: each request validates the stored response. It may share a running fetch that
 //! started within the route's `max_control_lag`, since that can only miss purges that are newer
@@ -57,7 +58,7 @@ impl ControlLagPolicy {
         now.saturating_duration_since(started_at) <= self.max_shared_age
     }
 
-    /// For `Cache-Status`.
+    /// The `detail` for `Cache-Status`.
     pub(crate) fn detail(&self) -> Option<&str> {
         self.lag.as_deref()
     }
@@ -71,7 +72,7 @@ pub(crate) fn must_revalidate(site: &Site, matched: RuleSet, now: Instant) -> bo
 /// A request that bypasses the cache because its route is `fail_closed`.
 #[derive(Debug)]
 pub(crate) struct FailClosed {
-    /// The lag as text; `None`: its route is not `fail_closed` now.
+    /// The lag as text; `None`: the route is not currently failing closed.
     lag: Option<String>,
 }
 
@@ -93,7 +94,7 @@ impl FailClosed {
         Self { lag: site.describe_lag(now).filter(|_| is_closed) }
     }
 
-    /// For `Cache-Status`.
+    /// The `detail` for `Cache-Status`.
     pub(crate) fn detail(&self) -> Option<&str> {
         self.lag.as_deref()
     }

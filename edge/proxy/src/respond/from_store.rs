@@ -1,4 +1,4 @@
-//! Serves requests from the cache, also if the response is cached only while the request waits.
+//! Serves requests from the cache, including responses that were cached while the request waited.
 //!
 //! If the cached part does not contain the requested range, the request goes upstream
 //! (`fwd=partial`).
@@ -55,7 +55,7 @@ pub(crate) fn serve_hit(
     let mut response = respond::from_stored(core, site, request, stored, age, &status);
     if child.is_none() {
         let target = resource(key).split_targets().next().map_or("", |url| url.target);
-        let authority = None; // the request for it had `default_host`
+        let authority = None; // the response was fetched with `default_host`
         rewrite_origin_links(
             site,
             request.method,

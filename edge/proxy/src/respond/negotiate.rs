@@ -34,7 +34,7 @@ use crate::state::Core;
 pub(crate) struct Representation<'a, B, F: Clone> {
     pub(crate) head: Cow<'a, StoredHead<F>>,
     pub(crate) body: B,
-    /// Whether the edge may use a `Range` with it.
+    /// Whether the edge may serve ranges of this representation.
     pub(crate) allows_ranges: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn select_cached<'a>(
     select_for_client(core, site, request, stored)
 }
 
-/// The same for a request that is not from another edge.
+/// Like `select_cached`, for a request that is not from another edge.
 pub(crate) fn select_for_client<'a>(
     core: &Core,
     site: &Site,
@@ -71,7 +71,8 @@ pub(crate) fn select_for_client<'a>(
     }
 }
 
-/// The same for a response that is still arriving: only the original exists.
+/// Selects the representation of a response that is still arriving, for which only the original
+/// exists.
 pub(crate) fn select_arriving<'a, F: HeaderFormat>(
     request: &RequestView<'_>,
     head: &'a StoredHead<F>,
@@ -143,7 +144,7 @@ pub(crate) fn announce_dictionary(site: &Site, key: &CacheKey, headers: &mut Hea
     }
 }
 
-/// Creates the best encoding for requests like this one, after `stored` was stored.
+/// Queues the creation of the best encoding of `stored` for requests with these headers.
 pub(crate) fn precompress(
     core: &Core,
     site: &Site,
@@ -180,7 +181,7 @@ pub(crate) fn original<B, F: Clone>(head: &StoredHead<F>, body: B) -> Representa
     Representation { head: Cow::Borrowed(head), body, allows_ranges: true }
 }
 
-/// An encoding that the client has, but the edge does not: only for a 304.
+/// The head of an encoding that the client has but the edge does not. Only usable for a 304.
 fn for_not_modified<B, F: HeaderFormat>(
     head: &StoredHead<F>,
     coding: Coding,
@@ -276,7 +277,7 @@ fn queue_encoding(
     }
 }
 
-/// Whether `If-Range` is anything else than a single tag.
+/// Whether `If-Range` is present and is anything other than a single entity tag.
 fn has_date_if_range(request: &HeaderMap) -> bool {
     let value = request.get(header::IF_RANGE);
     value.is_some_and(|value| EntityTag::parse(value.as_bytes()).is_none())

@@ -16,7 +16,7 @@ struct Problem {
 }
 
 thread_local! {
-    /// The last body: all redirects have the same, and so do the rejections during a flood.
+    /// Caches the last body: all redirects share one, and so do the rejections during a flood.
     static LAST: RefCell<Option<(Problem, (Bytes, HeaderValue))>> = const { RefCell::new(None) };
 }
 

@@ -19,14 +19,14 @@ use meridian_edge_upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LIFETIME};
 use crate::respond::is_range_error;
 use crate::state::Core;
 
-/// For the response of an origin to this request.
+/// Adds the shield headers to a response that is forwarded from an origin.
 pub(crate) fn add_for_origin<B>(child: Option<&ChildEdge>, response: &mut Response<B>) {
     if let Some(child) = child {
         child.confirm_cursor(response.headers_mut());
     }
 }
 
-/// For the stored response under `key`.
+/// Adds the shield headers to a response served from the cache entry under `key`.
 pub(crate) fn add_for_cached<B>(
     core: &Core,
     child: Option<&ChildEdge>,
@@ -46,7 +46,7 @@ pub(crate) fn add_for_cached<B>(
     add_tags(&stored.surrogate(), headers);
 }
 
-/// For the response of a shared fetch.
+/// Adds the shield headers to the response of a shared fetch.
 pub(crate) fn add_for_fetched<B>(
     child: &ChildEdge,
     head: &StoredHead<impl HeaderFormat>,
@@ -69,7 +69,8 @@ fn add_older_stamp(core: &Core, stamp: u64, headers: &mut HeaderMap) {
     }
 }
 
-/// The lifetime and its source. The other edge applies the rules for clients itself.
+/// Adds the lifetime, and restores the origin's `Cache-Control` and `Expires`: the child edge
+/// applies the rules for clients itself.
 fn add_lifetime(head: &StoredHead<impl HeaderFormat>, status: StatusCode, headers: &mut HeaderMap) {
     if head.edits.is_some() && !is_range_error(status) {
         let original = unpack_head(head).original_headers();

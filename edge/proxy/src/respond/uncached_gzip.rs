@@ -10,7 +10,8 @@ use crate::downstream::body::Body;
 use crate::downstream::gzip_stream::GzipStream;
 use crate::site::Site;
 
-/// The response already varies by `Accept-Encoding` if it may be compressed: see [`crate::fetch::prepare_for_client`].
+/// Gzips the response if the site and the client allow it. It already varies by `Accept-Encoding`
+/// if it may be compressed: see [`crate::fetch::prepare_for_client`].
 pub(crate) fn compress(
     site: &Site,
     method: &Method,

@@ -43,7 +43,7 @@ pub struct PageRequest {
     site: Arc<Site>,
     pub(crate) target: Uri,
     pub(crate) headers: HeaderMap,
-    /// After the site's rules.
+    /// The request after the site's rules were applied.
     pub(crate) client: Arc<ClientRequest>,
     /// The key under which clients request the page's URL.
     public_key: CacheKey,
@@ -52,7 +52,7 @@ pub struct PageRequest {
 
 impl PageRequest {
     pub fn new(core: &Arc<Core>, site: &Arc<Site>, path: &str) -> Result<Self, SeedOutcome> {
-        // A wildcard is no host, but any name below it leads to the site.
+        // A wildcard is not a host, but any name that matches it routes to the site.
         let any = || site.config.hosts.first().map(|host| host.as_str().replace('*', "www"));
         let host = site.first_host().map(str::to_owned).or_else(any);
         let url = host.map_or_else(|| path.to_owned(), |host| format!("http://{host}{path}"));
@@ -67,7 +67,8 @@ impl PageRequest {
         Ok(Self { core, site, target, headers, client, public_key, key })
     }
 
-    /// The page. Uploads, and the disks of earlier releases, have it under its public key.
+    /// Looks up the cached page. Uploads, and disks written by earlier releases, store it under
+    /// `public_key`.
     pub(crate) fn find_page(&self) -> Option<Fallback> {
         let Self { core, site, client, .. } = self;
         // A page that always needs validation may have been generated for one client.
@@ -115,7 +116,7 @@ impl PageRequest {
         let Self { core, site, client, key, public_key, .. } = self;
         for key in [key, public_key] {
             core.edge.store.pin(key, core.mono() + PIN_TIME);
-            // After a restart the origin may be down, and only the disk has it.
+            // After a restart the origin may be down, and the page may only be on disk.
             disk_read::read_variants(core, site, client.matched, key).await;
         }
         let fetched =
@@ -139,7 +140,8 @@ impl PageRequest {
         let leader = core.edge.collapse.lead_uncollapsed(key, sent.mono);
         leader.flight.set_ticket(|| core.issue_ticket(key));
         leader.flight.backdate(site.retired.get());
-        // Not in the background: after a purge of everything, the origin has no free slot for that.
+        // Not at background priority: after a full purge, the origin has no free permit for
+        // background fetches.
         let priority = Priority::for_client(client, true);
         let upstream = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
         let upstream = upstream.map_err(|error| transient_failure(error.to_string()))?;

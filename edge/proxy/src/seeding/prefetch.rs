@@ -1,7 +1,7 @@
 //! Fetches one URL before a client requests it.
 //!
-//! The fetch uses the same steps as a request: rules, keys, collapsing, breakers, limits (as
-//! background work, which leaves a reserve for clients) and the purge stamp. A fresh cached
+//! The fetch uses the same steps as a request: rules, keys, collapsing, circuit breakers, limits
+//! (as background work, which leaves a reserve for clients) and the purge stamp. A fresh cached
 //! response is not fetched again.
 //!
 //! # Invariants
@@ -49,7 +49,7 @@ use crate::state::{Core, RequestSource};
 /// of the first is verified.
 pub(crate) const ACCEPT_ENCODINGS: [&str; 4] = ["identity", "gzip", "gzip, br", "gzip, br, zstd"];
 
-/// How long to wait for the fetch of another request, or for the body of a copy.
+/// How long to wait for another request's fetch, or for the body of a last-resort copy.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PIN_FAILED: &str = "no memory left to pin it: see seeding.pinned";
@@ -149,7 +149,7 @@ pub(crate) struct Prefetcher<'a> {
     pub(crate) force: bool,
 }
 
-/// Length, hash, and whether it was fetched from the origin.
+/// The body's length and hash, and whether it was fetched from the origin.
 type PrefetchResult = (u64, Digest, bool);
 
 impl Prefetcher<'_> {
@@ -230,8 +230,8 @@ impl Prefetcher<'_> {
         Err(transient_failure("another fetch of it takes too long"))
     }
 
-    /// Fetches a response that is stored in slices: reads it like a client, but uncounted.
-    /// `Err(None)`: it is not stored in slices.
+    /// Fetches a response that is stored in slices by reading it like a client, but without
+    /// counting it in site metrics. `Err(None)`: it is not stored in slices.
     async fn fetch_sliced(
         &self,
         headers: &HeaderMap,
@@ -311,7 +311,7 @@ impl Prefetcher<'_> {
         Ok((client, key))
     }
 
-    /// Fetches it, or waits for the fetch of another request. `true`: this call fetched it.
+    /// Fetches the URL, or waits for another request's fetch. `true`: this call fetched it.
     async fn fetch(
         &self,
         key: &CacheKey,
@@ -419,7 +419,7 @@ impl Prefetcher<'_> {
         })
     }
 
-    /// The request of a client with these headers, after the rules.
+    /// Builds the request of a client with these headers, and applies the site's rules to it.
     fn build_request(&self, headers: &HeaderMap) -> Result<ClientRequest, SeedOutcome> {
         let Self { core, site, target, .. } = *self;
         let connection = Connection::new(Arc::clone(&core.edge.clock), Arc::default(), u32::MAX);

@@ -62,7 +62,7 @@ const RESPONSE_HEADERS: [&str; 19] = [
     "x-content-type-options",
 ];
 
-/// Prefixes of further such headers.
+/// Prefixes of further request headers that become response headers.
 const RESPONSE_HEADER_PREFIXES: [&str; 2] = ["access-control-", "cross-origin-"];
 
 /// Parses the query and the headers of an upload.

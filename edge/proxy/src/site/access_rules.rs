@@ -23,7 +23,7 @@ pub(crate) struct AccessRules {
 }
 
 impl AccessRules {
-    /// The rules that a request must pass, under each interpretation of its path by an origin.
+    /// The rules that a request must pass, under every way an origin may interpret its path.
     /// `matched`: the rules that match it literally.
     pub(crate) fn select(
         site: &Site,
@@ -69,7 +69,7 @@ impl AccessRules {
         }
     }
 
-    /// The rules that `other` does not have.
+    /// The rules of `self` that are not in `other`.
     pub(crate) fn without(self, other: Self) -> Self {
         Self {
             networks: self.networks.without(other.networks),
@@ -95,7 +95,8 @@ impl AccessRules {
     }
 }
 
-/// The rules of `among` that have a setting, the last one first, and whether it restricts (`false`: it is `{}`).
+/// The rules in `among` that have this setting, in reverse order, each with whether it restricts
+/// (`false`: the setting is `{}`).
 fn rules_with_setting<'g, T: 'g>(
     access_rules: &'g [Layers],
     among: RuleSet,
@@ -105,8 +106,8 @@ fn rules_with_setting<'g, T: 'g>(
     indices.filter_map(move |index| Some((index, setting(access_rules.get(index)?)?.is_some())))
 }
 
-/// For each interpretation, the last rule with the setting; and each rule for an alias that no
-/// later one overrides.
+/// Selects the last rule with the setting for each interpretation of the path, plus each rule for a
+/// path alias that no later rule overrides.
 fn select_last<'g, T: 'g>(
     access_rules: &'g [Layers],
     matches: &AccessMatches,
@@ -122,7 +123,8 @@ fn select_last<'g, T: 'g>(
     collect_restricting(last.chain(aliases))
 }
 
-/// Limits add up: all rules apply, back to the last one that cancels those before it.
+/// Rate limits are cumulative: all matching rules apply, back to the last one that cancels those
+/// before it.
 fn select_limits(access_rules: &[Layers], matches: &AccessMatches) -> RuleSet {
     let back_to_cancel = |among: RuleSet, cancelling: RuleSet| {
         let rules = rules_with_setting(access_rules, among, |layers| layers.limits.as_ref());

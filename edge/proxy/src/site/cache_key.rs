@@ -18,10 +18,10 @@ use crate::site::{Site, evaluate};
 #[derive(Clone, Copy)]
 pub struct KeyInput<'a> {
     pub scheme: &'a str,
-    /// With its port. It is used only if the site passes the client's host to the origin.
+    /// The host with its port. Used only if the site passes the client's host to the origin.
     pub host: Option<&'a str>,
     pub destination: &'a Destination<'a>,
-    /// After the site's rules.
+    /// The request headers after the site's rules were applied.
     pub headers: &'a HeaderMap,
     pub matched: RuleSet,
     /// The client's URL, if a rule or function has changed it.

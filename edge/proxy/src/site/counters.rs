@@ -10,7 +10,7 @@ use meridian_control_wire::traffic::Cause;
 use crate::site::outcome::Outcome;
 use crate::site::response_counters::ResponseCounters;
 
-/// How a request was answered while purges may be missing.
+/// How a request was served while purges may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LagAction {
     /// From the store.
@@ -27,7 +27,7 @@ impl LagAction {
     /// All values, in the order of their counters.
     pub const ALL: [Self; 4] = [Self::Served, Self::Revalidated, Self::Bypassed, Self::Rejected];
 
-    /// Its name in metrics.
+    /// The label used in metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Served => "served",
@@ -38,7 +38,7 @@ impl LagAction {
     }
 }
 
-/// The counters of one core for one site. Has its own cache lines.
+/// The counters of one core for one site. Aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct SiteCounters {
@@ -48,7 +48,7 @@ pub struct SiteCounters {
     causes: [AtomicU64; Cause::ALL.len()],
     /// Total time that forwarded requests waited for their response headers.
     pub(crate) miss_micros: AtomicU64,
-    /// Stale responses in place of an error, whose outcome is that of a forwarded request.
+    /// Stale responses served in place of an error. Their `Outcome` counts them as forwarded.
     pub stale_for_errors: AtomicU64,
     /// In the order of [`LagAction::ALL`].
     lagging: [AtomicU64; LagAction::ALL.len()],

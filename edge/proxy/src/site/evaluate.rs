@@ -101,7 +101,7 @@ pub fn request_url<'a>(
 }
 
 /// The other URLs of the site whose content a request for `target` reads: the path that a route
-/// sends to a server which clients also reach directly, and the index of a bucket. Their access
+/// sends to a server which clients also reach directly, and a bucket's index document. Their access
 /// rules apply to this request too.
 pub(crate) fn list_aliases(
     site: &Site,
@@ -112,7 +112,7 @@ pub(crate) fn list_aliases(
     let mut aliases = list_indexes(site, matched, target);
     let route = site.find_route(matched).filter(|route| route.shares_server);
     let routed = route.map(|route| route.rewrite.target(&request_url("http", target, headers)));
-    // An invalid target is not sent either.
+    // An invalid target is never sent upstream, so it needs no alias.
     if let Some(routed) = routed.and_then(|routed| target.replace_target(&routed)) {
         aliases.extend(list_indexes(site, matched, &Destination::resolve(&routed)));
         aliases.push(routed);
@@ -129,7 +129,8 @@ fn list_indexes(site: &Site, matched: RuleSet, target: &Destination<'_>) -> Vec<
     names.filter_map(|name| target.replace_target(&format!("{}{name}", target.path()))).collect()
 }
 
-/// The function of `site`, if its `when` matches the request or the index that it reads: it may guard either.
+/// The function of `site`, if its `when` matches the request or the bucket index document that the
+/// request reads: the function may protect either.
 pub fn find_function<'s>(
     site: &'s Site,
     method: &Method,
@@ -163,7 +164,7 @@ pub fn resolve_seed_host<'h>(
         .or(authority)
 }
 
-/// How to answer a request, given the stored response and the age of the purge state.
+/// The cache decision for a request, given the stored response and the age of the purge state.
 pub fn decide_cache(
     site: &Site,
     matched: RuleSet,

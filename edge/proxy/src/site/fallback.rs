@@ -67,7 +67,8 @@ pub fn find_last_resort_time(
     if limit.is_zero() { limit } else { stored.head().time_left(limit, now) }
 }
 
-/// The current rules decide, so that an operator can extend or end it during an outage.
+/// How long `stored` may serve as a last-resort copy. Uses the current rules, so that an operator
+/// can extend or end that period during an outage.
 fn find_last_resort_limit(site: &Site, matched: RuleSet, stored: &CacheObject) -> Duration {
     let head = stored.head();
     if !head.has_last_resort() || !stored.body().is_complete() || stored.is_withdrawn() {

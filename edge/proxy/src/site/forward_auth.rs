@@ -16,7 +16,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 pub(crate) struct AuthService {
     pub(crate) config: ForwardAuth,
     pub(crate) upstream: Arc<Upstream>,
-    /// The path and query of requests to it.
+    /// The path and query of requests to the service.
     pub(crate) target: String,
     pub(crate) copy_headers: Box<[HeaderName]>,
 }
@@ -83,7 +83,7 @@ impl SiteAuth {
         }
     }
 
-    #[inline(never)] // keeps the check above small enough for the path of a hit
+    #[inline(never)] // keeps the caller's check small enough for the hit path
     fn remove_forged_headers(&self, headers: &mut HeaderMap) {
         let forged = headers.keys().filter(|name| self.is_identity_alias(name.as_str().as_bytes()));
         for name in forged.cloned().collect::<Vec<_>>() {

@@ -24,7 +24,7 @@ const MAX_WARNING_LEN: usize = 512;
 pub struct SiteFunction {
     pub(crate) config: Function,
     pub activity: Arc<FunctionActivity>,
-    /// `request.cf.colo`
+    /// The value of `request.cf.colo`: this edge's region in upper case.
     pub(crate) colo: String,
     site: String,
     code_store: Arc<CodeStore>,
@@ -52,7 +52,7 @@ impl LazyVersion {
 }
 
 impl SiteFunction {
-    /// `normalize` normalizes text as in cache keys. `region` is that of this edge.
+    /// `normalize` normalizes text as in cache keys. `region` is this edge's region.
     pub fn new(
         site: &str,
         config: &Function,
@@ -87,18 +87,18 @@ impl SiteFunction {
         }
     }
 
-    /// Whether a request goes to the function, under any interpretation by an origin: the function
-    /// may be access control.
+    /// Whether a request goes to the function, under any way an origin may interpret it: the
+    /// function may implement access control.
     pub(super) fn matches(&self, request: &RuleInput<'_>) -> bool {
         self.when.may_match(request, OverriddenParts::from_headers(request.headers))
     }
 
-    /// Whether it only matches some paths, as a function for access control does.
+    /// Whether the function matches only some paths, as one for access control does.
     pub(crate) fn may_guard(&self) -> bool {
         !self.when.matches_decoded(b"/")
     }
 
-    /// Adds a line to its log, and to the terminal of `up`.
+    /// Adds a line to the function's log, and to the terminal output of `meridian up`.
     pub(crate) fn log(&self, version: &str, text: &str, now: Now) {
         let text = mask_secrets(text.to_owned(), &self.config.secrets);
         info!(target: "function", "[{}] {text}", self.site);
@@ -117,7 +117,7 @@ impl SiteFunction {
         }
     }
 
-    /// Whether a request continues without the function if that fails.
+    /// Whether a request continues without the function if the function fails.
     pub(crate) fn passes_on_error(&self) -> bool {
         self.config.on_error == OnError::Pass
     }
@@ -163,7 +163,7 @@ impl SiteFunction {
         all.map(|version| version.name.to_string())
     }
 
-    /// The file that it comes from.
+    /// The file that the main version is loaded from, if any.
     pub fn watched_file(&self) -> Option<&WatchedFile> {
         match &self.main {
             CodeSource::File(watched, _) => Some(watched),

@@ -34,7 +34,7 @@ pub(crate) fn identify(
         }
     }
     if !credentials.is_empty() && evaluate::is_for_bucket(site, matched) {
-        // A bucket never gets them.
+        // Unkeyed credentials are never sent to a bucket.
         credentials.retain(|credential| !matches!(credential, Credential::Unkeyed(_)));
     }
     let mut identity = Identity::default();
@@ -51,7 +51,7 @@ fn classify_cookies<'a>(
     let personal = cookies
         .filter(|cookie| !site.config.is_harmless_cookie(&String::from_utf8_lossy(cookie.name)));
     personal.map(move |cookie| {
-        // The key has only the values of cookies.
+        // The key only includes cookie values, so a cookie without a value is unkeyed.
         if cookie.value.is_some() && site.rules.is_key_cookie(matched, cookie.name) {
             Credential::Keyed
         } else {

@@ -5,7 +5,7 @@ use meridian_config::units::Language;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_semantics::language::lookup_language;
 
-/// Empty if the site does not set any.
+/// The site's languages, the default first. Empty if the site does not set any.
 #[derive(Debug, Default)]
 pub struct SiteLanguages(Vec<HeaderValue>);
 

@@ -1,10 +1,10 @@
 //! Rewrites an origin's links to its own address, so that they point to the host that the client
 //! used.
 //!
-//! An application that gets another `Host` than its clients use writes that into its redirects,
-//! which would leave the CDN. Only links that name exactly the origin are changed, and only in the
-//! response to the client: cached responses keep the origin's headers. The same applies to the
-//! query parameters that are restored in a redirect.
+//! An application that receives a different `Host` than its clients use writes that host into its
+//! redirects, which would send clients past the CDN. Only links that name exactly the origin are
+//! changed, and only in the response to the client: cached responses keep the origin's headers. The
+//! same applies to the query parameters that are restored in a redirect.
 
 use std::sync::Arc;
 

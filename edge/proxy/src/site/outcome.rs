@@ -27,7 +27,7 @@ pub enum Outcome {
     Redirected,
     /// A preflight request, which a rule allowed.
     Preflight,
-    /// Answered by the function of the site, which has fetched nothing for it.
+    /// Served by the site's function without any fetch.
     Function,
     /// Answered with the fixed response of a rule.
     Responded,
@@ -57,7 +57,7 @@ impl Outcome {
         Self::Responded,
     ];
 
-    /// Its index in [`Outcome::ALL`].
+    /// The index in [`Outcome::ALL`].
     pub(crate) const fn index(self) -> usize {
         match self {
             Self::Hit => 0,
@@ -89,7 +89,7 @@ impl Outcome {
         matches!(self, Self::Hit | Self::HitStale | Self::Collapsed)
     }
 
-    /// Its name, and the nearest value of `$upstream_cache_status` in nginx.
+    /// The outcome's name, and the closest value of `$upstream_cache_status` in nginx.
     pub(crate) fn cache_status_values(self) -> CacheStatusValues {
         let nginx_status = match self {
             Self::Hit | Self::Collapsed => "HIT",
@@ -109,7 +109,7 @@ impl Outcome {
         [self.as_str(), nginx_status]
     }
 
-    /// Its name in `Cache-Status`, metrics and logs.
+    /// The name used in `Cache-Status`, metrics and logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Hit => "hit",

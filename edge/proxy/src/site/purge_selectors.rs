@@ -135,18 +135,19 @@ impl Purger {
         }
     }
 
-    /// Applies a purge that only this edge receives, and returns its number.
+    /// Applies a purge that only this edge receives, and returns its epoch.
     pub fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         self.purge_within(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
     }
 
-    /// Applies the selectors of a snapshot, and returns the purge number.
+    /// Applies the selectors of a snapshot, and returns the purge's epoch.
     pub fn purge(&self, sites: &Sites, selectors: &[WireSelector], soft: bool) -> u64 {
         self.purge_within(sites, None, selectors, soft)
     }
 
-    /// Limits tags to `site`. An unknown name may be mistyped, so it limits nothing.
+    /// Applies the selectors, with tag selectors restricted to `site`, and returns the epoch. An
+    /// unknown site name may be a typo, so it restricts nothing.
     fn purge_within(
         &self,
         sites: &Sites,
@@ -161,7 +162,7 @@ impl Purger {
             }
             _ => self.translate_or_warn(sites, selector),
         });
-        // Sites without a `signed` rule cache a signed link under its whole path.
+        // Sites without a `signed` rule cache a signed link under its full path, so purge that too.
         let literal = selectors.iter().filter_map(|selector| match selector {
             WireSelector::Prefix { host: None, path } if strip_token(path) != path => {
                 Some(KeySelector::Prefix(None, key::normalize_prefix(path)))
@@ -198,7 +199,7 @@ impl Purger {
         self.counters.applied.load(Ordering::Relaxed)
     }
 
-    /// The id of the operation with the number `epoch`, if it is still remembered.
+    /// The ID of the operation applied at `epoch`, if it is still remembered.
     pub fn operation_id(&self, epoch: u64) -> Option<String> {
         let recent = self.lock_recent();
         let index = recent.order.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;

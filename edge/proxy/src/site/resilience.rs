@@ -20,8 +20,7 @@ pub struct SiteResilience {
     pub is_enabled: bool,
     /// Timeout for the response head, regardless of the origins' timeouts.
     pub(crate) total_timeout: Duration,
-    /// How long a client waits if a stale response is available; `None`: without a limit of its
-    /// own.
+    /// How long a client waits if a stale response is available; `None`: no separate limit applies.
     pub(crate) serve_stale_after: Option<Duration>,
     /// How long a failed fetch is cached for further requests for the same URL.
     pub(crate) failure_ttl: Duration,

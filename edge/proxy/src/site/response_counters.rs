@@ -71,7 +71,8 @@ impl ResponseCounters {
         }
     }
 
-    /// All responses with the class of statuses at this index of [`STATUS_CLASSES`].
+    /// Number of responses in the status class at this index of [`STATUS_CLASSES`], to clients and
+    /// to other edges.
     pub fn read_class(&self, index: usize) -> u64 {
         let both = self.statuses.get(index).into_iter().chain(self.edge_statuses.get(index));
         both.map(|count| count.load(Ordering::Relaxed)).sum()

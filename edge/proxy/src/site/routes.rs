@@ -11,8 +11,8 @@ use meridian_edge_upstream::server::Upstream;
 /// The route of one rule.
 pub struct Route {
     pub(crate) rewrite: Rewrite,
-    /// Whether clients also reach its server without a rewrite, so that access rules apply to that
-    /// server's paths.
+    /// Whether clients also reach the route's server without a rewrite, so that access rules apply
+    /// to that server's paths.
     pub(crate) shares_server: bool,
 }
 

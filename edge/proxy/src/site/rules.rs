@@ -48,7 +48,7 @@ pub use self::rule_set::RuleSet;
 pub use self::variables::VariableValues;
 pub(crate) use self::when::{RuleInput, When};
 
-/// Characters that need no encoding in the part of the key that rules add.
+/// The characters that are percent-encoded in the part of the key that rules add.
 const KEY_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
@@ -57,8 +57,8 @@ const KEY_ENCODE_SET: &AsciiSet =
 pub struct SiteRules {
     rules: Box<[CompiledRule]>,
     index: RuleIndex,
-    /// The rules that restrict clients or cancel such a rule, and their index for the
-    /// interpretations of a path.
+    /// The rules that restrict clients or cancel such a rule. `access_index` indexes them by
+    /// decoded path.
     access_rules: RuleSet,
     access_index: RuleIndex,
     /// Whether a condition or variable needs a [`crate::site::visitor::Visitor`].
@@ -68,7 +68,7 @@ pub struct SiteRules {
     has_deltas: bool,
     /// A hash of all rules.
     fingerprint: u64,
-    /// Whether any rule sets the behaviour without the control plane.
+    /// Whether any rule sets `control_loss` or `max_control_lag`.
     has_control: bool,
     rewrites_by_header: bool,
     has_signed: bool,
@@ -183,7 +183,7 @@ impl SiteRules {
             .any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
     }
 
-    /// The `delta` pattern, split at its stars, for the last URL in `targets`, which is the
+    /// The `delta` pattern, split at each `*`, for the last URL in `targets`, which is the
     /// client's.
     pub(crate) fn find_delta_pattern(&self, targets: &str) -> Option<Vec<String>> {
         if !self.has_deltas {

@@ -1,9 +1,10 @@
 //! The reloadable settings of an edge, other than its sites.
 //!
 //! # Invariants
-//! - They are replaced atomically. An origin whose configuration is unchanged keeps its
-//!   connections, limits and breaker. A running request keeps the origins that it started with.
-//! - A hit reads them once.
+//! - The settings are replaced atomically. An origin whose configuration is unchanged keeps its
+//!   connections, limits and circuit breaker. A running request keeps the origins that it started
+//!   with.
+//! - A hit loads the settings once.
 
 pub(crate) mod geoip;
 
@@ -49,7 +50,7 @@ pub struct EdgeSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StallTimeouts {
     pub(crate) default: Duration,
-    /// While a stream is in flight.
+    /// The timeout while a streaming response is in flight.
     pub(crate) streams: Duration,
 }
 

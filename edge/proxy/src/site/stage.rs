@@ -1,4 +1,4 @@
-//! What requests need to know about the staged rollout of their site.
+//! The staged rollout state of a site, as requests need it.
 
 use http::{HeaderName, HeaderValue};
 use meridian_edge_upstream::shield_protocol::ROLLOUT;
@@ -10,7 +10,7 @@ pub struct RolloutStage<S> {
     pub id: u64,
     /// Whether shields have this version, too.
     pub uses_shields: bool,
-    /// The version of the other regions.
+    /// The version that regions outside the rollout use.
     pub base: Option<S>,
 }
 

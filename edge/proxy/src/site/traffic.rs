@@ -32,24 +32,24 @@ use crate::site::traffic::tails::Tails;
 use crate::site::traffic::top_lists::TopLists;
 use crate::site::traffic::trials::Trials;
 
-/// Requests per core and second that the top lists count without sampling, so that those of a quiet
-/// edge are exact.
+/// Requests per core and second that the top lists count without sampling, so that the lists of a
+/// quiet edge are exact.
 const EXACT_PER_SECOND: u32 = 64;
 /// Further requests are sampled at one in this many.
 const SAMPLE_RATE: u32 = 32;
 
-/// The part that all sites of an edge share.
+/// The analytics state that all sites of an edge share.
 #[derive(Debug)]
 pub struct TrafficAnalytics {
     pub(crate) recent_paths: RecentPaths,
     pub top_lists: TopLists,
     pub tails: Tails,
     pub trials: Trials,
-    /// For each core, one for all requests and one for misses.
+    /// Two samplers per core: one for all requests and one for misses.
     samplers: Box<[[Sampler; 2]]>,
 }
 
-/// Only its own core decrements it.
+/// Sampling countdowns. Only their own core decrements them.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Sampler {
@@ -57,7 +57,7 @@ struct Sampler {
     to_skip: AtomicU32,
 }
 
-/// A request that is selected for the top lists or a tail.
+/// A request that is selected for the top lists or a live tail.
 #[derive(Debug)]
 pub(crate) struct TrafficSample {
     pub(crate) traffic: Arc<TrafficAnalytics>,
@@ -89,7 +89,7 @@ impl TrafficAnalytics {
         self.samplers.get(core).map_or(0, |[_, misses]| misses.draw_weight())
     }
 
-    /// Call it once a second.
+    /// Resets each sampler's budget of unsampled requests. Call it once a second.
     pub fn refill_samplers(&self) {
         self.samplers
             .iter()

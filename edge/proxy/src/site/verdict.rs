@@ -16,12 +16,12 @@ use crate::site::Site;
 use crate::site::identity::identify;
 use crate::site::rules::{ResponseEffects, RuleSet};
 
-/// The request that a response answers, at its site.
+/// The request and site against which a response's cacheability is decided.
 #[derive(Clone, Copy)]
 pub(crate) struct SiteRequest<'a> {
     pub(crate) site: &'a Site,
     pub(crate) matched: RuleSet,
-    /// After the site's rules.
+    /// The request headers after the site's rules were applied.
     pub(crate) headers: &'a HeaderMap,
     pub(crate) identity: &'a Identity,
     /// The options of a function's `fetch()`.
@@ -114,7 +114,7 @@ pub fn predict_head(
 
 fn apply_header_edits(head: &mut StoredHead, rules: &ResponseEffects) {
     if !rules.edits.rules.is_empty() {
-        // The originals are kept, and must not hold on to the buffer that they arrived in.
+        // Copy the headers: the originals are retained, and must not keep the receive buffer alive.
         head.headers = HeaderLines::from_map(&head.headers).to_map();
         head.apply_edits(&rules.edits);
     }

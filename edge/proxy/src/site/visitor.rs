@@ -19,7 +19,7 @@ pub struct Visitor {
 impl Visitor {
     pub const UNKNOWN: Self = Self { address: None, country: None, request_id: [0; 16] };
 
-    /// As a header value for a shield. `None`: nothing is known.
+    /// Formats the visitor as a header value for a shield. `None`: the address is unknown.
     pub(crate) fn format(&self) -> Option<String> {
         let country = self.country.as_ref().map_or("-", Country::as_str);
         Some(format!("{} {country} {}", self.address?, self.format_request_id()))

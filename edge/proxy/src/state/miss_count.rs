@@ -13,7 +13,7 @@ use crate::site::Site;
 use crate::site::traffic::findings::MissDetail;
 use crate::state::Core;
 
-/// `None`: the request is in no statistics.
+/// Counts a miss and returns its cause. `None`: the request is excluded from statistics.
 pub(super) fn count_miss(
     core: &Core,
     site: &Site,
@@ -34,7 +34,7 @@ pub(super) fn count_miss(
     if weight + errors == 0 {
         return Some(miss.cause);
     }
-    // Like the other lists, these name the URL of the client rather than that after a rewrite.
+    // Like the other top lists, these use the client's URL rather than the rewritten one.
     let client_target = client
         .client_targets
         .as_ref()

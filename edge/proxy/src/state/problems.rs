@@ -1,7 +1,7 @@
-//! What is wrong at this edge, for `GET /v1/status` and for heartbeats.
+//! The current problems of this edge, for `GET /v1/status` and for heartbeats.
 //!
-//! Nearly every problem is derived from the current state, so it clears with its cause. To add one, call
-//! `problems.add` from [`list`], and document its code in the manual (`operate/problems.md`).
+//! Nearly every problem is derived from the current state, so it clears with its cause. To add one,
+//! call `problems.add` from [`list`], and document its code in the manual (`operate/problems.md`).
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,8 @@ use crate::site::function::SiteFunction;
 use crate::state::Edge;
 use crate::tls::unix_time;
 
-/// An election, or a move to another replica, takes less.
+/// A shorter disconnection is not reported: an election, or a switch to another replica, takes less
+/// time.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
 /// The default of `max_control_lag`.
 const MAX_PURGE_LAG: Duration = Duration::from_secs(10);
@@ -66,7 +67,7 @@ fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, proble
     let age = |time: Instant| now.saturating_duration_since(time);
     let is_lost = history.disconnected.is_some_and(|since| age(since) >= RECONNECT_TIME);
     let lag = edge.control_staleness().unwrap_or_else(|| age(edge.started_at));
-    // The lag grows until the next ping.
+    // Allow for the heartbeat interval: the lag grows until the next ping.
     let interval = counters.problems.reloader.get().and_then(|reloads| {
         reloads.try_inspect(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
     });
@@ -83,7 +84,7 @@ fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, proble
     }
 }
 
-/// `5 of 20`.
+/// Displays error counts like `5 of the last 20`.
 struct ErrorRatio(ErrorCounts);
 
 impl fmt::Display for ErrorRatio {
@@ -124,7 +125,8 @@ fn check_sites(edge: &Edge, history: &mut ProblemHistory, now: Instant, problems
     }
 }
 
-/// Returns the responses and server errors of `site` since its start.
+/// Reports a high rate of errors or stale responses. Returns the total responses and server errors
+/// of `site`.
 fn check_responses(
     site: &Site,
     windows: &mut SiteWindows,
@@ -167,7 +169,8 @@ fn count_calls(function: &SiteFunction) -> ErrorCounts {
     calls
 }
 
-/// A new site is accepted even if its code cannot be used.
+/// Reports function code that is missing or does not load. A new site is accepted even if its code
+/// cannot be used.
 fn check_function(edge: &Edge, site: &str, function: &SiteFunction, problems: &mut Problems) {
     let code_store = &edge.functions.code_store;
     for code in function.config.code_names() {
@@ -258,7 +261,7 @@ fn check_certificates(edge: &Edge, problems: &mut Problems) {
     }
 }
 
-/// Files that the edge reads again when they change. It keeps using their last good content.
+/// Reports watched files that failed to reload. The edge keeps using their last good content.
 fn check_files(edge: &Edge, problems: &mut Problems) {
     if let Some(error) = edge.settings().geoip.last_error() {
         problems.add("file_rejected", "geoip.file", error);

@@ -25,7 +25,7 @@ use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::miss_count::count_miss;
 
-/// Cheap to clone: a fetch keeps one, and may run longer than its client stays.
+/// Cheap to clone: a fetch holds one, and may outlive its client.
 #[derive(Clone)]
 pub(crate) struct RequestContext {
     pub(crate) core: Arc<Core>,
@@ -51,7 +51,8 @@ impl RequestContext {
         self.rewrite_links_for(&self.client.target, response);
     }
 
-    /// The same for a cached response, or that of a shared fetch, which lacked dropped parameters.
+    /// Like `rewrite_links`, for a cached or shared response, which was fetched without the unkeyed
+    /// query parameters.
     pub(crate) fn rewrite_shared_links<B>(&self, response: &mut Response<B>) {
         let Self { site, client, .. } = self;
         let is_redirect = response.status().is_redirection();
@@ -139,7 +140,7 @@ impl RequestContext {
         evaluate::match_rules(&self.site, &Method::GET, target, &headers, &self.client.visitor)
     }
 
-    /// Who sends the request.
+    /// The client's identity, computed on first use.
     pub(crate) fn identity(&self) -> &Identity {
         let Self { site, client, .. } = self;
         client.identity.get_or_init(|| {
@@ -172,12 +173,13 @@ impl RequestContext {
         }
     }
 
-    /// Gives the request a ticket, so that it learns of a withdrawal of `key` from now on.
+    /// Takes a ticket for `key`, so that the request can detect a later withdrawal.
     pub(crate) fn take_ticket(&self, key: &CacheKey) {
         self.client.ticket.get_or_init(|| self.core.issue_ticket(key));
     }
 
-    /// Call it after each lookup: the stale response that it has found may be withdrawn while the request waits.
+    /// Takes a ticket if the lookup found a stale response, which may be withdrawn while the
+    /// request waits. Call it after each lookup.
     pub(crate) fn watch_stale(&self, key: &CacheKey, forward: &Forward<CacheObject>) {
         if forward.stale.is_some() {
             self.take_ticket(key);

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::site::Site;
 
-/// The max number of orders that wait for the core that processes them.
+/// Max `SeedOrder`s that wait for the core that processes them.
 const QUEUE_CAPACITY: usize = 64;
 
 /// An uploaded response to store.
@@ -24,16 +24,16 @@ pub struct SeedUpload {
     pub body: Bytes,
     /// Time of the upload.
     pub(crate) started_at: Now,
-    /// Keeps the purges since then in the table.
+    /// Held so that purges since the upload started stay in the purge table.
     pub(crate) stamp: Stamp,
-    /// The number of the newest purge that the content takes into account.
+    /// The epoch of the newest purge that the content takes into account.
     pub(crate) epoch: u64,
     pub(crate) pin: Option<Duration>,
 }
 
 /// How to get a URL into the cache.
 pub enum SeedJob {
-    /// Fetch it.
+    /// Fetch the URL from upstream.
     Fetch(SeedTask),
     /// Store an upload.
     Upload(Box<SeedUpload>),

@@ -1,4 +1,5 @@
-//! What a newer response does to the cached ones of its URL. The manual's page on cache internals has the table.
+//! The effect of a newer response on the cached responses for its URL. The manual's page on cache
+//! internals has the table.
 
 use std::time::Instant;
 
@@ -19,13 +20,13 @@ use crate::time::Now;
 pub enum CacheEffect {
     /// No change.
     Keep,
-    /// It is revalidated before its next use, but may still be served on failures.
+    /// The response is revalidated before its next use, but may still be served on failures.
     Outdate,
-    /// It is not served again unless the origin confirms it.
+    /// The response is not served again unless the origin confirms it.
     Withdraw,
 }
 
-/// What a response reveals about the current state of its URL.
+/// The state of a URL, as revealed by a new response.
 #[derive(Clone, Copy, Debug)]
 pub struct UrlFinding {
     kind: Kind,
@@ -73,18 +74,19 @@ impl UrlFinding {
         Self { kind, stored_status: is_stored.then_some(response.status), sent_at: times.sent.mono }
     }
 
-    /// Whether it changes no cached response, for any client.
+    /// Whether the finding changes no cached response, for any client.
     pub fn is_empty(&self) -> bool {
         self.kind == Kind::NoChange
     }
 
-    /// Whether it withdraws the page for everyone with the cache key of `identity`. That includes
-    /// responses that are still arriving or only on disk.
+    /// Whether the finding withdraws the page for everyone with the cache key of `identity`. That
+    /// includes responses that are still arriving or only on disk.
     pub fn withdraws_page(&self, identity: &Identity) -> bool {
         identity.is_anonymous() && matches!(self.kind, Kind::Hidden | Kind::Rejected)
     }
 
-    /// Its effect on the cached response `old`. `request` and `identity` are those of the newer response.
+    /// The effect on the cached response `old`. `request` and `identity` belong to the newer
+    /// response.
     pub fn decide_effect<F>(
         &self,
         old: &StoredHead<F>,
@@ -95,7 +97,8 @@ impl UrlFinding {
         if self.stored_status == Some(old.status) {
             return CacheEffect::Keep; // another variant of the same redirect or error
         }
-        // A response to a client with credentials affects only the variant that they select.
+        // A response to a client with credentials affects only the variant that those credentials
+        // select.
         let is_same_variant = old.vary.matches(request) && old.vary.covers(identity);
         let is_stale = !may_serve_fresh(old, now);
         let is_older = old.arrived <= self.sent_at;

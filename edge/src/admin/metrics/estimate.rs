@@ -15,7 +15,7 @@ use crate::admin::metrics::EdgeCollector;
 #[derive(Default)]
 pub(crate) struct HitRatioEstimates {
     pub(crate) by_memory: Vec<HitRatioEstimate>,
-    /// Also empty without a disk.
+    /// Estimates for other disk sizes. Empty if there is no disk cache.
     pub(crate) by_disk: Vec<DiskHitRatioEstimate>,
 }
 

@@ -21,7 +21,7 @@ impl EdgeCollector {
         encoder: &mut DescriptorEncoder<'_>,
     ) -> fmt::Result {
         let upstreams = self.0.list_upstreams();
-        // Shields come first: they are few, and serve all sites.
+        // Shields get their own series first: they are few, and serve all sites.
         let shields = upstreams.iter().filter(|upstream| upstream.is_shield);
         limit.update_owners(shields.chain(&upstreams).map(|upstream| upstream.name.as_str()));
         self.encode_upstreams(limit, encoder)?;
@@ -189,7 +189,8 @@ impl EdgeCollector {
                 )
             })
         });
-        // `_other` is closed only if all its breakers are, which the alert relies on.
+        // The shared `_other` series is `closed` only if all its breakers are, which the alert
+        // relies on.
         let merge = |labels: Labels<'_>, a: u64, b: u64| {
             if labels.has_kind(BreakerPhase::Closed.as_str()) { a.min(b) } else { a.max(b) }
         };

@@ -16,7 +16,8 @@ use url::{Position, Url};
 const MAX_ASSETS: usize = 200;
 const MAX_URL_LENGTH: usize = 2_048;
 
-/// Returns absolute URLs if `target` is absolute, and paths otherwise.
+/// Lists the styles and scripts that `page` loads from its own site. Assets on the page's host are
+/// absolute URLs if `target` is absolute, and paths otherwise.
 pub(super) async fn list_assets(
     edge: &Edge,
     site: &Site,
@@ -57,6 +58,7 @@ pub(super) async fn list_assets(
 
 fn parse_assets(html: &[u8], mut base: Url) -> BTreeSet<Url> {
     let mut emitter = DefaultEmitter::default();
+    // Otherwise the content of `<script>` and `<style>` would be tokenized as markup.
     emitter.naively_switch_states(true);
     let mut urls = BTreeSet::new();
     for token in Tokenizer::new_with_emitter(html, emitter).flatten() {

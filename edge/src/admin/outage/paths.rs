@@ -20,7 +20,8 @@ use crate::admin::handlers::parse_target;
 pub(super) struct CachedPaths(HashMap<String, HashMap<(String, String), CacheObject>>);
 
 impl CachedPaths {
-    /// Reads the whole cache once, on a thread that serves no clients.
+    /// Finds the cached responses for the paths of `urls`. Scans the entire memory cache once, on a
+    /// blocking thread.
     pub(super) async fn find(edge: &Arc<Edge>, urls: &[String]) -> Self {
         let targets = urls.iter().filter_map(|url| parse_target(url).ok());
         let wanted =

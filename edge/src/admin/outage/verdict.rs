@@ -1,4 +1,5 @@
-//! What a GET for one URL receives while no origin is reachable. It uses the same decisions as a request.
+//! Predicts the response to a GET for one URL while no origin is reachable. It uses the same
+//! decisions as a real request.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
-/// The verdict, and the response if it is a page that survives. `any_variant`: ignore `Vary`.
+/// Returns the verdict for a URL, and the cached response if it is an HTML page that survives the
+/// outage. `any_variant`: ignore `Vary`.
 pub(super) fn judge_url(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
@@ -58,7 +60,7 @@ pub(super) fn judge_url(
     (Verdict { is_page, ..verdict }, is_page.then_some(stored))
 }
 
-/// The verdict for a request that does not use the cache.
+/// The verdict for a request that does not use the cache. `None` if it does.
 fn judge_rules(resolved: &ResolvedUrl<'_>, probe: &ProbeRequest, now: Now) -> Option<Verdict> {
     let ResolvedUrl { site, matched, function, .. } = resolved;
     let fetches = function.as_ref().map(|function| function.fetched.as_ref().map(Vec::len));
@@ -115,6 +117,7 @@ fn judge_response(
     if remaining.is_zero() {
         return failure_verdict(explain_expiry(stored), fix);
     }
+    // Round up, since 0 means that the URL fails.
     let seconds_left = Some(remaining.as_secs() + u64::from(remaining.subsec_nanos() > 0));
     Verdict { survives: true, seconds_left, reason: reason.to_owned(), fix, ..Verdict::default() }
 }
@@ -137,8 +140,8 @@ fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> 
     })
 }
 
-/// If the `last_resort` rule already exists, only a request without cookies is missing, which a
-/// seed provides.
+/// Suggests how to get a last-resort copy. If a `last_resort` rule already applies, only a request
+/// without cookies is missing, which a seed provides.
 fn suggest_last_resort(resolved: &ResolvedUrl<'_>) -> Fix {
     if resolved.site.rules.has_last_resort(resolved.matched) { Fix::Seed } else { Fix::LastResort }
 }

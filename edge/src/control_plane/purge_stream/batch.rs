@@ -23,8 +23,8 @@ pub(super) struct Batch {
 pub(super) struct ReadyDelay(Arc<Edge>);
 
 impl ReadyDelay {
-    /// `None` if the edge is ready already. It stays so: otherwise all edges would leave their load
-    /// balancer at once when the control plane returns.
+    /// Starts the delay. `None` if the edge is already ready. A ready edge must stay ready, or all
+    /// edges would leave their load balancer together when the control plane returns.
     pub(super) fn begin(edge: &Arc<Edge>) -> Option<Self> {
         (!edge.is_attached()).then(|| {
             edge.counters.ready_delay_ms.store(u64::MAX, Ordering::Relaxed);

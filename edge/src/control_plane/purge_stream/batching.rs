@@ -27,14 +27,14 @@ use crate::control_plane::purge_stream::ChangeStream;
 use crate::control_plane::purge_stream::batch::{Batch, ReadyDelay};
 use crate::control_plane::replica_connection::ReplicaError;
 
-/// A quarter of what the journal queues for the disk.
+/// Max size of a batch in bytes: a quarter of the journal's write queue.
 const MAX_SIZE: usize = 2 << 20;
 /// How long a batch waits for data that is already on its way.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 /// The max delay of a change, once the edge has caught up.
 const MAX_WAIT: Duration = Duration::from_millis(100);
-/// The delay between two batches, per site. Each swap copies the site table; this limits that work
-/// to a small share of a core.
+/// The delay between two batches, per configured site. Each swap copies the site table; this limits
+/// that work to a small share of a core.
 const DELAY_PER_SITE: Duration = Duration::from_micros(5);
 
 fn changes_sites(frame: &Frame) -> bool {
@@ -119,7 +119,7 @@ impl ChangeStream {
         }
     }
 
-    /// Purges what the current sites have cached for `operation`.
+    /// Applies `operation` to the current sites immediately, ahead of the batched site changes.
     fn purge_early(&self, operation: &Operation) {
         let sites = self.edge.sites.load();
         // A host without a site may be about to get one: purging the default site would be wrong.
@@ -134,8 +134,8 @@ impl ChangeStream {
         }
     }
 
-    /// Applies the site changes of `batch` on another thread, since heartbeats share this one, and
-    /// then its frames in order.
+    /// Applies the site changes of `batch` on a blocking thread, so that heartbeats are not
+    /// stalled, and then applies its frames in order.
     pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, ReplicaError> {
         let mut frames = std::mem::take(&mut batch.frames);
         let mut bye = None;

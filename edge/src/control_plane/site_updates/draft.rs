@@ -4,9 +4,9 @@
 //! could conflict with it, and only changed sites are built.
 //!
 //! # Invariants
-//! - A site is purged if any single step would have purged it, even if a later step reverts that:
-//!   a site that is removed and added again must not get the responses of the first one.
-//! - A draft never changes the site of a host after a purge of that host. The purges among its
+//! - A site is purged if any single step would have purged it, even if a later step reverts that: a
+//!   site that is removed and added again must not get the responses of the first one.
+//! - A `Draft` never changes the site of a host after a purge of that host. The purges among its
 //!   frames therefore select the same keys after the swap as at their position in the stream.
 
 mod stages;
@@ -51,13 +51,13 @@ pub(super) struct Draft<'d> {
     stages: Stages,
     /// The previous entry in `managed` of each changed site.
     replaced: BTreeMap<String, Option<SiteConfig>>,
-    /// The changed site that last claimed a host.
+    /// For each host, the name of the changed site that last claimed it.
     claims: HashMap<String, String>,
-    /// The hosts of the purges so far.
+    /// The hosts that the purges among the frames so far have selected.
     purged_hosts: HashSet<String>,
     /// Sites to purge after the swap.
     outdated: BTreeSet<String>,
-    /// Running sites may use this code until the swap.
+    /// Code to remove after the swap. Running sites may use it until then.
     removed_code: BTreeSet<CodeName>,
     accepted: u64,
     /// Number of origins that the sites in `managed` define; computed lazily.
@@ -139,7 +139,8 @@ impl Draft<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Breaks, without changing a site, if the change has to wait for an earlier purge.
+    /// Adds the change of one key. Returns `Break`, without changing a site, if the change has to
+    /// wait for an earlier purge.
     fn add_change(&mut self, key: &str, value: Option<&Value>) -> ControlFlow<()> {
         if let Some(name) = key.strip_prefix(SITE_PREFIX) {
             return self.add_site(key, name, value);

@@ -19,16 +19,18 @@ use crate::control_plane::site_updates::{
 const MERGED_SOURCE: &str = "the file with the sites that were set at run time";
 
 impl SiteRegistry {
-    /// Makes `file` the configuration of the edge, as far as that is possible without a restart. Blocks.
+    /// Makes `file` the configuration of the edge, as far as that is possible without a restart.
+    /// Blocks.
     ///
     /// # Errors
-    /// Why nothing has changed.
+    /// If `file` is rejected. Nothing has changed then.
     pub(crate) fn reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), String> {
         self.try_reload(edge, file).map_err(|error| error.to_string())
     }
 
     fn try_reload(&self, edge: &Edge, file: &EdgeConfig) -> Result<(), SiteUpdateError> {
-        // Files may be slow: the control plane must not wait for them.
+        // Read all files before locking `managed`: they may be slow, and control plane updates must
+        // not wait for them.
         let previous = self.file.load_full();
         let settings = edge.settings.load_full();
         let next = settings.reload(&previous, file, &edge.certificate, self.cores, &edge.clock)?;

@@ -1,4 +1,4 @@
-//! Staged rollouts across restarts and snapshots. A draft applies them.
+//! Handles staged rollouts across restarts and snapshots. `Draft::add_rollout` applies them.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,8 @@ impl SiteRegistry {
         }
     }
 
-    /// The sites for `sites.json`. An edge that starts from that file knows no rollout, and so could not roll it back.
+    /// The sites for `sites.json`, with staged versions replaced by their base. An edge that starts
+    /// from that file knows of no rollout, and so could not roll one back.
     pub(super) fn undo_stages<'n>(
         &self,
         named: &'n BTreeMap<String, SiteConfig>,

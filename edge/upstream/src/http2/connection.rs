@@ -135,7 +135,7 @@ impl Http2Connection {
         })))
     }
 
-    /// Whether it may carry more requests, now or later.
+    /// Whether the connection may carry more requests, now or later.
     pub(crate) fn is_open(&self) -> bool {
         !self.0.is_draining.load(Ordering::Relaxed) && !self.0.sender.is_closed()
     }
@@ -162,7 +162,7 @@ impl Http2Connection {
         now.saturating_duration_since(self.0.opened_at)
     }
 
-    /// How long it has had no request; zero while it has one.
+    /// How long the connection has been idle; zero while a request is in flight.
     pub(crate) fn idle_time(&self, now: Instant) -> Duration {
         if !self.is_idle() {
             return Duration::ZERO;
@@ -171,7 +171,7 @@ impl Http2Connection {
         now.saturating_duration_since(since)
     }
 
-    /// Counts a request until the handle is dropped.
+    /// Reserves a stream until the returned slot is dropped.
     pub(crate) fn reserve_stream(&self) -> StreamSlot {
         self.0.streams.fetch_add(1, Ordering::Relaxed);
         StreamSlot(self.clone())
@@ -212,7 +212,7 @@ impl Drop for StreamSlot {
     }
 }
 
-/// Runs the tasks of a connection until it is dropped.
+/// Spawns the tasks of a connection, which are cancelled when the connection is dropped.
 #[derive(Debug, Clone)]
 struct ConnectionExecutor(CancellationToken);
 

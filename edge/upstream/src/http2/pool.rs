@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use crate::http2::connection::{Http2Connection, MAX_STREAMS, StreamSlot};
 
-/// Origins keep an idle connection open for at least this long.
+/// Origins are assumed to keep an idle connection open for at least this long.
 const SAFE_IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

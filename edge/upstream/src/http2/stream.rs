@@ -44,14 +44,15 @@ const HTTP1_ONLY_HEADERS: [HeaderName; 6] = [
 /// Why there is no response.
 #[derive(Debug)]
 pub(crate) enum Http2Error {
-    /// The origin has certainly not processed the request. Has the body, if none of it was sent.
+    /// The origin has certainly not processed the request. Contains the body, if none of it was
+    /// sent.
     Unprocessed(Option<RequestBody>),
     /// The origin refused the stream without processing it. The connection stays open.
     Refused,
     /// The request needs HTTP/1.1.
     NeedsHttp1(Option<RequestBody>),
-    /// The origin may have started processing it. Either it reset only this stream, or this edge
-    /// closed the connection, perhaps because of the response to another request.
+    /// The origin may have started processing the request. Either it reset only this stream, or
+    /// this edge closed the connection, perhaps because of the response to another request.
     Reset(io::Error),
     Exchange(ExchangeError),
 }
@@ -104,7 +105,7 @@ pub(crate) async fn send_http2_request(
             let (deadline, limit) = upstream.response_timeouts(deadline, is_grpc_call, now);
             let result = deadline.timeout(now, limit, response_future).await;
             result.map_err(|limit| {
-                slot.connection().drain(); // it may be dead
+                slot.connection().drain(); // the connection may be dead
                 Http2Error::Exchange(ExchangeError::ResponseTimeout(limit))
             })?
         }
@@ -133,7 +134,7 @@ fn build_head(request: &OriginRequest<'_>, scheme: Scheme) -> Option<Request<()>
     *head.uri_mut() = Uri::from_parts(target).ok()?;
     *head.method_mut() = request.method.clone();
     *head.version_mut() = Version::HTTP_2;
-    // Not `remove`, which would change the order.
+    // Copy instead of using `remove`, which would change the header order.
     for (name, value) in &request.headers.to_map()? {
         if !HTTP1_ONLY_HEADERS.contains(name) {
             head.headers_mut().append(name, value.clone());
@@ -154,7 +155,7 @@ fn normalize_framing(
         return Err(ParseError::TooLarge);
     }
     if headers.get(header::CONTENT_TYPE).is_some_and(is_grpc) {
-        headers.remove(header::CONTENT_LENGTH); // its result is in the trailers
+        headers.remove(header::CONTENT_LENGTH); // the gRPC status is in the trailers, which a length would suppress
     }
     let declared = parse_content_length(
         headers.get_all(header::CONTENT_LENGTH).iter().map(HeaderValue::as_bytes),
@@ -170,7 +171,7 @@ fn normalize_framing(
     Ok((declared.is_some(), is_head || is_bodyless))
 }
 
-/// Maps an error of hyper to its meaning for the request.
+/// Maps a hyper error to an `Http2Error`, which determines whether the request may be replayed.
 fn classify_error(
     error: &hyper::Error,
     connection: &Http2Connection,

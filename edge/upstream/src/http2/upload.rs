@@ -18,7 +18,7 @@ use crate::http1::ExchangeError;
 #[derive(Debug)]
 pub(crate) struct Upload {
     body: RequestBody,
-    /// Set if the body still arrives from a client.
+    /// Publishes the upload's progress. Set if the body is still streaming from a client.
     state: Option<watch::Sender<UploadState>>,
     chunks: u64,
     /// The announced trailers. As over HTTP/1.1, others are not sent.
@@ -27,7 +27,7 @@ pub(crate) struct Upload {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum UploadState {
-    /// The origin has to accept the chunk with this number.
+    /// Waiting for the origin to accept the chunk with this number.
     WaitingForOrigin(u64),
     WaitingForClient,
     /// The client's body was incomplete.

@@ -13,7 +13,7 @@ use meridian_edge_semantics::date::parse_at;
 pub(crate) struct BackoffSettings {
     /// Max delay before the first retry.
     pub(crate) base: Duration,
-    /// Max of any delay, including one that an origin requests.
+    /// Upper limit for any delay, including one that an origin requests.
     pub(crate) max: Duration,
 }
 
@@ -25,6 +25,7 @@ pub(crate) fn compute_delay(
     requested: Option<Duration>,
     random: f64,
 ) -> Option<Duration> {
+    // Capping the exponent keeps the shift from overflowing.
     let ceiling = settings.base.saturating_mul(1 << retry.min(20)).min(settings.max);
     let jittered = ceiling.mul_f64(random.clamp(0.0, 1.0));
     match requested {

@@ -26,7 +26,7 @@ pub(crate) struct BodyRateCheck {
 }
 
 impl BodyRateCheck {
-    /// For a body of this origin; `None`: it has no minimum rate.
+    /// Creates the check for a body from `upstream`; `None` if it has no minimum rate.
     pub(crate) fn for_upstream(upstream: &Upstream) -> Option<Self> {
         let min_rate = upstream.limits.min_rate;
         let clock = &upstream.clock;

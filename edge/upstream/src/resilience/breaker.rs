@@ -36,7 +36,7 @@ pub(crate) struct BreakerSettings {
     pub(crate) consecutive_failures: u32,
     /// The length of the sliding window.
     pub(crate) window: Duration,
-    /// The minimum number of calls in the window for a share.
+    /// Min calls in the window before the failure and slow shares are evaluated.
     pub(crate) min_calls: u32,
     /// Opens at this share of failures.
     pub(crate) failure_share: f64,
@@ -46,7 +46,7 @@ pub(crate) struct BreakerSettings {
     pub(crate) cool_down: Duration,
     /// The max cool-down.
     pub(crate) cool_down_max: Duration,
-    /// Number of concurrent probes, which must all succeed to close it. At least 1.
+    /// Number of concurrent probes, which must all succeed to close the breaker. At least 1.
     pub(crate) probes: u32,
     /// A probe without a report counts as failed after this time.
     pub(crate) probe_timeout: Duration,
@@ -104,7 +104,6 @@ pub enum TransitionReason {
     Operator,
 }
 
-/// A transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Transition {
     pub(crate) from: BreakerPhase,
@@ -112,14 +111,14 @@ pub(crate) struct Transition {
     pub(crate) reason: TransitionReason,
 }
 
-/// The state and its reason.
+/// The breaker's current state, for status reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BreakerSnapshot {
     pub phase: BreakerPhase,
     pub forced: ForcedState,
     /// The reason for the last transition, if any.
     pub last_reason: Option<TransitionReason>,
-    /// The rest of the cool-down.
+    /// The remaining cool-down, if the breaker is open.
     pub probes_in: Option<Duration>,
     /// Probes admitted so far.
     pub probes: u64,
@@ -131,7 +130,7 @@ pub(crate) enum CallResult {
     /// The response started in time, but its body is incomplete. Enough for a probe, since large
     /// bodies take long. [`Self::Success`] or [`Self::Failure`] may follow.
     Started,
-    /// In time and complete.
+    /// The response was complete and in time.
     Success,
     /// Too slow, whether or not it has ended. Another outcome may follow.
     Slow,
@@ -141,18 +140,18 @@ pub(crate) enum CallResult {
 /// An admitted call, whose outcome must be reported.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BreakerPermit {
-    /// The generation of the state that admitted it.
+    /// The breaker's generation when the call was admitted.
     generation: u64,
-    /// Its number among the probes.
+    /// The probe number, if the call is a probe.
     probe: Option<u64>,
-    /// It was already counted, as slow or as started.
+    /// The call was already counted, as slow or as started.
     is_counted: bool,
     /// The response started in time.
     has_started: bool,
 }
 
 impl BreakerPermit {
-    /// Whether it is a probe of a half-open breaker.
+    /// Whether the call is a probe of a half-open breaker.
     pub(crate) const fn is_probe(&self) -> bool {
         self.probe.is_some()
     }
@@ -183,7 +182,7 @@ struct Ramp {
 struct Probe {
     number: u64,
     until: Instant,
-    /// Whether its duration depends only on the origin, not on its client.
+    /// Whether the probe's duration depends only on the origin, not on its client.
     is_timed: bool,
 }
 
@@ -322,7 +321,7 @@ impl Breaker {
         Transition { from, to: self.phase(), reason }
     }
 
-    /// Transitions that depend only on time.
+    /// Applies transitions that depend only on time.
     pub(crate) fn tick(&mut self, now: Instant, random: f64) -> Option<Transition> {
         if self.forced != ForcedState::Auto {
             return None;
@@ -439,7 +438,7 @@ impl Breaker {
             State::HalfOpen { in_flight, succeeded } => {
                 let len_before = in_flight.len();
                 in_flight.retain(|probe| Some(probe.number) != permit.probe);
-                let is_late = in_flight.len() == len_before; // it was replaced by another probe
+                let is_late = in_flight.len() == len_before; // this probe was replaced by another one
                 match outcome {
                     CallResult::Slow | CallResult::Started | CallResult::Success if is_late => {
                         return None;
@@ -473,7 +472,7 @@ impl Breaker {
         }
     }
 
-    /// Applies a forced state. After a forced open state, it continues with probes.
+    /// Applies a forced state. Releasing a forced open state makes the breaker half-open.
     pub(crate) fn force(&mut self, forced: ForcedState, now: Instant) -> Option<Transition> {
         let from = self.phase();
         if forced == self.forced {
@@ -493,7 +492,7 @@ impl Breaker {
     /// replaces it with a new closed one.
     pub(crate) fn split(&mut self, now: Instant) -> Self {
         let fresh = Self::new(self.settings, now);
-        // Calls that are in flight still count.
+        // Use the generation from before the trip, so that calls in flight still count.
         let generation = self.generation.saturating_sub(1);
         std::mem::replace(self, Self { generation, ..fresh })
     }
@@ -512,7 +511,7 @@ impl Breaker {
     }
 }
 
-/// Closes and resets the counters.
+/// A closed state with reset counters, ramping up from `ramp_since` if given.
 fn closed_state(settings: &BreakerSettings, ramp_since: Option<Instant>, now: Instant) -> State {
     let ramp = ramp_since.filter(|_| !settings.ramp_up.is_zero());
     let ramp = ramp.map(|since| Ramp { since, last: None });
@@ -532,7 +531,7 @@ fn record_outcome(
         CallResult::Started if is_new => permit.has_started = true,
         CallResult::Success if is_new || permit.has_started => *failures = 0,
         CallResult::Slow if is_new => window.increment(SLOW, 1, now),
-        // Whether the call was already counted as slow.
+        // The call was already counted.
         CallResult::Started | CallResult::Success | CallResult::Slow => return,
         CallResult::Failure => {
             *failures = failures.saturating_add(1);

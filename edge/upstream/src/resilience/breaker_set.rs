@@ -24,7 +24,7 @@ use crate::resilience::breaker::{
 };
 use crate::resilience::failure_scope::{CallKey, FailureScope, find_failure_scope};
 
-/// Limit of breakers, of failures and of paths.
+/// Max number of tracked scoped breakers, failed calls and slow paths, each.
 const MAX_ENTRIES: usize = 64;
 /// How long a slow path is remembered after its last call.
 const SLOW_PATH_TTL: Duration = Duration::from_secs(600);
@@ -39,7 +39,7 @@ pub(crate) struct BreakerSet {
     /// The last failures and slow calls that `general` has counted.
     failures: VecDeque<BadCall>,
     slow: VecDeque<BadCall>,
-    /// Paths of long polls and reports.
+    /// Path hashes of long polls and slow reports, each with the time of its last call.
     slow_paths: Vec<(u64, Instant)>,
     /// A call has succeeded since the last scoped breaker was created.
     has_succeeded: bool,
@@ -113,7 +113,7 @@ impl BreakerSet {
         BreakerSnapshot { probes: self.probes, ..reported }
     }
 
-    /// Transitions that depend only on time.
+    /// Applies transitions that depend only on time.
     pub(crate) fn tick(&mut self, now: Instant, random: f64) -> Vec<Transition> {
         let mut transitions: Vec<_> = self.general.tick(now, random).into_iter().collect();
         if self.scoped.is_empty() || self.forced() != ForcedState::Auto {
@@ -156,7 +156,7 @@ impl BreakerSet {
         Ok(CallPermit { key, breaker_id, permit })
     }
 
-    /// Reports the outcome of a call. `is_connected`: the request failed, not the connection.
+    /// Reports the outcome of a call. `is_connected` is false if connecting failed.
     pub(crate) fn report(
         &mut self,
         permit: &mut CallPermit,
@@ -222,7 +222,7 @@ impl BreakerSet {
         }
         let other = self.scoped.last().filter(|_| !self.has_succeeded);
         let Some(scope) = other.map_or(Some(scope), |other| other.scope.generalize(scope)) else {
-            self.scoped.clear(); // the general one includes them
+            self.scoped.clear(); // the general breaker now covers their scopes
             return Some(transition);
         };
         let breaker = self.general.split(now);

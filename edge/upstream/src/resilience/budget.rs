@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::resilience::window::SlidingWindow;
 
-/// The limits.
+/// Limits of a retry budget.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct BudgetSettings {
     /// Retries per request.
@@ -42,7 +42,7 @@ impl RetryBudget {
         self.window.increment(REQUESTS, 1, now);
     }
 
-    /// Whether a retry is granted. Consumes it.
+    /// Takes one retry from the budget. Returns whether it was granted.
     pub(crate) fn try_withdraw(&mut self, now: Instant) -> bool {
         let [requests, retries] = self.window.sums(now).map(f64::from);
         let floor = self.settings.floor * self.settings.window.as_secs_f64();

@@ -28,7 +28,7 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// The lower threshold while other requests wait for a permit. It must be well below
 /// `queue_timeout`.
 const SLOW_AFTER_WITH_QUEUE: Duration = Duration::from_millis(100);
-/// From this many slow clients on, bodies get small buffers.
+/// With at least this many slow clients, bodies get small buffers.
 const MANY_SLOW_CLIENTS: usize = 32;
 
 /// The permits of one origin, shared by all cores.
@@ -54,7 +54,7 @@ pub struct Bulkhead {
     /// Notified when a request starts to wait.
     waiter_added: Notify,
     max_queue: u32,
-    /// The queue length at which uploads do not wait any more.
+    /// Uploads are rejected once the queue has this length.
     upload_queue: u32,
 }
 
@@ -72,9 +72,9 @@ pub(crate) struct BulkheadLimits {
 /// The type of a waiting client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Its request is complete.
+    /// The request has been received completely.
     Client,
-    /// It is still uploading.
+    /// The request body is still being uploaded.
     Upload,
 }
 
@@ -197,7 +197,7 @@ impl Bulkhead {
         }
     }
 
-    /// Whether so many bodies wait for slow clients that their buffers add up.
+    /// Whether so many bodies wait for slow clients that their buffers should be shrunk.
     pub(crate) fn has_many_slow_clients(&self) -> bool {
         (self.max_slow as usize).saturating_sub(self.slow_pool.available_permits())
             >= MANY_SLOW_CLIENTS
@@ -208,7 +208,7 @@ impl Bulkhead {
         self.bodies.lock().retain(|body| !body.move_if_slow(slow_pool, slow_after, now));
     }
 
-    /// Waits until a request waits for a permit.
+    /// Waits until a request is queued for a permit.
     ///
     /// Cancel-safe.
     pub async fn wait_for_contention(&self) {
@@ -217,8 +217,8 @@ impl Bulkhead {
         }
     }
 
-    /// Limits the concurrent requests to `limit`, as far as permits are free; the rest follows with
-    /// the next call.
+    /// Limits concurrent requests to `limit` by withholding free permits. If too few are free,
+    /// later calls withhold the rest.
     pub fn set_adaptive_limit(&self, limit: u32) {
         let mut withheld = self.withheld.lock();
         let wanted = self.max_requests.saturating_sub(limit.max(1)) as usize;
@@ -243,7 +243,7 @@ impl Bulkhead {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// The current limits of permits and queue.
+    /// The current concurrency limit and the max queue length.
     pub fn limits(&self) -> (u32, u32) {
         (self.max_requests.saturating_sub(self.withheld()), self.max_queue)
     }

@@ -36,7 +36,7 @@ impl Deadline {
         timeout_at(at.into(), step).await.map_err(|_elapsed| applied)
     }
 
-    /// When such a step times out, and the limit that applies.
+    /// The time at which a step with this `limit` times out, and the limit that applies.
     pub(crate) fn find_end(self, now: Instant, limit: Duration) -> (Instant, Duration) {
         match now + limit {
             at if at < self.at => (at, limit),

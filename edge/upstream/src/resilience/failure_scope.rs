@@ -9,7 +9,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallKey {
     pub(crate) client: u64,
-    /// Without the query.
+    /// Hash of the path, without the query.
     pub(crate) path: u64,
     pub(crate) url: u64,
 }
@@ -19,7 +19,7 @@ pub struct CallKey {
 pub(crate) struct FailureScope {
     client: Option<u64>,
     path: Option<u64>,
-    /// Only together with its path.
+    /// Set only together with `path`.
     url: Option<u64>,
 }
 
@@ -48,8 +48,8 @@ impl FailureScope {
     }
 }
 
-/// What more than half of `failures` have in common; `None`: nothing. A failed connection (`None`) counts
-/// against the origin.
+/// The scope shared by more than half of `failures`, if any. A failed connection (`None`) counts
+/// against the whole origin.
 pub(crate) fn find_failure_scope(failures: &[Option<CallKey>]) -> Option<FailureScope> {
     let path = find_majority(failures, |key| key.path);
     let url = find_majority(failures, |key| key.url);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-/// The minimum, even for the slowest origin.
+/// Min concurrency limit, even for the slowest origin.
 pub(crate) const MIN_LIMIT: u32 = 4;
 /// The limit shrinks when the current latency exceeds the long-term one by this factor.
 const TOLERANCE: f64 = 1.5;
@@ -40,11 +40,12 @@ impl GradientLimiter {
         let mut long = mix(self.long, LONG_WEIGHT);
         let short = mix(self.short, SHORT_WEIGHT);
         if long > 2.0 * short {
-            long *= 0.95; // forgets a slow period sooner, which would allow too much
+            long *= 0.95; // decay faster after a slow period, whose high baseline would allow too much concurrency
         }
         (self.long, self.short) = (Some(long), Some(short));
         let gradient = (TOLERANCE * long / short).clamp(0.5, 1.0);
         let is_used = f64::from(in_flight) * 2.0 >= self.limit;
+        // The square root is headroom that lets the limit grow while latency is stable.
         let target = self.limit * gradient + self.limit.sqrt();
         if is_used || target < self.limit {
             let step = SMOOTHING * (target - self.limit);

@@ -44,7 +44,7 @@ pub struct UpstreamGuard {
     budget: Mutex<RetryBudget>,
     latency: Mutex<LatencyHistogram>,
     health: Mutex<HealthTracker>,
-    /// Set for a shield.
+    /// Hang detection. Set only for a shield.
     pub liveness: Option<Liveness>,
     gradient: Option<Mutex<GradientLimiter>>,
     pub counters: Arc<GuardCounters>,
@@ -53,7 +53,7 @@ pub struct UpstreamGuard {
 /// The limits of retries.
 #[derive(Debug)]
 pub struct RetryPolicy {
-    /// `None`: depends on the site.
+    /// Whether retries are enabled; `None`: the site decides.
     pub enabled: Option<bool>,
     pub(crate) retries: u32,
     pub(crate) statuses: Vec<u16>,
@@ -104,9 +104,10 @@ fn random_unit() -> f64 {
 }
 
 impl UpstreamGuard {
-    /// For a shield (`liveness`), every response is a success: errors and delays are caused by the
-    /// origin behind it, which the shield itself handles. Otherwise an overloaded origin would look
-    /// like a dead shield, and every edge would send its requests to that origin directly.
+    /// Creates the guard for an upstream. For a shield (`liveness`), every response is a success:
+    /// errors and delays are caused by the origin behind it, which the shield itself handles.
+    /// Otherwise an overloaded origin would look like a dead shield, and every edge would send its
+    /// requests to that origin directly.
     ///
     /// Carries over the counters of `previous`, and a breaker state that an operator has forced.
     pub(crate) fn new(
@@ -175,7 +176,7 @@ impl UpstreamGuard {
         })
     }
 
-    /// The properties by which breakers distinguish calls.
+    /// Hashes the client, path and URL, by which scoped breakers distinguish calls.
     pub fn call_key(&self, client: impl Hash, target: &str) -> CallKey {
         let path = target.split('?').next().unwrap_or_default();
         let hash = |hash: &str| self.hasher.hash_one(hash);
@@ -214,7 +215,7 @@ impl UpstreamGuard {
         }
     }
 
-    /// A call whose result affects neither breaker nor health.
+    /// Admits a call whose result affects neither the breaker nor the health state.
     pub fn admit_unreported(self: &Arc<Self>, key: CallKey) -> UpstreamCall {
         let mut call = UpstreamCall::new(self, key, None);
         call.ended = true;
@@ -238,7 +239,7 @@ impl UpstreamGuard {
         self.log_transitions(changes);
     }
 
-    /// The state of its breakers.
+    /// The state of the origin's circuit breakers.
     pub fn breaker(&self, now: Instant) -> BreakerSnapshot {
         self.breakers.lock().snapshot(now)
     }
@@ -327,7 +328,8 @@ impl UpstreamGuard {
         }
     }
 
-    /// The limit of concurrent requests that the latency suggests, if it is adaptive.
+    /// Records a latency sample and returns the new concurrency limit; `None` if the limit is not
+    /// adaptive.
     pub fn update_adaptive_limit(&self, elapsed: Duration, in_flight: u32) -> Option<u32> {
         self.gradient.as_ref().map(|gradient| gradient.lock().add_sample(elapsed, in_flight))
     }
@@ -350,7 +352,8 @@ fn breaker_settings(
     }
 }
 
-/// An admitted call. Dropping it without a report has no effect: its client has left.
+/// An admitted call. Dropping it without a report counts as neither success nor failure: its client
+/// has left.
 #[derive(Debug)]
 pub struct UpstreamCall {
     guard: Arc<UpstreamGuard>,
@@ -422,7 +425,7 @@ impl UpstreamCall {
         self.report(CallResult::Failure, now);
     }
 
-    /// Reports an end without a response.
+    /// Reports a call that ended without a response.
     pub fn report_error(mut self, error: &FetchError, now: Instant) {
         if self.ended
             || error.is_client_error()

@@ -21,7 +21,7 @@ pub(crate) struct HealthSettings {
     pub(crate) healthy_after: u32,
     /// Consecutive failed calls until unhealthy. 0: calls are ignored.
     pub(crate) passive_failures: u32,
-    /// Without checks: how long it stays unhealthy.
+    /// How long an origin without health checks stays unhealthy.
     pub(crate) ejection: Duration,
     /// Whether there are health checks.
     pub(crate) is_checked: bool,
@@ -76,7 +76,7 @@ impl HealthTracker {
         }
     }
 
-    /// Adds a result. `Some`: the state has changed, to healthy or not.
+    /// Records a result. If the state has changed, returns whether the origin is now healthy.
     pub(crate) fn record(&mut self, signal: HealthSignal, now: Instant) -> Option<bool> {
         let was_up = matches!(self.state, State::Up { .. });
         if signal == HealthSignal::CallSucceeded {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const MIN_SECONDS: f64 = 100e-6;
 /// The ratio of a bucket's end to its start.
 const GROWTH: f64 = 1.1;
-/// Covers slightly more than 100 s.
+/// Number of buckets, enough for slightly more than 100 s.
 const BUCKETS: usize = 146;
 /// Weights are rescaled before they lose precision.
 const MAX_WEIGHT: f64 = 1e12;
@@ -55,7 +55,7 @@ impl LatencyHistogram {
         }
     }
 
-    /// The current total weight.
+    /// The effective number of samples at `now`, after decay.
     pub(crate) fn samples(&self, now: Instant) -> f64 {
         self.total / self.sample_weight(now)
     }
@@ -101,7 +101,7 @@ pub(crate) struct AdaptiveTimeout {
     pub(crate) factor: f64,
     pub(crate) floor: Duration,
     pub(crate) ceiling: Duration,
-    /// With fewer samples, the maximum applies.
+    /// With fewer samples, `ceiling` applies.
     pub(crate) min_samples: f64,
 }
 

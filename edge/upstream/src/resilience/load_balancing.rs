@@ -12,23 +12,23 @@
 
 use std::time::Duration;
 
-/// The relevant state of an origin.
+/// The state of an origin that load balancing depends on.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Candidate {
     pub is_up: bool,
     pub is_backup: bool,
-    /// Its share of the requests.
+    /// The origin's relative share of requests.
     pub weight: u16,
     /// Requests in flight and waiting.
     pub load: u32,
-    /// Its typical latency, if known.
+    /// The origin's typical latency, if known.
     pub latency: Option<Duration>,
 }
 
 /// The load balancing settings of a site.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BalancingPolicy {
-    /// Whether its origins are equivalent; otherwise their order is a preference.
+    /// Whether requests are spread over the origins; otherwise their order is a preference.
     pub spreads: bool,
     pub panic_threshold: f64,
 }
@@ -90,7 +90,7 @@ fn better_of_two(
 ) -> Option<usize> {
     let [first, second] = randoms;
     let picked = pick_index(ties, first)?;
-    // Another position than the first.
+    // Pick a second position that differs from the first.
     let other = match pick_index(ties.saturating_sub(1), second) {
         Some(other) if other >= picked => other + 1,
         Some(other) => other,

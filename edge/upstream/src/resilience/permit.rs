@@ -14,9 +14,9 @@ use tokio::sync::OwnedSemaphorePermit;
 /// The permit for one request; returned on drop.
 #[derive(Debug)]
 pub struct BulkheadPermit {
-    /// Set until the body first waits for the client.
+    /// The permits, until the body first waits for the client.
     exclusive: Option<Permits>,
-    /// Set from then on, so that the bulkhead can exchange the permits.
+    /// The permits after that, shared so that the bulkhead can exchange them.
     shared: Option<Arc<Mutex<State>>>,
 }
 

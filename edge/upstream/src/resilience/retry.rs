@@ -20,14 +20,14 @@ pub enum AttemptResult<'a> {
     Failed(&'a FetchError),
 }
 
-/// The relevant facts about the request.
+/// The request state that the retry decision depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryContext {
     /// Whether retries are enabled.
     pub is_enabled: bool,
     /// Retries so far.
     pub retries: u32,
-    /// Whether it is repeatable.
+    /// Whether the request may safely be sent again.
     pub is_repeatable: bool,
     /// Whether there is another origin that was not tried yet.
     pub has_others: bool,

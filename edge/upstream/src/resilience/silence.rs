@@ -1,4 +1,4 @@
-//! Detects a silent origin, which answers no request at all.
+//! Detects a silent origin, which responds to no request at all.
 //!
 //! How long clients wait for it is decided in [`crate::stale_timeout`].
 //!
@@ -9,8 +9,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Time of the last response, and of the oldest request that waited too long since then. In
-/// milliseconds since the start, plus one; 0: never.
+/// Tracks the time of the last response, and the send time of the latest request that timed out.
+/// Both are milliseconds since `base`, plus one; 0: never.
 #[derive(Debug)]
 pub struct SilenceDetector {
     base: Instant,

@@ -13,14 +13,14 @@ use crate::resilience::guard::UpstreamCall;
 pub struct CallTimer<'a> {
     pub started_at: Instant,
     pub deadline: Deadline,
-    /// `None`: the call is not timed, or was reported.
+    /// When the call counts as slow. `None`: it is not timed, or was already reported.
     pub slow_at: Option<Instant>,
     pub call: &'a mut UpstreamCall,
     pub clock: &'a dyn Clock,
 }
 
 impl CallTimer<'_> {
-    /// Waits for a step that has its own timeout.
+    /// Awaits a step that has its own timeout, and reports the call if it becomes slow meanwhile.
     pub(crate) async fn watch<F: Future>(&mut self, mut step: Pin<&mut F>) -> F::Output {
         match self.wait_until_slow(step.as_mut()).await {
             Some(output) => output,

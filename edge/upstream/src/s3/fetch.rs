@@ -1,4 +1,5 @@
-//! One attempt at a bucket, which takes a second request where S3 differs from a web server.
+//! Fetches an object from a bucket. One attempt takes a second request where S3 differs from a web
+//! server.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -56,7 +57,8 @@ pub async fn fetch_object(
         (response, lease) =
             send_request(upstream, core, permit, signed, &|_, _| {}, timer, tasks).await?;
         if needs_code && response.status().is_success() {
-            // The object is new, or the client's range was at fault.
+            // The object was created between the two requests, or the client's range caused the
+            // error.
             *response.status_mut() = if first_status == StatusCode::FORBIDDEN {
                 StatusCode::NOT_FOUND
             } else {
@@ -80,7 +82,8 @@ pub async fn fetch_object(
     Ok((response, lease))
 }
 
-/// `If-Range` is not part of the S3 API, so a server may send a range of another version.
+/// Whether the server sent a range of another version despite `If-Range`, which is not part of the
+/// S3 API.
 fn has_ignored_if_range(request: &OriginRequest<'_>, response: &Response<()>) -> bool {
     let is_current = |value: &[u8]| {
         [header::ETAG, header::LAST_MODIFIED]

@@ -11,7 +11,8 @@ use percent_encoding::{
 const REQUEST_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// Does not encode characters that are common in file names, so that most hits allocate nothing.
+/// The characters encoded in cache keys. Excludes those common in file names, so that most hits
+/// allocate nothing.
 const KEY_ENCODE_SET: &AsciiSet = &REQUEST_ENCODE_SET
     .remove(b'+')
     .remove(b'@')
@@ -21,7 +22,8 @@ const KEY_ENCODE_SET: &AsciiSet = &REQUEST_ENCODE_SET
     .remove(b':')
     .remove(b'=');
 
-/// `None`: it is not UTF-8, or a server might resolve it to a path outside the prefix.
+/// Percent-decodes a path. `None` if it is not UTF-8, or a server might resolve it to a path
+/// outside the prefix.
 pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
     let decoded = percent_decode_str(path).decode_utf8().ok()?;
     let has_dots = decoded.split('/').any(|segment| matches!(segment, "." | ".."));

@@ -2,7 +2,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-/// Other headers describe the store: owners, versions, encryption keys and request IDs.
+/// Response headers passed on to clients. The others describe the store: owners, versions,
+/// encryption keys and request IDs.
 static ALLOWED_HEADERS: [HeaderName; 14] = [
     header::ACCEPT_RANGES,
     header::AGE,
@@ -40,20 +41,21 @@ pub(super) fn filter_error_headers(headers: &HeaderMap) -> HeaderMap {
     allowed.chain([(header::CONTENT_LENGTH, HeaderValue::from_static("0"))]).collect()
 }
 
-/// Whether a 200 is a document of the API. A server that ignores the bucket in `Host` takes the name
-/// of an object for that of a bucket, and lists it.
+/// Whether a 200 is an S3 API document instead of an object. A server that ignores the bucket in
+/// `Host` treats the object name as a bucket name, and lists that bucket.
 pub(super) fn is_listing(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     !headers.contains_key(header::ETAG) && kind.is_some_and(|kind| kind.contains("/xml"))
 }
 
-/// `SeaweedFS` answers for a directory as for an empty object, but with an empty `ETag`.
+/// Whether the response is for a directory. `SeaweedFS` serves one like an empty object, but with
+/// an empty `ETag`.
 pub(super) fn is_directory(headers: &HeaderMap) -> bool {
     let has = |name, value: &str| headers.get(name).is_some_and(|actual| actual == value);
     has(header::ETAG, "\"\"") && has(header::CONTENT_LENGTH, "0")
 }
 
-/// The status for the client.
+/// Maps an S3 error to the status for the client.
 ///
 /// # Errors
 /// The cause for the log, if the configuration is at fault. Stale responses then stay in use.

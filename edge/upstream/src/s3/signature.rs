@@ -25,7 +25,7 @@ pub(super) struct Signer {
 
 /// The key that is derived for one day.
 struct DayKey {
-    /// Starts with the date.
+    /// The credential scope, which starts with the date.
     scope: String,
     key: hmac::Key,
 }
@@ -54,6 +54,7 @@ impl Signer {
         if let Some(token) = &self.key.token {
             headers.set(&HeaderName::from_static("x-amz-security-token"), &token.parse().ok()?);
         }
+        // Signature Version 4 requires the signed headers sorted by name.
         let mut signed = BTreeMap::new();
         for (name, value) in headers.iter() {
             if name == "host" || name.starts_with("x-amz-") {

@@ -1,4 +1,4 @@
-//! Linux: its system calls and `/proc`.
+//! The Linux implementation, based on its system calls and `/proc`.
 
 mod alarm;
 mod memory;
@@ -63,7 +63,7 @@ pub fn read_cpu_model() -> Option<String> {
     read_field("/proc/cpuinfo", "model name")
 }
 
-/// A limit of open files below the hard limit. Linux has none.
+/// An open-file limit that applies below the hard limit. Always `None` on Linux.
 pub fn read_max_open_files() -> Option<u64> {
     None
 }
@@ -78,7 +78,7 @@ pub fn read_cpu_wait() -> Duration {
     Duration::from_nanos(threads.filter_map(read_nanos).sum())
 }
 
-/// `None` if there is no such process.
+/// The state of process `pid`. `None` if there is no such process.
 pub fn read_process_state(pid: Pid) -> Option<ProcessState> {
     let stat = read_value(&format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
     // The name of the program, in parentheses, may contain spaces.
@@ -95,7 +95,7 @@ pub fn list_open_files() -> Vec<PathBuf> {
     files.flatten().filter_map(|file| fs::read_link(file.path()).ok()).collect()
 }
 
-/// The running program, even if a build has replaced its file.
+/// A path to the running executable, even if a build has replaced its file.
 pub fn find_program() -> PathBuf {
     let file = std::env::current_exe().ok().filter(|file| file.exists());
     file.unwrap_or_else(|| "/proc/self/exe".into())
@@ -136,7 +136,7 @@ pub fn send_file(
 ) -> io::Result<usize> {
     let mut sent = 0;
     if !heads.is_empty() {
-        // More data follows, so it needs no packet of its own.
+        // `MSG_MORE`: the file data follows, so the heads need no packet of their own.
         sent = send(stream, heads, SendFlags::MORE | SendFlags::NOSIGNAL)?;
         if sent < heads.len() {
             return Ok(sent);

@@ -69,7 +69,7 @@ pub fn read_max_open_files() -> Option<u64> {
     read_sysctl("kern.maxfilesperproc")?.parse().ok()
 }
 
-/// The memory of the machine.
+/// Total RAM of the machine, in bytes.
 pub fn read_machine_memory() -> Option<u64> {
     read_sysctl("hw.memsize").and_then(|bytes| bytes.parse().ok()).or_else(|| {
         let pages: u64 = run_program("getconf", &["_PHYS_PAGES"])?.parse().ok()?;
@@ -77,23 +77,24 @@ pub fn read_machine_memory() -> Option<u64> {
     })
 }
 
-/// POSIX reports only the peak.
+/// Always `None`: POSIX reports only the peak.
 pub fn read_resident_memory() -> Option<u64> {
     None
 }
 
-/// POSIX does not report time spent waiting for a CPU.
+/// Always zero: POSIX does not report time spent waiting for a CPU.
 pub fn read_cpu_wait() -> Duration {
     Duration::ZERO
 }
 
-/// `None` if there is no such process.
+/// The state of process `pid`. `None` if there is no such process.
 pub fn read_process_state(pid: Pid) -> Option<ProcessState> {
     let pid = pid.as_raw_nonzero().to_string();
     ProcessState::parse(&run_program("ps", &["-o", "state=", "-o", "ppid=", "-p", &pid])?)
 }
 
-/// The files that this user's processes have open. Only those named `meridian*`: all would take seconds.
+/// The open files of this user's processes. Covers only processes named `meridian*`, since listing
+/// all would take seconds.
 pub fn list_open_files() -> Vec<PathBuf> {
     let user = geteuid().as_raw().to_string();
     let list = run_program("lsof", &["-nPw", "-Fn", "-a", "-u", &user, "-c", "meridian"]);
@@ -112,7 +113,8 @@ pub fn find_program() -> PathBuf {
     file.unwrap_or_else(|| std::env::args_os().next().unwrap_or_default().into())
 }
 
-/// Whether this process ignores SIGHUP, as under `nohup`. A child inherits that, and `sigaction` is unsafe.
+/// Whether this process ignores SIGHUP, as under `nohup`. Tested in a child process, which inherits
+/// the setting, because `sigaction` needs `unsafe`.
 pub fn ignores_hang_up() -> bool {
     run_program("sh", &["-c", "kill -HUP $$; echo ignored"]).is_some()
 }
@@ -198,7 +200,7 @@ impl Alarm {
     }
 }
 
-/// Only Linux has cgroups.
+/// A stub: only Linux has cgroups.
 #[derive(Debug)]
 pub struct Cgroups;
 
@@ -219,7 +221,7 @@ impl Cgroups {
     }
 }
 
-/// POSIX does not report the heap, so callers use their own accounting.
+/// Never constructed: POSIX does not report the heap size, so callers use their own accounting.
 #[derive(Debug)]
 pub enum HeapReader {}
 

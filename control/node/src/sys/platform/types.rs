@@ -1,11 +1,11 @@
-//! Results that all platforms share.
+//! Types that all platform implementations share.
 
 use rustix::process::Pid;
 
 /// The state of another process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessState {
-    /// The process that started it.
+    /// The parent process.
     pub parent: Pid,
     /// Whether a signal has stopped it.
     pub is_stopped: bool,

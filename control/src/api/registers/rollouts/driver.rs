@@ -82,6 +82,7 @@ async fn drive_site(context: &Context, site: &str) -> Result<(), ApiError> {
     {
         return Ok(());
     }
+    // Locks the site. The decision was made without the lock, so the rollout is read again below.
     let mut recorder = SiteRecorder::open(context, site).await?;
     if RolloutDriver::read(context, site).await?.is_none_or(|current| current.seq != driver.seq) {
         return Ok(()); // an operator changed the rollout meanwhile
@@ -143,7 +144,8 @@ impl<'c> RolloutDriver<'c> {
             .map_err(store_error)
     }
 
-    /// Why the rollout cannot continue, whatever edges report.
+    /// The reason why the rollout cannot continue regardless of the edges' reports, if there is
+    /// one.
     async fn find_interruption(&self) -> Result<Option<&'static str>, ApiError> {
         let secrets = self.context.keyring.as_ref().zip(self.stored.value.as_ref());
         if secrets.is_some_and(|(seals, value)| {
@@ -197,7 +199,8 @@ impl<'c> RolloutDriver<'c> {
             checked => checked?,
         }
         if skips_all || self.stored.rollout.stage == self.stored.rollout.last_stage() {
-            // Stored first, so that no abort succeeds while the outcome of the site's write is unknown.
+            // Persist this flag first, so that no abort succeeds while the outcome of the site's
+            // write is unknown.
             self.stored.is_finishing = true;
         } else {
             self.stored.rollout.stage += 1;

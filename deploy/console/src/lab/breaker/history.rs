@@ -69,7 +69,7 @@ pub(crate) struct OriginChange {
     pub(crate) text: &'static str,
     #[serde(skip)]
     pub(crate) state: OriginState,
-    /// `sent` and `received` at this time.
+    /// `History::sent` and `History::received` at the time of the change.
     #[serde(skip)]
     pub(crate) from: (u64, u64),
 }
@@ -102,7 +102,8 @@ impl History {
         self.origin_changes.last().map_or(OriginState::Healthy, |change| change.state)
     }
 
-    /// Whether `state`, which was polled at `generation`, is both current and new.
+    /// Whether the polled `state` differs from the recorded one, and no fault has changed since the
+    /// poll started at `generation`.
     pub(crate) fn is_unrecorded_change(&self, state: OriginState, generation: u64) -> bool {
         self.generation == generation && self.origin_state() != state
     }
@@ -117,7 +118,7 @@ impl History {
         self.origin_changes.push(OriginChange { at, text: state.describe(), state, from });
     }
 
-    /// `requests` counts from the origin's last start.
+    /// Advances `received`, given the origin's own count of `requests` since its last start.
     pub(crate) fn update_origin_count(&mut self, requests: u64) {
         self.received += requests.checked_sub(self.last_count).unwrap_or(requests); // the origin has restarted
         self.last_count = requests;
@@ -132,6 +133,7 @@ impl History {
                 && request.at < changed_at
         };
         while self.requests.front().is_some_and(is_expired) {
+            // Requests since the last origin change are retained, as `findings` uses them.
             self.requests.pop_front();
         }
         self.phases.drain(..self.phases.len().saturating_sub(MAX_EVENTS));

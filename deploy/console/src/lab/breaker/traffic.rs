@@ -37,7 +37,7 @@ pub(crate) struct Traffic {
     history: Mutex<History>,
 }
 
-/// The event `waits`.
+/// The payload of the `waits` event.
 #[derive(Serialize)]
 struct WaitsEvent<'s> {
     now: f64,
@@ -49,8 +49,8 @@ struct WaitsEvent<'s> {
     arrived: u64,
 }
 
-/// Paths and addresses vary: slow responses for one path, or to one client, would count as long
-/// polls, which open no breaker.
+/// The path for request `number`. Paths and client addresses vary, as slow responses for one path,
+/// or to one client, would count as long polls, which do not open the breaker.
 fn page_path(number: u64) -> &'static str {
     match number % 3 {
         0 => "/",

@@ -27,7 +27,8 @@ pub(crate) fn parse_versions(register: &Value) -> BTreeSet<u64> {
     values.filter_map(|text| text.strip_prefix('v')?.parse().ok()).collect()
 }
 
-/// Whether a replica has the `expected` versions, which `indeterminate` writes may join or replace.
+/// Whether a replica has the `expected` versions. `indeterminate` writes may have added siblings to
+/// them, or overwritten them.
 pub(crate) fn has_expected(
     actual: &BTreeSet<u64>,
     expected: &BTreeSet<u64>,

@@ -140,7 +140,7 @@ impl StartCheck<'_> {
         }
     }
 
-    /// Reads the file of `key`, if there is one.
+    /// Reads the file that the setting `key` names, if any, and records a failure as a violation.
     fn read<T, E: Display>(
         &mut self,
         key: &str,

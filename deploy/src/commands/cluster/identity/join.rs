@@ -59,7 +59,8 @@ impl<'a> NewNode<'a> {
         Self { args, role, directory: NodeDirectory::new(&path), path }
     }
 
-    /// Whether the node exists and only has to run. Any other configuration is an error, and is not overwritten.
+    /// Whether the node already exists and only has to be started (`--run`). Any other existing
+    /// configuration is an error, and is not overwritten.
     fn is_restart(&self) -> Result<bool, CommandError> {
         let roles = [JoinRole::Control, JoinRole::Edge, JoinRole::Front];
         let Some(role) = roles.into_iter().find(|role| self.directory.config(*role).exists())
@@ -177,7 +178,7 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
     Err(invalid("must contain only the token from `meridian invite`".to_owned()))
 }
 
-/// Joins a cluster in the role of the token.
+/// Joins a cluster in the role that the token names.
 pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     let base = BaseAddress::parse(&args.url).ok().filter(BaseAddress::is_https);
     let base = base
@@ -217,7 +218,8 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     node.finish(joined.name.as_str(), &config)
 }
 
-/// The CA's certificate is public and the fingerprint authenticates it, so plain HTTP is enough.
+/// Fetches the CA certificate. Plain HTTP is enough: the certificate is public, and `fingerprint`
+/// authenticates it.
 async fn fetch_authority(base: &BaseAddress, fingerprint: &str) -> Result<String, CommandError> {
     let client = Client::new(&format!("http://{}", base.address()), None)?;
     let pem = retry_call(async || client.get_bytes("/v1/ca").await).await?;

@@ -155,7 +155,8 @@ impl CertDir {
         Ok(NodeCert { name: name.clone(), role: role.as_str(), certificate, key, until, lifetime })
     }
 
-    /// All certificates of nodes here, by name. Their keys may have been moved to the nodes.
+    /// All node certificates in this directory, sorted by name. Their keys may have been moved to
+    /// the nodes.
     pub(crate) fn list_issued(&self) -> Result<Vec<(NodeRole, NodeCert)>, IssueError> {
         let listed = fs::read_dir(&self.0).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut issued = Vec::new();

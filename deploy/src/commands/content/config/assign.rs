@@ -1,4 +1,4 @@
-//! `NAME=VALUE` of `meridian config set`.
+//! Applies the `NAME=VALUE` arguments of `meridian config set`.
 
 use serde_json::{Map, Value};
 
@@ -29,7 +29,8 @@ pub(super) fn assign_field(object: &mut Value, text: &str) -> Result<(), String>
     Ok(())
 }
 
-/// The new value may be a secret, so the error has only the names.
+/// The fields of `value`, which must be an object. The error has only the names, as the new value
+/// may be a secret.
 fn object_fields<'v>(
     value: &'v mut Value,
     names: &str,

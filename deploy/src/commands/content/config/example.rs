@@ -1,4 +1,5 @@
-//! `meridian config example`: the commented files of `config/examples`, outside of a checkout too.
+//! `meridian config example`: prints the commented files of `config/examples`, which are embedded
+//! in the binary.
 
 use crate::cli::config::ExampleRole;
 use crate::error::CommandError;

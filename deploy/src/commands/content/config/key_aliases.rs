@@ -10,7 +10,7 @@ use crate::commands::content::config::assign::assign_field;
 use crate::commands::content::config::site::SITE_PREFIX;
 use crate::error::CommandError;
 
-/// `value` as it is sent for the register `key`.
+/// Converts `value` to the stored form of the register `key`: a site gets the old key names.
 pub(super) fn to_stored(key: &str, value: &Value) -> Result<Value, CommandError> {
     if !key.starts_with(SITE_PREFIX) {
         return Ok(value.clone());
@@ -18,7 +18,7 @@ pub(super) fn to_stored(key: &str, value: &Value) -> Result<Value, CommandError>
     to_stored_site(key, value).map_err(|violations| CommandError::Usage(violations.to_string()))
 }
 
-/// Makes the violations in `error` name the keys as `written` spells them.
+/// Rewrites the violations in `error` to use the key names, old or new, that `written` uses.
 pub(super) fn respell_error(mut error: ClientError, written: &Value) -> ClientError {
     if let ClientError::Rejected { violations, .. } = &mut error {
         for violation in violations {
@@ -28,8 +28,8 @@ pub(super) fn respell_error(mut error: ClientError, written: &Value) -> ClientEr
     error
 }
 
-/// Applies each `NAME=VALUE` to the `value` of the register `key`. In a site, either name of a key
-/// replaces the other.
+/// Applies each `NAME=VALUE` to the `value` of the register `key`. In a site, setting a key removes
+/// its old or new alias.
 pub(super) fn apply_changes(
     key: &str,
     value: &mut Value,

@@ -43,7 +43,8 @@ pub(crate) async fn fetch_edge_site(
     Ok(None)
 }
 
-/// The edges, or none if the token may not list them. A token for sites can still write its sites.
+/// The edges, or none if the token may not list them: a token that is limited to certain sites can
+/// still write those.
 pub(crate) async fn list_visible_edges(target: &Target) -> Result<Vec<EdgeAddress>, CommandError> {
     match target.edges().await {
         Err(CommandError::Client(ClientError::Rejected {
@@ -56,7 +57,7 @@ pub(crate) async fn list_visible_edges(target: &Target) -> Result<Vec<EdgeAddres
     }
 }
 
-/// Rejects a site with an origin that no edge has, as all edges would.
+/// Rejects a site that names an origin which no edge defines, as every edge would reject it too.
 pub(crate) async fn check_origins(
     target: &Target,
     key: &str,
@@ -88,7 +89,7 @@ pub(crate) async fn check_origins(
     Err(CommandError::Usage(text))
 }
 
-/// The origins that a site expects in the files of edges.
+/// The names of the origins that a site expects the configuration files of edges to define.
 fn named_origins(site: &Value) -> BTreeSet<String> {
     let list = |key| site.get(key).and_then(Value::as_array).into_iter().flatten();
     let all = list("origins").chain(list("backup_origins")).chain(site.get("origin"));

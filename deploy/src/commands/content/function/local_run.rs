@@ -31,7 +31,7 @@ use crate::error::{CommandError, error_chain};
 use crate::output::{print_notice, write_text};
 use crate::url_input;
 
-/// Used if the URL is only a path.
+/// The base URL if the argument is only a path.
 const DEFAULT_BASE_URL: &str = "http://localhost";
 /// Max size of a request body, which is buffered here.
 const MAX_UPLOAD: usize = 256 << 20;
@@ -207,7 +207,7 @@ fn format_headers(headers: &HeaderMap) -> String {
     headers.iter().map(line).collect()
 }
 
-/// Prints the response as HTTP/1.1 writes it, and its body line by line as it arrives.
+/// Prints the response head, then the body line by line as it arrives.
 async fn print_reply(reply: FunctionResponse, host: &TestHost) -> Result<(), CommandError> {
     write_text(&format!("{}\n{}", reply.status, format_headers(&reply.headers)))?;
     let mut body = host.stream_body(reply.body);

@@ -1,4 +1,4 @@
-//! `meridian function logs`: what a function has logged, at all edges, in order of time.
+//! `meridian function logs`: prints a function's log from all edges, sorted by time.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub(super) fn print_logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
     })
 }
 
-/// The lines since the last call, by time.
+/// Fetches the lines since the last call, sorted by time.
 async fn fetch_new_lines(sources: &mut [Source], site: &str) -> Vec<EdgeLine> {
     let mut lines = Vec::new();
     for source in sources {

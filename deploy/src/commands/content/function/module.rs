@@ -21,18 +21,18 @@ use crate::commands::content::config::fetch_value;
 use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 
-/// Larger code fits no register, whatever `journal.register_size` is.
+/// Max size of code in a single register, regardless of `journal.register_size`.
 const MAX_REGISTER_SIZE: usize = (1 << 20) - 16;
 
 /// Code in the control plane.
 #[derive(Debug)]
 pub(super) struct StoredCode {
     pub(super) name: CodeName,
-    /// The number of its parts, if it has any.
+    /// The number of parts that it was split into; 0 if it fits in one register.
     pub(super) parts: usize,
 }
 
-/// A module with its name.
+/// The source of a function, with its name, which is derived from its hash.
 #[derive(Debug)]
 pub(crate) struct Module {
     name: CodeName,
@@ -66,7 +66,7 @@ impl Module {
         })
     }
 
-    /// Loads the code here, before any edge has to.
+    /// Checks locally that the code loads, before it is sent to any edge.
     pub(crate) async fn check(&self) -> Result<(), CommandError> {
         let functions = FunctionPool::new(Options::new(Limits::default()));
         let loaded = functions.check(&self.code(BTreeMap::new())).await;
@@ -110,7 +110,8 @@ async fn store_code(control: &Client, text: &str) -> Result<(), ClientError> {
     }
 }
 
-/// Removes code and its parts. The index goes first, as a rollback only checks that.
+/// Removes code and its parts. The index is removed first, as a rollback only checks that the index
+/// exists.
 pub(super) async fn remove_code(control: &Client, code: &CodeName) -> Result<(), CommandError> {
     let Some((text, _)) = fetch_value(control, &code.register_key()).await? else { return Ok(()) };
     for name in [code].into_iter().chain(&list_parts(text.as_str().unwrap_or_default())) {

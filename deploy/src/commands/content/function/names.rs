@@ -13,7 +13,7 @@ pub(super) fn short_code_name(name: &CodeName) -> &str {
     short_name(name.as_str())
 }
 
-/// A version in messages.
+/// Formats a version name for messages.
 pub(super) fn format_version(name: &str) -> String {
     format!("version {}", short_name(name))
 }

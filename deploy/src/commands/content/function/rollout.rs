@@ -1,4 +1,4 @@
-//! Polls the edges for whether they use a version of a function, and why not.
+//! Polls the edges until they use a version of a function, and reports why any of them does not.
 
 use std::time::Duration;
 
@@ -31,9 +31,9 @@ pub(super) struct Rollout<'r> {
 pub(super) struct RolloutResult {
     site: String,
     version: String,
-    /// Edges that use it.
+    /// Edges that use the version.
     edges: Vec<String>,
-    /// Edges that do not, with the reason.
+    /// Edges that do not use it, with the reason.
     missing: Vec<MissingEdge>,
     /// Number of edges that were waited for.
     wanted: usize,
@@ -126,7 +126,8 @@ impl Rollout<'_> {
     }
 }
 
-/// Why an edge does not use a version, and whether that is final. `None`: it does.
+/// The reason why an edge does not use `version`, and whether that is final; `None` if it uses the
+/// version.
 fn missing_reason(view: &FunctionView, version: &str) -> Option<(String, bool)> {
     let is_version = |name: &String| name == version;
     if view.version.as_ref().is_some_and(is_version) || view.canaries.iter().any(is_version) {

@@ -23,11 +23,11 @@ pub(super) struct SiteFunction<'t> {
     etag: Option<String>,
 }
 
-/// What to change.
+/// A change to a site's function.
 #[derive(Debug)]
 pub(super) struct Change<'c> {
     pub(super) code: &'c CodeName,
-    /// Regions whose edges get it, and the share of clients there: without both, all get it.
+    /// The regions of a canary. If empty and `share` is `None`, all clients get the version.
     pub(super) regions: &'c [Region],
     pub(super) share: Option<Ratio>,
     pub(super) env: &'c BTreeMap<String, String>,
@@ -104,7 +104,7 @@ impl<'t> SiteFunction<'t> {
         self.function()?.code
     }
 
-    /// The clients that get a version.
+    /// Describes which clients get the version `code`; `None` if no client does.
     pub(super) fn describe_clients(&self, code: &CodeName) -> Option<String> {
         let function = self.function()?;
         let canaries =

@@ -24,8 +24,8 @@ use crate::table::Table;
 
 /// Max versions available for rollback.
 const MAX_VERSIONS: usize = 20;
-/// Max parts across all versions of a site, about 16 MiB, because each edge keeps them in memory.
-/// Two versions of the max size fit.
+/// Max code parts across all versions of a site, about 16 MiB, because each edge keeps them in
+/// memory. Two versions of the max size fit.
 const MAX_PARTS: usize = 256;
 /// Prefix of the registers with version histories.
 const VERSIONS_PREFIX: &str = "versions/";
@@ -59,7 +59,8 @@ pub(super) struct VersionStats {
     version: Version,
     /// The clients that get it, if any.
     clients: Option<String>,
-    /// Summed over all edges that responded.
+    /// Requests that the version has answered. Like the next two fields, summed over all edges that
+    /// responded.
     answered: u64,
     failed: u64,
     cpu_seconds: f64,
@@ -213,7 +214,7 @@ pub(super) async fn remove_unused(
     Ok(())
 }
 
-/// The hashes in all histories and sites.
+/// The code hashes that any version history or site refers to.
 async fn used_hashes(control: &Client) -> Result<BTreeSet<String>, CommandError> {
     let mut used = BTreeSet::new();
     for prefix in ["site/", VERSIONS_PREFIX] {

@@ -1,5 +1,6 @@
-//! Requests the changed assets of a release from each edge as a returning browser would. The edges then have their
-//! deltas before the first visitor comes, and the sizes are the real ones.
+//! Requests the changed assets of a release from each edge as a returning browser would. The edges
+//! thus build their deltas before the first visitor arrives, and the reported sizes are the real
+//! ones.
 //!
 //! The release is active by then, so nothing here fails the command.
 
@@ -24,18 +25,18 @@ use crate::client::Client;
 use crate::commands::content::publish::rollout::Rollout;
 use crate::output::print_notice;
 
-/// Only the largest files are warmed; deltas of the others are built on demand.
+/// Max files to warm, largest first. Deltas of the others are built on demand.
 const MAX_FILES: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a browser with the previous release downloads of one file.
+/// The download size of one file for a browser that has the previous release.
 #[derive(Debug, Serialize)]
 pub(crate) struct Delta {
     path: String,
     /// The path of its previous version.
     from: String,
     pub(crate) bytes: u64,
-    /// With ordinary compression.
+    /// The size with ordinary compression instead of a delta.
     pub(crate) full_bytes: u64,
 }
 

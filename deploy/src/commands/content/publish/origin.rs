@@ -28,7 +28,7 @@ const CHUNK_SIZE: u64 = 4 << 20;
 /// Max concurrent uploads; below the origin's own limit.
 const MAX_CONCURRENT: usize = 6;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Long enough for a full chunk over a slow connection.
+/// Timeout of one request. Long enough for a full chunk over a slow connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client for an origin's admin listener.
@@ -53,7 +53,7 @@ pub(crate) struct ReleaseInfo {
     pub(crate) by: String,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
-    /// Why it cannot be served, if so.
+    /// The reason why the release cannot be served, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unreadable: Option<String>,
 }
@@ -65,10 +65,10 @@ struct MissingFiles {
     missing: BTreeMap<String, u64>,
 }
 
-/// The result of a switch.
+/// The result of switching an origin to a release.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct SwitchResult {
-    /// `None` for the origin's own content.
+    /// The release that is now active; `None` for the origin's own content.
     pub(crate) release: Option<String>,
     pub(crate) switch: u64,
     pub(crate) before: Option<String>,

@@ -51,10 +51,11 @@ pub(crate) struct PublishPlan {
     current: Option<String>,
     files: usize,
     versioned: usize,
-    /// Files that are not in the current release, and their bytes.
+    /// The number of file contents that are not in the current release. `new_bytes` is their total
+    /// size.
     new_contents: usize,
     new_bytes: u64,
-    /// Paths whose content would change, without versioned ones.
+    /// Unversioned paths whose content would change.
     changed: Vec<String>,
     /// Each file with its versioned name.
     names: Vec<(String, String)>,

@@ -1,7 +1,8 @@
 //! Activates a release that every origin has: switches the origins, then purges.
 //!
 //! # Invariants
-//! - The purge comes after the last origin has switched: an edge could fetch the old bytes again.
+//! - The purge is sent after the last origin has switched; otherwise an edge could fetch the old
+//!   content again.
 //! - Repeated commands create only one purge per switch.
 
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub(crate) struct RolloutResult {
     pub(crate) release: String,
     /// The previous release, if any.
     pub(crate) before: Option<String>,
-    /// Paths whose content changed, without versioned ones.
+    /// Unversioned paths whose content changed.
     pub(crate) changed: Vec<String>,
     /// The purge of these paths; `None` if nothing changed.
     pub(crate) purge: Option<Purged>,
@@ -150,7 +151,7 @@ impl<'a> Rollout<'a> {
         Ok((!paths.is_empty()).then(|| path_selectors(host, &paths)))
     }
 
-    /// A host without a site selects the default site of the edges.
+    /// A host that belongs to no site, and so selects the default site: the address of an edge.
     async fn default_host(&self) -> Result<String, CommandError> {
         let edges = self.target.edges_in(None).await?;
         let url = edges.first().map(|edge| edge.url.as_str()).unwrap_or_default();

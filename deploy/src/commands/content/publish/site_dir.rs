@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::error::CommandError;
 
-/// Larger texts are published unchanged.
+/// Max size of a text file whose references are rewritten. Larger ones are published unchanged.
 const MAX_TEXT_SIZE: u64 = 32 << 20;
 
 /// Starts a sequence of two-byte characters in ISO-2022-JP and similar encodings. Their bytes look

@@ -52,7 +52,7 @@ impl UploadFile {
 #[derive(Debug, Default)]
 pub(crate) struct Upload {
     pub(crate) manifest: Manifest,
-    /// Keyed by SHA-256.
+    /// The files, by SHA-256.
     pub(crate) files: BTreeMap<String, UploadFile>,
 }
 

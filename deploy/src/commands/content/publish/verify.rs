@@ -15,7 +15,8 @@ use crate::target::{EdgeAddress, Target};
 
 const MAX_PAGES: usize = 50;
 const MAX_ASSETS: usize = 500;
-/// Larger files are skipped: the client would reject them.
+/// Max size of a file to verify. Larger ones are skipped, as they exceed the response limit of
+/// `Client`.
 const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// The result of the comparison.
@@ -24,7 +25,7 @@ pub(crate) struct VerifyResult {
     pub(crate) edges: Vec<String>,
     /// Number of files fetched from each edge.
     pub(crate) files: usize,
-    /// Wrong responses.
+    /// A description of each wrong response.
     pub(crate) wrong: Vec<String>,
 }
 
@@ -42,7 +43,7 @@ pub(crate) async fn verify_release(
     let edges = target.edges().await?;
     let mut tasks = JoinSet::new();
     for edge in &edges {
-        let client = Client::for_site(&edge.url, None)?; // as clients see it
+        let client = Client::for_site(&edge.url, None)?; // the public listener, not the admin API
         let client = match host {
             Some(host) => client.with_host(host),
             None => client,
@@ -61,7 +62,8 @@ pub(crate) async fn verify_release(
     Ok(verified)
 }
 
-/// Fetches pages, their references, and the references of those.
+/// Fetches `pages` and, recursively, the files that they refer to. Returns the number of files and
+/// the mismatches.
 async fn verify_edge(
     client: &Client,
     edge: &EdgeAddress,

@@ -161,7 +161,7 @@ fn parse_table(
             return Err(invalid(format!("{rule}: put a URL with separators in quotes")));
         }
         if row.cell(column).is_empty() {
-            continue; // such as the line with the total
+            continue; // for example a row with totals
         }
         let url = parse_url(row.cell(column)).map_err(invalid)?;
         let cell = |names: &[&str]| named(names).map_or("", |column| row.cell(column));

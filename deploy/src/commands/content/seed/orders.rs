@@ -163,7 +163,7 @@ fn show_progress(views: &[SeedView], bar: &ProgressBar) {
     }
 }
 
-/// The state of a seed is that of its order with the lowest rank.
+/// Ranks states for merging: a split seed has the lowest-ranked state of its orders.
 fn state_rank(state: SeedState) -> u8 {
     match state {
         SeedState::Running => 0,

@@ -1,7 +1,8 @@
 //! Uploads files to edges, for content that the origin does not have yet.
 //!
 //! # Invariants
-//! - The upload does not undo later purges: each edge gets its purge position from the start.
+//! - The upload does not undo later purges: each file is sent with the purge cursor that the edge
+//!   had at the start.
 //! - It succeeds only if every edge has every file, verified by hash.
 
 use std::path::{Path, PathBuf};
@@ -32,10 +33,10 @@ use crate::target::{EdgeAddress, Target};
 /// Concurrent uploads per edge.
 const WORKERS_PER_EDGE: usize = 4;
 
-/// Enough for 64 MiB at 9 Mbit/s.
+/// Timeout of one upload. Enough for 64 MiB at 9 Mbit/s.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The purge position of an edge when the content was created.
+/// The header with the edge's purge cursor from before the content was read.
 const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
 
 /// The hash of the content (RFC 9530 §3).
@@ -57,7 +58,7 @@ pub(super) struct PushOptions {
     pub(super) pin_until: Option<Timestamp>,
 }
 
-/// An edge, and its purge position at the start.
+/// An edge, and its purge cursor at the start of the upload.
 #[derive(Debug, Clone)]
 struct PushTarget {
     edge: EdgeAddress,
@@ -87,7 +88,7 @@ pub(super) async fn push_dir(
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
         receivers.push(PushTarget { edge, admin: admin.with_timeout(UPLOAD_TIMEOUT), cursor });
     }
-    // Read after the purge positions, so that no purge in between is missed.
+    // Read the files after the purge cursors, so that no purge in between is missed.
     let files = SiteDir::read(dir)?.files.into_iter().map(|(path, (file, _))| (path, file));
     let files: Arc<[_]> = files.collect();
     bar.set_length(u64::try_from(files.len() * receivers.len()).unwrap_or(u64::MAX));
@@ -157,7 +158,7 @@ async fn upload_worker(
     (progress, failures)
 }
 
-/// An `index.html` gets the URL of its directory.
+/// The URL path for a file. An `index.html` gets the URL of its directory.
 fn url_for(path: &str) -> &str {
     path.strip_suffix("index.html").filter(|dir| dir.ends_with('/')).unwrap_or(path)
 }

@@ -29,7 +29,7 @@ const MAX_SITEMAPS: usize = 1_000;
 /// Max pages: what the control plane accepts by default.
 const MAX_PAGES: usize = 500_000;
 
-/// Generous, because many sites generate their sitemap on each request.
+/// Timeout for one sitemap. Generous, because many sites generate their sitemap on each request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The links in one document.
@@ -172,7 +172,7 @@ pub(crate) fn parse_sitemap(text: &str) -> Result<Sitemap, String> {
         match event {
             Event::Eof => return parser.finish(),
             event => parser.on_event(&event, reader.buffer_position()).map_err(|(at, rule)| {
-                format!("line {}: {rule}", line_at(text, at)) // counted only here, for speed
+                format!("line {}: {rule}", line_at(text, at)) // lines are only counted on errors, for speed
             })?,
         }
     }

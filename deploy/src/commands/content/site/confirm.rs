@@ -1,5 +1,5 @@
-//! Confirms that the edges use a site. Only they can check that its hosts are free and its origins
-//! allowed.
+//! Confirms that the edges use a site. Only an edge can check that the site's hosts are not taken
+//! and that its origins are allowed.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use crate::target::{ADMIN_TOKEN_VARIABLE, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The edges that are to apply a site.
+/// Waits for the edges to apply a site.
 pub(super) struct Confirmation<'c> {
     site: &'c SiteName,
     edges: Vec<Edge>,
@@ -30,7 +30,8 @@ pub(super) struct Confirmation<'c> {
 struct Edge {
     name: String,
     client: Client,
-    /// Why the edge had rejected an earlier version.
+    /// The edge's rejection of an earlier version, so that it is not mistaken for a rejection of
+    /// the new one.
     old_rejection: Option<String>,
 }
 
@@ -64,13 +65,14 @@ fn skip_edge(name: &str, error: &CommandError) {
     print_notice(&format!("not waiting for {name}: {reason}"));
 }
 
-/// Edges show secrets encrypted or as placeholders.
+/// Blanks the secrets for a comparison, as edges show them encrypted or as placeholders.
 fn remove_secrets(mut site: Value) -> Value {
     let Ok(()) = replace_secrets::<Infallible>(&mut site, &mut |_, _| Ok(Some(String::new())));
     site
 }
 
-/// An edge of an earlier release shows access rules in their long form.
+/// Compares two sites, allowing for the long form in which edges of earlier releases show access
+/// rules.
 fn is_same_site(actual: &Value, wanted: &Value) -> bool {
     let mut short = actual.clone();
     shorten_long_forms(&mut short);
@@ -78,7 +80,8 @@ fn is_same_site(actual: &Value, wanted: &Value) -> bool {
 }
 
 impl<'c> Confirmation<'c> {
-    /// Call before the site is written. Edges that cannot be queried are skipped, with a notice.
+    /// Records the current rejections of the edges; call before the site is written. Edges that
+    /// cannot be queried are skipped, with a notice.
     pub(super) async fn begin(target: &Target, site: &'c SiteName) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
@@ -95,7 +98,7 @@ impl<'c> Confirmation<'c> {
     /// Waits until each edge uses `value`, and returns their names.
     ///
     /// # Errors
-    /// If one rejects it, or has not applied it within `timeout`.
+    /// If an edge rejects the site, or has not applied it within `timeout`.
     pub(super) async fn wait(
         self,
         value: &Value,

@@ -1,7 +1,7 @@
 //! `meridian site try`: the edges evaluate a proposed site on live traffic, without applying it.
 //!
 //! # Invariants
-//! - Only a trial that this command has started is deleted. One that it cannot delete expires.
+//! - The command only deletes the trial that it has started. If that fails, the trial expires.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ struct TrialOutcome {
     examples: Vec<Conflict>,
 }
 
-/// What one version of the site would have done.
+/// The simulated results of the current or the proposed site.
 #[derive(Debug, Default, Serialize)]
 struct VersionStats {
     hit_ratio: f64,
@@ -106,7 +106,8 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
 }
 
 impl Trial {
-    /// Skips edges that are down or too old, but fails if an edge rejects the request.
+    /// Starts the trial. Skips edges that are down or run too old a version, but fails if an edge
+    /// rejects the request.
     async fn start(
         edges: Vec<Edge>,
         site: &str,
@@ -166,7 +167,8 @@ impl Trial {
         }
     }
 
-    /// Polls first, because a DELETE would also end a trial that has replaced this one.
+    /// Stops the trial. Polls first, because a DELETE would also end a trial that has replaced this
+    /// one.
     async fn stop(&mut self) {
         self.poll().await;
         let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
@@ -215,7 +217,8 @@ impl EdgeTrial {
 }
 
 impl VersionStats {
-    /// `requests` includes those of `more`.
+    /// Adds `more`, and updates the hit ratio. `requests` is the new total, including the requests
+    /// of `more`.
     fn add_counts(&mut self, more: TrialCounts, requests: u64) {
         self.counts.hits += more.hits;
         self.counts.refused += more.refused;

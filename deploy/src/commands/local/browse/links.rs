@@ -1,4 +1,4 @@
-//! The addresses that `meridian open` shows: the site, or a rehearsal with a mark from an edge.
+//! The URLs that `meridian open` shows: that of the site, or a rehearsal link signed by an edge.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::url_input;
 
-/// A rehearsal with its addresses at the site.
+/// A rehearsal, with the URLs that start and stop it.
 #[derive(Debug, Serialize)]
 pub(super) struct Links {
     /// The URL that starts the rehearsal in a browser.
@@ -39,7 +39,7 @@ pub(super) fn find_site_address(cluster: Cluster, https: bool) -> Result<String,
     cluster.https.ok_or_else(|| CommandError::Failed(text.to_owned()))
 }
 
-/// `page` is a URL, or a path at the local CDN.
+/// Requests a rehearsal that starts at `page`: a URL, or a path at the local CDN.
 pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links, CommandError> {
     let invalid = |rule: &str| CommandError::Usage(format!("--outage {page:?}: {rule}"));
     let url = url_input::parse_url(page).map_err(CommandError::Usage)?;
@@ -69,7 +69,7 @@ fn find_base(url: &str) -> Option<String> {
     Some(format!("{scheme}://{}", url.authority()?))
 }
 
-/// Returns the rehearsal mark from the first edge that signs one.
+/// Requests a signed rehearsal token from each edge in turn, and returns the first one issued.
 async fn request_mark(
     edges: &[Edge<Client>],
     request: &RehearsalRequest,

@@ -214,7 +214,8 @@ impl TrustStore {
         }
     }
 
-    /// macOS asks for the account's password in a dialog.
+    /// Adds the CA to the keychain, or removes it. macOS asks for the account's password in a
+    /// dialog.
     fn change_keychain(
         &self,
         security: &Path,

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A private cluster leaves no processes or files, however the demo ends.
-//! - A cluster that ran before has no faults and restored links at the end.
+//! - A cluster that was already running has its faults removed and its links restored at the end.
 
 use std::env;
 use std::fs;
@@ -29,7 +29,8 @@ use crate::commands::measure::demo::edge_stats::EdgeStats;
 use crate::commands::measure::demo::wait::{TIMEOUT, connect, repeat_until, retry, wait_until};
 use crate::error::CommandError;
 
-/// Longer than the timeout of `up` itself, which reports the cause.
+/// Timeout for a cluster to start. Longer than the timeout of `up` itself, so that `up` can report
+/// the cause.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Settings of `[[origin]]` unless a demo has its own: a busy machine must not look like a failing
@@ -46,7 +47,7 @@ probe_timeout = \"30s\"
 /// The cluster that a demo needs.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterOptions {
-    /// Comma-separated, with one edge in each.
+    /// The regions, comma-separated. Each gets one edge.
     pub(crate) regions: String,
     /// Keys of `[[origin]]` for the edges, as TOML.
     pub(crate) settings: String,
@@ -65,7 +66,7 @@ impl ClusterOptions {
         Self { regions, settings, replicas: 1, consistency: "cp", has_disk: false, site: None }
     }
 
-    /// Three replicas in this mode.
+    /// A cluster with three replicas in the mode `consistency`.
     pub(crate) fn replicated(regions: &str, consistency: &'static str) -> Self {
         Self { replicas: 3, consistency, ..Self::new(regions) }
     }
@@ -99,7 +100,7 @@ pub(crate) struct DemoCluster {
     control: Client,
     links_api: Option<Client>,
     edges: Vec<Client>,
-    /// Dropped last, which stops the cluster.
+    /// The demo's own cluster, if it has started one. Dropped last, which stops the cluster.
     private: Option<StopOnDrop>,
 }
 
@@ -137,7 +138,8 @@ impl Deref for ClusterRef<'_> {
     }
 }
 
-/// A signal drops the demo's future, so only `drop` can wait for the cluster to stop.
+/// Stops the cluster on drop, and blocks until it has exited. A signal drops the demo's future, so
+/// an async stop would not run.
 #[derive(Debug)]
 struct StopOnDrop(PrivateCluster);
 
@@ -157,7 +159,8 @@ impl DemoCluster {
             return Err(CommandError::Failed(format!("the cluster did not start:\n{log}")));
         };
         let cluster = Self::new(info, Some(private))?;
-        // An edge may be ready before its first contact, and then drops what it has cached.
+        // An edge may be ready before its first contact with the control plane, at which it drops
+        // its cache.
         for edge in &cluster.edges {
             let is_synced = async || {
                 let status = edge.get::<EdgeStatus>("/v1/status").await.ok();
@@ -231,7 +234,7 @@ impl DemoCluster {
         Ok(Cluster::read(self.dir())?)
     }
 
-    /// The addresses for clients.
+    /// The client listeners of all edges.
     pub(crate) fn edge_endpoints(&self) -> Result<Vec<Endpoint>, CommandError> {
         self.info.edges.iter().map(|edge| parse_endpoint(&edge.url)).collect()
     }
@@ -294,8 +297,8 @@ impl DemoCluster {
         Err(CommandError::Failed(format!("not every edge has applied a purge within {TIMEOUT:?}")))
     }
 
-    /// Purges with the acknowledgements in `ack`, and repeats the request with its key until the
-    /// receipt `is_enough`. Returns the last receipt.
+    /// Purges with the acknowledgement level `ack`, and repeats the request with the same
+    /// idempotency key until the receipt satisfies `is_enough`. Returns the last receipt.
     pub(crate) async fn purge(
         &self,
         request: &PurgeSpec,

@@ -155,7 +155,8 @@ fn start_clients(
         async move {
             let started = Instant::now();
             match request_steered(&control, &path).await {
-                // This client was too slow to use the response; that is no fault of the drain.
+                // The client was too slow to use its steering decision before the drain ended, so
+                // it retries.
                 Err(_) if started.elapsed() > DRAIN => request_steered(&control, &path).await,
                 result => result,
             }

@@ -14,7 +14,7 @@ use crate::error::CommandError;
 
 const FAILURES: u64 = 10;
 const PROBES: u64 = 2;
-/// Max trips of an edge in one outage: the first two may each affect only one page.
+/// Max breaker trips of an edge in one outage: the first two may each affect only one page.
 const MAX_TRIPS: u64 = 3;
 
 /// The timing of the failures and the breaker settings, all derived from half a period.

@@ -42,7 +42,7 @@ const RESOURCES: [Series; 2] = [
     (Colour::HITS, "tasks", |sample| Some(sample.tasks as f64)),
 ];
 
-/// Without measurements for this many seconds, lines are interrupted.
+/// A line is broken where there are no samples for this many seconds.
 const MAX_GAP: f64 = 2.5;
 
 pub(crate) fn render(report: &Report) -> String {

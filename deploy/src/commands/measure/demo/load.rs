@@ -27,7 +27,8 @@ use crate::commands::measure::demo::wait::{TIMEOUT, wait_until};
 use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 
-/// Larger files are not used: they would measure the machine.
+/// Max size of a file that clients request. With larger ones, the results would depend on the speed
+/// of the machine.
 const MAX_FILE_SIZE: u64 = 64 << 10;
 
 pub(crate) const CACHED_PATHS: usize = 40;
@@ -112,7 +113,7 @@ impl Generator {
             let result = runtime
                 .block_on(abort.run_until_cancelled(run_open_loop(&arrivals, &recorder, &stop)));
             runtime.shutdown_timeout(Duration::ZERO);
-            // The receiver is dropped only with the load.
+            // Sending fails only if the `Load` was dropped.
             drop(result.map(|result| sender.send(result)));
         });
         Ok(generator)
@@ -175,7 +176,7 @@ impl<'a> Load<'a> {
             rate,
             max_in_flight,
             timeout,
-            seed: 0, // new for each start
+            seed: 0, // `Generator::start` picks a random seed
         };
         let recorder = Arc::new(SharedStats::default());
         let last_stats = cluster.edge_stats().await;
@@ -237,7 +238,8 @@ impl<'a> Load<'a> {
         Ok(phase)
     }
 
-    /// Measures until a condition is true, at most for [`MAX_SECONDS`]. Returns whether it is.
+    /// Takes samples until `is_done`, for at most [`MAX_SECONDS`]. Also returns whether `is_done`
+    /// became true.
     pub(crate) async fn measure_until(
         &mut self,
         report: &mut Report,
@@ -273,8 +275,8 @@ impl<'a> Load<'a> {
         Ok((phase, false))
     }
 
-    /// Pauses the clients until nothing is in flight, so that no late result counts for the next
-    /// phase. Returns the results since the last second.
+    /// Pauses the clients until nothing is in flight, so that no late result is attributed to the
+    /// next phase. Returns the results since the last sample.
     pub(crate) async fn drain(&mut self) -> Result<ClientStats, CommandError> {
         self.generator.finish().await?;
         // Waits for background fetches; other clients of a running cluster may keep it busy.
@@ -285,7 +287,7 @@ impl<'a> Load<'a> {
         Ok(traffic)
     }
 
-    /// Stops the clients. Returns the results since the last second.
+    /// Stops the clients. Returns the results since the last sample.
     pub(crate) async fn stop(mut self) -> Result<ClientStats, CommandError> {
         self.generator.finish().await?;
         Ok(self.recorder.take())

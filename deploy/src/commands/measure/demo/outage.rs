@@ -11,8 +11,8 @@ use crate::commands::measure::demo::report::{Bound, Report, Sample};
 use crate::commands::measure::demo::wait::TIMEOUT;
 use crate::error::CommandError;
 
-/// Shorter than the defaults, so that the demo takes about a minute, but longer than a busy machine
-/// delays a response.
+/// The origin settings. Timeouts are shorter than the defaults, so that the demo takes about a
+/// minute, but longer than the delays on a busy machine.
 const SETTINGS: &str = "\
 connect_timeout = \"4s\"
 first_byte_timeout = \"4s\"
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     let mut load = Load::start(&cluster, &paths, rate, UNIQUE_SHARE, TIMEOUT * 2).await?;
     let normal = load.measure_for(report, seconds.div_ceil(2)).await?;
 
-    cluster.cut_origin().await?; // first, or edges would revalidate in between
+    cluster.cut_origin().await?; // before the purge, or edges would revalidate in between
     cluster.expire_all().await?;
     report.begin_phase(
         "gone",
@@ -64,7 +64,7 @@ pub(crate) async fn run(
          paths are served stale; the other requests wait for their deadline until the breakers \
          open.",
     )?;
-    // Until only probes still wait for a deadline.
+    // The phase ends once only probes are still waiting for the origin.
     let is_done =
         |phase: &Phase| phase.is_only_probing() && phase.last_stats.in_flight <= MAX_PROBES * edges;
     let (down, has_opened) = load.measure_until(report, is_done).await?;
@@ -134,7 +134,8 @@ impl Results {
         let ramps = after.last_stats.ramps.saturating_sub(open.last_stats.ramps) as f64;
         let claim = "recovery: ramps that admitted a growing share";
         report.check_count(claim, ramps, Bound::AtLeast(*edges as f64));
-        // Each request for an uncached path, with retries, and one per cached path, edge and TTL.
+        // Allow one attempt per uncached request, plus retries, and one per cached path, edge and
+        // TTL.
         let unique = (recovery.traffic.unique.requests + after.traffic.unique.requests) as f64;
         let cached = CACHED_PATHS as u64 * edges * (1 + elapsed.as_secs() / TTL.as_secs());
         let max = Bound::AtMost(1.2 * unique + (cached + MAX_PROBES * edges) as f64);

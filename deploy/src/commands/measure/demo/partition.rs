@@ -101,7 +101,7 @@ async fn run_steps(consistency: &'static str) -> Result<StepResults, CommandErro
     Ok(column)
 }
 
-/// The calls to the disconnected replica.
+/// Sends a write, a purge and a read to the disconnected replica.
 async fn call_isolated(isolated: &Replica, tag: &str) -> StepResults {
     let value = json!("by the disconnected replica");
     vec![
@@ -111,7 +111,8 @@ async fn call_isolated(isolated: &Replica, tag: &str) -> StepResults {
     ]
 }
 
-/// The concurrent calls to a connected replica: their duration shows when it is available again.
+/// Sends a write and a purge to a connected replica. Their durations show how soon it is available
+/// after the partition.
 async fn call_connected(
     other: &Replica,
     tag: &str,

@@ -64,8 +64,8 @@ pub(crate) async fn run(
     report.begin_phase("healed", "All links work again.")?;
     let started = Instant::now();
     cluster.heal().await?;
-    // One purge per replica, one that all replicas got with the same key, and one per replica for a
-    // quorum.
+    // Expected purges: one per replica, one that all replicas got with the same idempotency key,
+    // and one quorum purge per replica.
     let expected = 2 * replicas.len() + 1;
     let has_all = async |replica: &Replica| {
         list_purge_ids(replica, &tag).await.is_some_and(|ids| ids.len() >= expected)
@@ -142,8 +142,8 @@ async fn check_isolated_replicas(
     for replica in replicas {
         let client = &replica.client;
         let key = format!("{tag}-{}", replica.name);
-        // An edge that followed a replica in another region must notice the cut and switch to this
-        // one.
+        // An edge that followed a replica in another region must notice the partition and switch to
+        // this one.
         let target = format!("/v1/purges?ack=region:{}&timeout=5s", replica.region);
         let send =
             async || client.post_once::<PurgeReceipt>(&target, purge_body(&key).into(), &key).await;
@@ -169,7 +169,7 @@ async fn check_isolated_replicas(
         reached += one(is_applied(&purged));
         reported += one(staleness != "0s" && staleness != "not reported");
         rejected += one(describe_result(&read) == "503 no_quorum");
-        // With a slow disk, `limits.call_timeout` may end the wait for the copies first.
+        // With a slow disk, `limits.call_timeout` may expire before the wait for replication does.
         under_replicated +=
             one(["504 durability_short", "504 outcome_unknown"].contains(&quorum_purge.as_str()));
     }
@@ -192,7 +192,7 @@ async fn check_isolated_replicas(
     Ok(())
 }
 
-/// Only purges whose tag starts with `tag`.
+/// The IDs of a replica's purges whose first selector is a tag that starts with `tag`.
 async fn list_purge_ids(replica: &Replica, tag: &str) -> Option<BTreeSet<String>> {
     let history: PurgeHistory = replica.client.get("/v1/purges").await.ok()?;
     let ours = history.purges.into_iter().map(|listed| listed.purge).filter(|purge| {
@@ -201,7 +201,8 @@ async fn list_purge_ids(replica: &Replica, tag: &str) -> Option<BTreeSet<String>
     Some(ours.map(|purge| purge.id).collect())
 }
 
-/// Checks the convergence: each purge once, and all values of the register until one is chosen.
+/// Checks that the replicas have converged: each purge is applied once, and the register keeps all
+/// siblings until one is chosen.
 async fn check_convergence(
     cluster: &DemoCluster,
     replicas: &[Replica],

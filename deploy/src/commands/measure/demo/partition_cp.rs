@@ -94,7 +94,8 @@ async fn find_leader(replicas: &[Replica]) -> Option<String> {
     None
 }
 
-/// Writes to each replica. Returns how many of these writes all replicas returned immediately.
+/// Writes to each replica. Returns how many of these writes were immediately readable at all
+/// replicas.
 async fn write_to_each(replicas: &[Replica], report: &Report) -> Result<f64, CommandError> {
     let mut agreed = 0.0;
     for writer in replicas {

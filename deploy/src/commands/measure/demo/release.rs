@@ -55,7 +55,7 @@ struct TestSite {
     edges: Vec<Client>,
     /// How long to observe clients after each step.
     observe_time: Duration,
-    /// The `--wait` argument: which edges a change waits for.
+    /// The `--wait` argument of `publish` and `rollback`.
     wait: &'static str,
 }
 
@@ -203,7 +203,7 @@ impl TestSite {
         Ok(Change { started, done: Instant::now(), outdated })
     }
 
-    /// The assets of the entry page, recursively, as a client has them.
+    /// Fetches the assets of the entry page recursively, by path.
     async fn fetch_assets(&self) -> Result<BTreeMap<String, Bytes>, CommandError> {
         let edge = self.edges.first().ok_or_else(|| CommandError::Failed("no edge".to_owned()))?;
         let mut assets = BTreeMap::new();

@@ -57,8 +57,8 @@ pub(crate) async fn timed<T>(call: impl Future<Output = Result<T, ClientError>>)
     Timed { result, elapsed: started.elapsed() }
 }
 
-/// Retries until success, and measures the time from `started`: after a cut, the replicas may have
-/// to elect a leader first.
+/// Retries until success, and measures the time from `started`: after a partition, the replicas may
+/// have to elect a leader first.
 pub(crate) async fn retry_timed<T>(
     started: Instant,
     call: impl AsyncFn() -> Timed<T>,
@@ -67,8 +67,8 @@ pub(crate) async fn retry_timed<T>(
     Ok((value, started.elapsed()))
 }
 
-/// Repeats a call until the replica either applies or rejects it. Its outcome is unknown if it was
-/// in flight during a cut, or if the machine was too slow for `limits.call_timeout`.
+/// Repeats a call until the replica either applies or rejects it. A call's outcome is unknown if it
+/// was in flight when a partition began, or if the machine was too slow for `limits.call_timeout`.
 pub(crate) async fn retry_until_decided<T>(call: impl AsyncFn() -> Timed<T>) -> Timed<T> {
     let is_decided = |timed: &Timed<T>| match &timed.result {
         Ok(_) => true,
@@ -82,7 +82,7 @@ pub(crate) async fn write_register(replica: &Replica, value: &Value) -> Timed<Va
     timed(replica.client.put(&register_path(), &json!({ "value": value }))).await
 }
 
-/// Returns `null` unless the register has exactly one value.
+/// Reads the demo's register; `null` unless it has exactly one value.
 pub(crate) async fn read_register(replica: &Replica) -> Timed<Value> {
     let call = async {
         match replica.client.get(&register_path()).await {

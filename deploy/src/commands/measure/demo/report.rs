@@ -18,15 +18,15 @@ const MIN_LONG_SECONDS: u32 = 8;
 /// Width of a line of text.
 const WIDTH: usize = 100;
 
-/// Also the JSON document of a demo.
+/// The results of a demo. Also serialized as its JSON output.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) demo: &'static str,
     /// A description in one sentence.
     pub(crate) about: String,
-    /// Length of each phase.
+    /// Length of each phase in seconds.
     pub(crate) seconds: u32,
-    /// Always false; scripts read it.
+    /// Always false; only kept because scripts read it.
     judges_times: bool,
     /// Whether the protection that the demo shows is turned off.
     pub(crate) broken: bool,
@@ -71,10 +71,10 @@ pub(crate) struct Sample {
     pub(crate) errors: u64,
     /// Errors on cached paths.
     pub(crate) stored_errors: u64,
-    /// Milliseconds from the scheduled start of a request to its last byte.
+    /// Median latency in milliseconds, from the scheduled start of a request to its last byte.
     pub(crate) p50_ms: Option<f64>,
     pub(crate) p99_ms: Option<f64>,
-    /// For requests to cached paths.
+    /// The p99 latency of requests for cached paths.
     pub(crate) stored_p99_ms: Option<f64>,
     /// Requests that were due but not sent.
     pub(crate) unsent: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Sample {
     pub(crate) attempts: u64,
     /// The worst breaker state of any edge.
     pub(crate) breaker: String,
-    /// Sum over all edges.
+    /// Requests in flight to the origin. Like the gauges below, summed over all edges.
     pub(crate) in_flight: u64,
     pub(crate) queue: u64,
     pub(crate) connections: u64,
@@ -210,7 +210,8 @@ impl Report {
         self.check_amount(claim, value, "", bound);
     }
 
-    /// `unit` follows the value and the limit, such as `MiB` or `of 20`.
+    /// Records whether `value` is within `bound`. `unit`, such as `MiB` or `of 20`, is printed
+    /// after the value and the limit.
     pub(crate) fn check_amount(&mut self, claim: &str, value: f64, unit: &str, bound: Bound) {
         let verdict = if bound.allows(value) { Verdict::Ok } else { Verdict::Failed };
         self.add_check(verdict, claim, format_number(value, unit), bound.text(unit));
@@ -235,7 +236,7 @@ impl Report {
         self.verdicts.push(Check { verdict, claim: claim.to_owned(), measured, limit });
     }
 
-    /// Returns whether the demo has succeeded.
+    /// Sets `ok` from the checks, and returns it.
     pub(crate) fn finish(&mut self) -> bool {
         let any_passed = self.verdicts.iter().any(|check| check.verdict == Verdict::Ok);
         self.ok = any_passed && self.verdicts.iter().all(|check| check.verdict != Verdict::Failed);
@@ -273,7 +274,7 @@ fn wrap_text(text: &str) -> String {
     lines
 }
 
-/// Rounded to two decimals.
+/// `time` in milliseconds, rounded to two decimals.
 pub(crate) fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 100_000.0).round() / 100.0
 }

@@ -21,7 +21,8 @@ use crate::error::CommandError;
 /// URLs, so that the demo sends the first request for each after the restart.
 const URLS: usize = 20;
 
-/// An edge writes a response to disk on its second request. The third one finds it there.
+/// Requests per URL to warm the cache. An edge writes a response to disk on its second request; the
+/// third finds it there.
 const WARM_UP_REQUESTS: usize = 3;
 
 /// Requests per second.
@@ -148,7 +149,7 @@ async fn fill_cache(
     wait_for_status(cluster, edge, |status, _queried_at| disk_matches(status, is_written)).await
 }
 
-/// Requests each path once.
+/// Requests each path once, and returns the number of hits.
 async fn count_hits(
     edge: &EdgeEntry,
     paths: impl Iterator<Item = &PathAndQuery>,
@@ -161,7 +162,7 @@ async fn count_hits(
     Ok(hits)
 }
 
-/// `condition` also gets the time at which the status was queried.
+/// Waits until the edge's status satisfies `condition`, which also gets the time of the query.
 async fn wait_for_status(
     cluster: &DemoCluster,
     edge: &EdgeEntry,
@@ -188,7 +189,8 @@ fn has_purges_until(status: &EdgeStatus, queried_at: Instant, since: Instant) ->
     staleness.is_some_and(|seconds| seconds < queried_at.duration_since(since).as_secs_f64())
 }
 
-/// True without a disk: there is nothing to wait for, and the checks will fail.
+/// Whether the disk status satisfies `condition`. True without a disk: there is nothing to wait
+/// for, and the checks will fail.
 fn disk_matches(status: &EdgeStatus, condition: impl Fn(&DiskStatus) -> bool) -> bool {
     status.disk.as_ref().is_none_or(condition)
 }
@@ -222,7 +224,7 @@ async fn wait_for_restart(cluster: &DemoCluster, killed: &EdgeEntry) -> Result<(
     Err(CommandError::Failed(format!("{} does not come back", killed.name)))
 }
 
-/// In percent.
+/// The hit ratio of cached paths, in percent.
 fn hit_ratio(traffic: &ClientStats) -> f64 {
     100.0 * traffic.cached.hits as f64 / traffic.cached.requests.max(1) as f64
 }

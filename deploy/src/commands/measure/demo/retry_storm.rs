@@ -52,8 +52,8 @@ impl Run {
     }
 }
 
-/// The limit of the default budget within `time`: it grants a share of the requests in its
-/// window, or a minimum for each window.
+/// The max attempts that the default retry budget allows for `misses` requests within `time`: it
+/// grants a share of the requests in its window, or a minimum for each window.
 fn max_attempts_with_budget(misses: u64, time: Duration) -> f64 {
     let Retry { budget_share, budget_floor, budget_window, .. } = Retry::default();
     let minimum = budget_floor * (budget_window.get() + time).as_secs_f64();
@@ -115,7 +115,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Runs a cluster with these settings while everything fails.
+/// Runs a cluster with these origin settings while the origin fails every request.
 async fn run_config(
     report: &mut Report,
     phase: &str,

@@ -32,10 +32,10 @@ struct Limits {
 const DEFAULTS: Limits =
     Limits { deadline: Duration::from_secs(65), max_requests: 256, max_queue: 1_024 };
 
-/// A shorter deadline, so that the demo takes a minute instead of five.
+/// The limits for a long demo: a shorter deadline, so that it takes a minute instead of five.
 const LARGE: Limits = Limits { deadline: Duration::from_secs(5), ..DEFAULTS };
 
-/// The same for a small burst, which should also reach the limits.
+/// The limits for a short demo: low enough that its small burst also reaches them.
 const SMALL: Limits = Limits { max_requests: 64, max_queue: 64, ..LARGE };
 
 impl Limits {
@@ -57,13 +57,13 @@ const DELAY: Duration = Duration::from_secs(30);
 /// Margin for the random number of background clients that wait at one time.
 const MARGIN: f64 = 1.5;
 
-/// Memory per waiting client, and the common part, in MiB.
+/// Allowed memory per waiting client, in MiB. `BASE_MEMORY` is the fixed allowance.
 const MEMORY_PER_CLIENT: f64 = 0.125;
 const BASE_MEMORY: f64 = 64.0;
 
 /// A connection has a task, and so has its queued or running fetch.
 const TASKS_PER_CONNECTION: u64 = 2;
-/// Listeners, idle origin connections, and maintenance.
+/// Allowance for the tasks of listeners, idle origin connections and maintenance.
 const BASE_TASKS: u64 = 128;
 
 struct BurstResult {
@@ -177,7 +177,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// A burst that has not started yet.
+/// The parameters of a burst of clients.
 struct Burst<'a> {
     paths: &'a Paths,
     clients: usize,
@@ -310,8 +310,8 @@ impl Results {
     }
 
     /// Max client connections: one per client of the burst, and one per waiting background client.
-    /// The latter are those that arrive during the longest wait, for the origin or for a cached
-    /// response on the busy machine.
+    /// Waiting clients are estimated as the arrival rate times the longest latency, separately for
+    /// uncached and cached paths.
     fn max_connections(&self) -> f64 {
         let mut traffic = self.spread.phase.traffic.clone();
         traffic.merge(&self.spike.phase.traffic);

@@ -20,7 +20,8 @@ use crate::error::CommandError;
 /// Delay of the origin's responses: usually long enough for a purge in between.
 const DELAY: Duration = Duration::from_secs(1);
 
-/// The delay doubles up to this while the purge comes too late.
+/// Max delay of the origin. The delay doubles each time the purge takes effect only after the
+/// fetches.
 const MAX_DELAY: Duration = Duration::from_secs(16);
 
 /// An edge as a client sees it.
@@ -37,7 +38,7 @@ impl Edge {
         Ok(self.fetch().await?.contains("; hit"))
     }
 
-    /// Returns the `Cache-Status`.
+    /// Requests `path`, and returns the `Cache-Status`.
     async fn fetch(&self) -> Result<String, ClientError> {
         self.client.cache_status(&self.path).await
     }
@@ -55,7 +56,7 @@ pub(crate) async fn run(
     })?;
     let edges = connect_edges(&cluster, path.as_str())?;
     let rounds: u32 = if report.is_long() { 3 } else { 1 };
-    // Purges have no switch, so the broken variant purges the wrong URL.
+    // Purging cannot be turned off, so `--broken` purges the wrong URL.
     let request = build_purge(if report.broken { "/another-page" } else { path.as_str() });
     report.begin_phase(
         "in flight",

@@ -15,7 +15,7 @@ use crate::commands::content::seed::sitemap;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 
-/// Where servers keep their sitemap: the convention, Yoast and Rank Math, WordPress.
+/// Default sitemap paths: the conventional one, that of Yoast and Rank Math, and that of WordPress.
 pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
 
 const ROBOTS: &str = "/robots.txt";
@@ -28,7 +28,8 @@ pub(super) struct HostPaths {
     pub(super) paths: Vec<ListedObject>,
 }
 
-/// `admins` are the admin listeners of the edges, and `cache_url` is where one of them serves.
+/// Finds paths in the caches of the edges, or else in the site's sitemap. `admins` are the edges'
+/// admin listeners, and `cache_url` is the client URL of one edge.
 pub(super) async fn discover_paths(
     args: &LoadRunArgs,
     admins: &[Client],
@@ -38,7 +39,8 @@ pub(super) async fn discover_paths(
     let mut tried = Vec::new();
     if !admins.is_empty() {
         let mut urls = list_cached_urls(admins, &mut tried).await;
-        // An earlier run has fetched these; alone they would hide the pages that they list.
+        // Skip `robots.txt` and sitemaps, which an earlier run has fetched. If nothing else is
+        // cached, they would be used instead of the pages that they list.
         urls.retain(|url| url.path() != ROBOTS && !is_sitemap(url.path()));
         urls.retain(|url| host.is_none_or(|host| url.host().is_none() || has_host(url, host)));
         if let Some(found) = select_host(&urls, host, "that the edges have cached") {
@@ -73,7 +75,8 @@ pub(super) async fn read_sitemap(
     select_pages(&pages, args.foreign.host.as_deref(), source)
 }
 
-/// Adds the edges that do not respond to `failures`.
+/// Lists the URLs that the edges have cached. Adds the errors of edges that do not respond to
+/// `failures`.
 async fn list_cached_urls(admins: &[Client], failures: &mut Vec<String>) -> Vec<Uri> {
     let mut urls = Vec::new();
     for admin in admins {

@@ -15,7 +15,7 @@ use crate::output::print_notice;
 use crate::target::Target;
 use crate::target::single_edge::SingleEdge;
 
-/// An edge, with a client that may operate it.
+/// An edge, with an admin client that has the scope `operate`.
 pub(crate) type Edge = outage::Edge<Client>;
 
 /// The single edge that the arguments select, or else all edges of the cluster.
@@ -34,7 +34,8 @@ pub(crate) struct Deployment {
     pub(crate) target: Option<Target>,
 }
 
-/// An edge that is known only by its address has that as its name and region.
+/// Finds the cluster or single edge that the arguments select. An edge that is known only by its
+/// address uses that as its name and region.
 pub(crate) async fn find_deployment(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
@@ -56,7 +57,8 @@ pub(crate) async fn find_deployment(
     Ok(Deployment { edges, target: Some(target) })
 }
 
-/// Runs `calls` concurrently, so that slow edges do not add up. Results keep their order.
+/// Runs `calls` concurrently, so that the delays of slow edges do not add up. Results keep their
+/// order.
 pub(crate) async fn run_calls<T: Send + 'static>(
     calls: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> Vec<T> {
@@ -86,7 +88,7 @@ pub(crate) fn warn_of_edges(edges: &[Unreachable]) {
     }
 }
 
-/// The error if there is no result at all.
+/// Prints each edge's error, and returns the error for when no edge has responded.
 pub(crate) fn no_response_error(edges: &[Unreachable]) -> CommandError {
     warn_of_edges(edges);
     CommandError::Failed("no edge gave a usable answer".to_owned())

@@ -15,7 +15,7 @@ use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
 use crate::table::Table;
 
-/// Further rows without advice are summed up in the text.
+/// Max causes in the text output. Further ones are combined into one row, unless they have advice.
 const MAX_ROWS: usize = 15;
 
 pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {

@@ -28,7 +28,7 @@ use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice};
 
-/// Parsing the responses of the edges takes most of the time.
+/// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;
 
 /// Prints the report, and checks `--min`.
@@ -99,7 +99,7 @@ fn check_min(report: &Report, min: f64) -> Result<(), String> {
     if report.share.is_none() {
         return Err("cannot check --min: there are no URLs".to_owned());
     }
-    // 99.9 / 100 is slightly more than 999 / 1000.
+    // Allow for rounding: as `f64`, 99.9 / 100 is slightly more than 999 / 1000.
     let is_below = |share: f64| share + f64::EPSILON < min;
     let below = report.regions.iter().filter(|row| row.share.is_some_and(is_below));
     let below: Vec<String> =

@@ -23,7 +23,8 @@ use crate::output::{print_notice, write_text};
 /// Pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Short enough that one edge that hangs does not make the others stop recording.
+/// Timeout of one poll. Short, because edges stop recording if a hung edge delays their next poll
+/// for too long.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An edge whose requests are read.
@@ -42,7 +43,7 @@ struct EdgeLine {
     request: TailLine,
 }
 
-/// What one poll of all edges has found.
+/// The result of one poll of all edges.
 #[derive(Debug, Default)]
 struct PollResult {
     lines: Vec<EdgeLine>,
@@ -97,7 +98,7 @@ fn list_filters(args: &TailArgs) -> Vec<String> {
     given.map(|(name, value)| format!("{name}={}", encode_query(&value))).collect()
 }
 
-/// The lines since the last call, by time.
+/// Fetches the lines since the last call, sorted by time.
 async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
     let calls = sources.iter().map(|source| {
         let mut query = filters.to_vec();

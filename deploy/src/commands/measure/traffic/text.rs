@@ -25,7 +25,8 @@ pub(crate) fn escape_text(text: &str) -> String {
     escaped
 }
 
-/// The same value in JSON that is safe to show: `serde_json` only escapes characters below U+0020.
+/// Escapes the unsafe characters in `json` without changing its value. `serde_json` only escapes
+/// characters below U+0020.
 pub(super) fn escape_json(json: &str) -> String {
     json.split('\n').map(escape_text).collect::<Vec<_>>().join("\n")
 }

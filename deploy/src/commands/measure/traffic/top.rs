@@ -12,7 +12,8 @@ use crate::numbers::{format_micros, format_size};
 use crate::output::Format;
 use crate::table::Table;
 
-/// Edges send at least this many rows, because a row of the sum may rank lower at one of them.
+/// Min rows to request from each edge, because a row of the merged list may rank lower at a single
+/// edge.
 const MIN_ROWS_PER_EDGE: usize = 100;
 
 pub(super) async fn print_top(args: &TopArgs) -> Result<(), CommandError> {

@@ -25,13 +25,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Well below the time after which a new replica votes on the health of edges.
+/// Interval between polls of the replica list. Well below the time after which a new replica votes
+/// on the health of edges.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_RESPONSE: usize = 64 << 10;
 
-/// More than one round through all replicas.
+/// Consecutive failed polls before a warning: more than one round through all replicas.
 const FAILURES_TO_WARN: usize = 20;
 
 type Addresses = Vec<(NodeName, Address)>;
@@ -46,7 +47,8 @@ pub(crate) async fn run_front(
     run_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
 }
 
-/// Runs `node`. If its certificate is from `meridian join`, keeps that and `replicas` up to date meanwhile.
+/// Runs `node`. If it was created by `meridian join`, also renews its certificate and keeps
+/// `replicas` up to date.
 pub(super) async fn run_joined<T>(
     identity: Option<Identity>,
     replicas: Option<watch::Sender<Addresses>>,
@@ -72,7 +74,8 @@ pub(super) async fn run_joined<T>(
 struct Follower {
     directory: NodeDirectory,
     replicas: watch::Sender<Addresses>,
-    /// Also tried, in case all saved replicas were replaced while the node was down.
+    /// The replicas from the configuration file. Also tried, in case all saved replicas were
+    /// replaced while the node was down.
     configured: Addresses,
     /// Consecutive failed polls; selects the next replica.
     failures: usize,

@@ -12,7 +12,7 @@ use crate::error::CommandError;
 #[derive(Debug)]
 pub(crate) struct Runtime(pub(super) tokio::runtime::Runtime);
 
-/// A runtime with `workers` threads; one is the caller's.
+/// Builds a runtime with `workers` threads; with 1, a current-thread runtime.
 pub(crate) fn runtime(workers: usize) -> Result<Runtime, CommandError> {
     let mut builder =
         if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };

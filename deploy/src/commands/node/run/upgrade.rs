@@ -55,8 +55,8 @@ const MSG_ACCEPT: u8 = b'e';
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for receiving the sockets, which are sent before the new process starts.
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the old process to stop representing the node to the control plane. Only CPU load
-/// can delay that. If both processes represented the node, purged responses could be served.
+/// Timeout for the old process to stop acting as this node towards the control plane. Only CPU load
+/// can delay that. If both processes acted as the node, purged responses could be served.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The running process that this one replaces.
@@ -107,7 +107,7 @@ pub(super) struct Upgrader {
     sigusr2: Signal,
     requests: mpsc::Receiver<UpgradeRequest>,
     predecessor: Option<Predecessor>,
-    /// Why this node cannot be replaced.
+    /// The reason why this node cannot be upgraded in place, if any.
     unsupported: Option<&'static str>,
 }
 
@@ -259,7 +259,7 @@ fn spawn_successor(channel: StdStream) -> Result<Child, UpgradeError> {
     let spawned = Command::new(&program)
         .args(arguments)
         .env(REPLACES_VAR, process::id().to_string())
-        .env_remove("WATCHDOG_PID") // it has our PID; if unset, the watchdog applies to the new process
+        .env_remove("WATCHDOG_PID") // it names this process; if unset, the watchdog applies to the new one
         .stdin(Stdio::from(OwnedFd::from(channel)))
         .spawn();
     spawned.map_err(|source| UpgradeError::Start { program, source })

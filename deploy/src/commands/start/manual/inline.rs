@@ -3,7 +3,7 @@
 /// Replaces a space at which no line may break, so that commands can be copied.
 pub(super) const NO_BREAK: char = '\u{a0}';
 
-/// Longer code spans may be broken across lines.
+/// Max length of a code span that is kept on one line.
 const MAX_UNBROKEN: usize = 50;
 
 /// Removes emphasis and escapes, keeps code spans, and adds to each link what `describe_target`

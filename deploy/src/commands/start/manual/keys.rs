@@ -88,7 +88,8 @@ pub(super) fn find_keys(keys: &[Key], query: &str) -> Vec<Key> {
     merged
 }
 
-/// Accepts keys as files and error messages spell them: `[[site.rule]]`, `site[0].rule[2].ttl`.
+/// Removes brackets and indexes, so that keys can be given as files and error messages spell them:
+/// `[[site.rule]]`, `site[0].rule[2].ttl`.
 fn remove_brackets(query: &str) -> String {
     let parts = query.trim_start_matches('[').split('.');
     let names = parts.map(|part| part.split(['[', ']']).next().unwrap_or_default());

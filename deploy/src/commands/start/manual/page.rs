@@ -17,7 +17,7 @@ pub(super) struct Manual {
 /// One Markdown file.
 #[derive(Debug)]
 pub(super) struct Page {
-    /// Relative to the manual, without `.md`.
+    /// The path within the manual, without `.md`.
     pub(super) path: &'static str,
     pub(super) text: &'static str,
 }
@@ -124,7 +124,7 @@ pub(super) fn parse_heading(line: &str) -> Option<(usize, &str)> {
     is_heading.then(|| (marks.len(), text.trim()))
 }
 
-/// The same anchor as on GitHub and on the static site.
+/// The anchor of a heading, as GitHub and the static site derive it.
 pub(super) fn make_anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")

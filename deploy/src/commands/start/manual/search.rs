@@ -65,16 +65,17 @@ fn index_page(page: &Page) -> Vec<Document> {
 
 fn score_page(page: &Page, documents: &[Document], terms: &[Term]) -> Option<(f64, Match)> {
     let is_present = |term: &&Term| documents.iter().any(|document| document.has_word(&term.word));
-    // A long question may contain a word that its answer does not.
+    // Require only two thirds of the terms: a long question may contain a word that its answer does
+    // not.
     if terms.is_empty() || terms.iter().filter(is_present).count() * 3 < terms.len() * 2 {
         return None;
     }
     let title = split_words(&format!("{} {}", page.title(), page.stem()));
     let scores =
         documents.iter().map(|document| (document.score(&title, terms), &document.section));
-    // `max_by` returns the last of equals, and the first section is the better introduction.
+    // Reversed, so that the earliest section wins a tie: `max_by` returns the last maximum.
     let (score, best) = scores.rev().max_by(|(one, _), (other, _)| one.total_cmp(other))?;
-    // The references and the index mention everything, but a guide explains it.
+    // Rank the references and the index lower: they mention everything, but a guide explains it.
     let is_secondary = page.is_index()
         || ["reference/", "internals/"].iter().any(|name| page.path.starts_with(name));
     let section = (best.level > 1)
@@ -113,7 +114,8 @@ fn count_word(words: &[String], wanted: &str) -> usize {
     words.iter().filter(|word| is_match(word, wanted)).count()
 }
 
-/// `auth` matches `authentication`, but `ip` does not match `ipv6`.
+/// Whether `word` matches `wanted`. Terms of four or more letters also match as a prefix: `auth`
+/// matches `authentication`, but `ip` does not match `ipv6`.
 fn is_match(word: &str, wanted: &str) -> bool {
     word == wanted || wanted.len() > 3 && word.starts_with(wanted)
 }

@@ -5,10 +5,10 @@ use console::{Term, style};
 use crate::commands::start::manual::inline::{NO_BREAK, render_inline};
 use crate::commands::start::manual::page::{Manual, is_fence, parse_heading};
 
-/// Longer lines are hard to read, even in a wide terminal.
+/// Max line width: longer lines are hard to read, even in a wide terminal.
 const MAX_WIDTH: usize = 100;
 
-/// Where pages are printed.
+/// Renders pages for a terminal of a given width.
 pub(super) struct Terminal {
     pub(super) manual: Manual,
     /// The names of commands, which hide the topics of the same name.
@@ -18,7 +18,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// Describes standard output.
+    /// Detects the width and the color support of standard output.
     pub(super) fn detect(manual: Manual, commands: Vec<String>) -> Self {
         let columns = Term::stdout().size_checked().map(|(_, columns)| usize::from(columns));
         let width = columns.unwrap_or(MAX_WIDTH).clamp(40, MAX_WIDTH);
@@ -31,7 +31,7 @@ impl Terminal {
         if self.commands.iter().any(|command| command == stem) { topic } else { stem }
     }
 
-    /// Renders all or part of the page `topic`, which has no comments.
+    /// Renders all or part of the page `topic`. `markdown` must have its HTML comments stripped.
     pub(super) fn render_markdown(&self, topic: &str, markdown: &str) -> String {
         let render_text = |text: &str| render_inline(text, &|link| self.describe_link(topic, link));
         let mut text = String::new();
@@ -46,7 +46,8 @@ impl Terminal {
                     text.push('\n');
                 }
                 end_block(&mut text);
-                // Otherwise a file and the commands after it would look like one block.
+                // Separate adjacent code blocks, or a file and the commands after it would look
+                // like one block.
                 if lines.clone().find(|line| !line.trim().is_empty()).is_some_and(is_fence) {
                     text += "  --\n";
                 }
@@ -68,7 +69,7 @@ impl Terminal {
         format!("{}\n", text.trim_end().replace(NO_BREAK, " "))
     }
 
-    /// What follows the label of a link: the URL, or the command that prints the target.
+    /// The text to append to a link's label: the URL, or the command that prints the target.
     fn describe_link(&self, topic: &str, target: &str) -> String {
         if target.contains("://") {
             return format!(" <{target}>");
@@ -90,7 +91,8 @@ impl Terminal {
         format!("{}\n{rule}\n", style(heading).bold().force_styling(self.has_styles))
     }
 
-    /// Aligned columns. The last one wraps; if it would be too narrow, each row becomes a list.
+    /// Renders a table with aligned columns. The last column wraps; if it would be too narrow, each
+    /// row becomes a list.
     fn render_table(&self, rows: &[Vec<String>]) -> String {
         let Some((header, body)) = rows.split_first() else { return String::new() };
         let measure_column = |column: usize| {

@@ -17,7 +17,7 @@ use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::target::single_edge::SingleEdge;
 
-/// The result, with the fields of a cluster's result that apply.
+/// The result of a purge at one edge. Repeats the applicable fields of `PurgeOutcome`.
 #[derive(Debug, Serialize)]
 struct EdgeOutcome {
     #[serde(flatten)]
@@ -29,7 +29,8 @@ struct EdgeOutcome {
     removed: Option<u64>,
 }
 
-/// Purges at `edge`. `arguments` has the selectors for each argument: its possible meanings.
+/// Purges at `edge`. `arguments` has one list of selectors per command-line argument, as an
+/// ambiguous argument yields several.
 pub(super) async fn purge_at_edge(
     edge: &SingleEdge,
     args: &PurgeRequestArgs,

@@ -16,7 +16,7 @@ use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;
 
-/// A sweep scans the entire cache.
+/// Timeout of a sweep, which scans the entire cache.
 pub(super) const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The counters of the edges before the purge.

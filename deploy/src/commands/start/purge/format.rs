@@ -5,7 +5,7 @@ use meridian_control_wire::selector::Selector;
 /// Longer lists are truncated.
 const MAX_LISTED: usize = 4;
 
-/// `tag:news, url:/a`; long lists are truncated.
+/// Formats selectors, for example `tag:news, url:/a`. Long lists are truncated.
 pub(crate) fn format_selectors(selectors: &[Selector]) -> String {
     let mut parts: Vec<String> = selectors.iter().take(MAX_LISTED).map(format_selector).collect();
     let more = selectors.len().saturating_sub(MAX_LISTED);

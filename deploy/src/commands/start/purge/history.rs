@@ -137,7 +137,7 @@ fn format_history(past: &[PastPurge]) -> String {
     table.to_string()
 }
 
-/// `2 of 3, not iad-1`.
+/// Formats the progress of a purge, for example `2 of 3, not iad-1`.
 fn format_delivery(edges: &Delivery) -> String {
     let missing: Vec<_> =
         edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();

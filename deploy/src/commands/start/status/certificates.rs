@@ -74,7 +74,7 @@ pub(crate) fn format_node_expiry<'n>(
     format!("\nnode certificates expire: {}\n", shown.join(", "))
 }
 
-/// The first names, and how many more there are.
+/// Formats the first `MAX_LISTED` names, and the number of the remaining ones.
 fn format_names(names: &[String]) -> String {
     let shown = names.get(..MAX_LISTED).unwrap_or(names).join(", ");
     match names.len().saturating_sub(MAX_LISTED) {

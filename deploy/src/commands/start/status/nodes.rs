@@ -51,7 +51,7 @@ pub(super) struct NodeStatus {
     /// The problems that it reports; `None` if its status was not read.
     #[serde(skip)]
     pub(super) problems: Option<Vec<NodeProblem>>,
-    /// Why its status was not read although it is ready.
+    /// The error, if the node is ready but its status could not be read.
     #[serde(skip)]
     pub(super) status_error: Option<String>,
 }
@@ -83,7 +83,7 @@ pub(super) struct Traffic {
     /// The disk cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) disk: Option<DiskStatus>,
-    /// The same estimates with other sizes of the disk.
+    /// Hit ratio estimates for multiples of the disk cache size.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) estimated_hit_ratio_by_disk: BTreeMap<String, f64>,
 }
@@ -122,7 +122,7 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
     let (listener, target) = match (&node.admin, node.role) {
         (Some(admin), _) => (admin, "/readyz"),
         (None, "control") => (&node.url, "/readyz"),
-        (None, "front") => (&node.url, "/"), // an earlier version
+        (None, "front") => (&node.url, "/"), // a front door of an earlier version, whose admin URL is not recorded
         (None, _) => {
             node.health = "not monitored".to_owned(); // an external web server has no health endpoint
             return node;
@@ -207,7 +207,8 @@ impl NodeStatus {
     }
 }
 
-/// A node that reports nothing must not pass `--check`.
+/// The reported problems, or an "old version" problem if the node reports no list: such a node must
+/// not pass `--check`.
 fn require_problems(reported: Option<Vec<NodeProblem>>) -> Vec<NodeProblem> {
     reported.unwrap_or_else(|| vec![NodeProblem::for_old_version()])
 }

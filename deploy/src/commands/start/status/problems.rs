@@ -1,4 +1,5 @@
-//! The problems of all nodes in one list. Nodes find their own; the command adds only what no node can report.
+//! Collects the problems of all nodes in one list. Nodes detect their own problems; the command
+//! adds only those that no node can report.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +75,7 @@ pub(super) fn collect_problems(
     all
 }
 
-/// Settings that must be the same at all replicas.
+/// Reports settings that differ between replicas although they must be identical.
 fn compare_replicas(replicas: &[&ReplicaStatus]) -> Vec<Problem> {
     let [first, others @ ..] = replicas else { return Vec::new() };
     let differences = others.iter().flat_map(|other| {

@@ -36,7 +36,7 @@ struct JsonLine<'m> {
     moment: &'m ClusterTick,
 }
 
-/// Prints each second, until a signal ends the program.
+/// Prints the state of the cluster every second, until a signal ends the program.
 pub(crate) fn watch_cluster(args: &TargetArgs) -> Result<(), CommandError> {
     let controls = args.control.as_slice();
     let describe = running_source(&args.dir, controls)?;

@@ -67,8 +67,8 @@ impl Addresses {
     ) -> Result<Self, UpError> {
         let front = Listeners { listen: front, admin: ports.reserve_next()? };
         let mut controls = Vec::new();
-        // One replica per region, if there are enough regions: a partition of regions separates
-        // them, too.
+        // One replica per region, if there are enough regions, so that a partition between regions
+        // also separates the replicas.
         let places = options.regions.iter().copied().cycle();
         for (number, place) in (1..=options.replicas).zip(places) {
             let name = node_name(&format!("control-{number}"));
@@ -100,12 +100,13 @@ impl Addresses {
         }
         let uses_raft = options.replicas > 1 && options.consistency.uses(Engine::Cp);
         for control in controls.iter_mut().filter(|_| uses_raft) {
-            control.raft = Some(ports.reserve_next()?); // users do not type this port, so it comes after those that they do
+            control.raft = Some(ports.reserve_next()?); // allocated last, as users never type this port
         }
         Ok(Self { front, controls, origin, edges })
     }
 
-    /// The address of the origin for edges: that of our own origin, or of an external web server.
+    /// The address at which edges reach the origin: the one that `up` runs, or an external web
+    /// server.
     pub(crate) fn origin(&self) -> Address {
         match &self.origin {
             OriginAddress::Managed(listeners) => to_address(listeners.listen),
@@ -157,7 +158,7 @@ impl Addresses {
         for ControlAddress { name: control, .. } in &self.controls {
             links.add_link(&front, control)?;
             for edge in &self.edges {
-                links.add_link(control, &edge.name)?; // the admin listener
+                links.add_link(control, &edge.name)?; // to the edge's admin listener
             }
             for other in self.controls.iter().filter(|other| other.name != *control) {
                 links.add_link(control, &other.name)?;
@@ -218,7 +219,7 @@ pub(crate) fn region_label(place: &Place) -> Region {
     place.code.parse().expect("codes of places are valid labels")
 }
 
-/// The address of a socket in the form of the configuration.
+/// Converts a socket address to the configuration's `Address` type.
 pub(crate) fn to_address(socket: SocketAddr) -> Address {
     socket.to_string().parse().expect("an address with a port is a valid host:port")
 }

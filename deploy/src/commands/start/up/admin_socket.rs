@@ -52,8 +52,8 @@ pub(crate) type ChangeOutcome = Result<Vec<String>, String>;
 /// A request and the channel for its result.
 pub(crate) type ChangeRequest = (RegionChange, oneshot::Sender<ChangeOutcome>);
 
-/// A path to the socket in `dir` that is short enough. It is valid until the temporary directory is
-/// dropped.
+/// A path to the socket in `dir` that is at most `MAX_PATH_LEN` long, through a symlink if
+/// necessary. Valid until the returned temporary directory is dropped.
 fn socket_path(dir: &Path) -> io::Result<(PathBuf, Option<TempDir>)> {
     let path = dir.join(SOCKET);
     if path.as_os_str().len() <= MAX_PATH_LEN {
@@ -80,7 +80,7 @@ impl AdminSocket {
         let failed = UpError::file("listen at", file.clone());
         match fs::remove_file(&file) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-            _ => {} // left by an `up` that was killed
+            _ => {} // a stale socket may remain from an `up` that was killed
         }
         let (path, temp_dir) = socket_path(dir).map_err(&failed)?;
         let listener = UnixListener::bind(path).map_err(&failed)?;

@@ -27,7 +27,8 @@ use crate::telemetry::{FUNCTION_TARGET, LogLine};
 /// Min interval between readiness checks of a starting node.
 const MIN_READY_POLL: Duration = Duration::from_millis(10);
 
-/// The interval grows up to this: on a busy machine the checks take CPU from the nodes.
+/// Max interval between readiness checks. They slow down because on a busy machine they take CPU
+/// from the nodes.
 const MAX_READY_POLL: Duration = Duration::from_millis(250);
 
 /// A restarted node that is not ready after this time is reported.
@@ -101,7 +102,7 @@ pub(crate) enum ExitCause {
     SpawnFailed(io::Error),
 }
 
-/// Cancellation tokens that stop a node.
+/// Cancellation tokens that stop a node, gracefully or immediately.
 #[derive(Debug, Clone)]
 pub(crate) struct StopTokens {
     /// Drain, then stop.
@@ -141,7 +142,7 @@ async fn keep_running(spec: &ChildSpec, events: &mpsc::Sender<Event>, tokens: &S
     }
 }
 
-/// Restarts immediately the first time, and with exponential backoff if the child keeps failing
+/// The delay before a restart: zero the first time, then exponential while the child keeps failing
 /// early.
 fn next_backoff(last: Option<Duration>, uptime: Duration) -> Duration {
     match last {
@@ -158,7 +159,8 @@ async fn send_event(spec: &ChildSpec, events: &mpsc::Sender<Event>, kind: EventK
 /// A child and the task that reads its log.
 struct ChildProcess {
     child: Child,
-    /// Closing it requests the drain. Separate from the child, whose `wait` would close it.
+    /// Closing it makes the child drain. Held outside `child`, because `Child::wait` would close
+    /// it.
     stdin: ChildStdin,
     log_reader: JoinSet<()>,
 }
@@ -246,7 +248,7 @@ impl ChildProcess {
     }
 }
 
-/// Shows a line, unless there are too many.
+/// Forwards a log line to the terminal, subject to the rate limit.
 fn show_line(
     index: usize,
     events: &mpsc::Sender<Event>,
@@ -259,11 +261,12 @@ fn show_line(
         0 => message,
         more => format!("{message} (after {more} omitted lines, see its log)"),
     };
-    // The channel is full because the terminal is slow. The line is in the log file.
+    // Drop the line if the channel is full because the terminal is slow. It is still in the log
+    // file.
     events.try_send(Event { index, kind: kind(text) }).ok();
 }
 
-/// Reports when the node is ready, or once that it takes too long.
+/// Sends `Ready` when the node is ready, preceded by one `StillStarting` if that takes too long.
 async fn report_ready(spec: &ChildSpec, events: &mpsc::Sender<Event>, pid: u32) {
     let ready = wait_ready(&spec.health, "/readyz");
     tokio::pin!(ready);

@@ -184,8 +184,8 @@ impl ClusterDir {
 
     /// Keeps the disk caches of `edges` if they belong to `cache_id`, and otherwise deletes them,
     /// because another site would have the same cache keys. `None` means that edges run without
-    /// disks; the caches are deleted too, or responses invalidated during this run would come back
-    /// later. The caches of other edges are deleted to free space.
+    /// disks; the caches are deleted then too, or responses purged during this run would reappear
+    /// in a later one. The caches of other edges are deleted to free space.
     pub(crate) fn prune_disks(
         &self,
         cache_id: Option<&str>,
@@ -307,7 +307,7 @@ impl ClusterDir {
         }
     }
 
-    /// What a fresh start deletes.
+    /// Describes the data that a fresh start deletes, for an error message.
     fn describe_data(&self) -> String {
         let manifests = fs::read_dir(self.releases_dir().join("manifests"));
         let releases = manifests.map_or(0, Iterator::count);

@@ -48,7 +48,7 @@ pub(crate) enum UpError {
         dir: PathBuf,
         /// The options that the data requires.
         required: String,
-        /// What `--fresh` would delete.
+        /// A description of the data that `--fresh` would delete.
         data: String,
     },
     /// The options of the last run cannot be read.
@@ -86,7 +86,7 @@ pub(crate) enum UpError {
     #[error("{node} {reason}{}", format_tail(log))]
     NotReady {
         node: NodeName,
-        /// What happened.
+        /// How it failed.
         reason: String,
         /// The end of its log.
         log: Vec<String>,

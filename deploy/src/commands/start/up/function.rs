@@ -27,7 +27,8 @@ pub(super) async fn warn_if_replaced(file: Option<&Path>, cluster: &Cluster, dir
     }
 }
 
-/// The last message that an edge has logged about the function.
+/// Suppresses repeated log messages about the function. Holds the last one that any edge has
+/// logged.
 #[derive(Debug, Default)]
 pub(super) struct LogDedup(Option<String>);
 

@@ -18,7 +18,7 @@ use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::LinkMode;
 use crate::commands::start::up::ports::{Ports, listen_anywhere};
 
-/// Fixed, so that every run has the same jitter.
+/// The random seed of the links. Fixed, so that every run has the same jitter.
 const SEED: u64 = 1;
 
 /// A node at either end of links.
@@ -199,8 +199,8 @@ impl LinkEnd {
     }
 }
 
-/// Each direction between two regions is delayed by half of the round trip; within a region there
-/// is no delay.
+/// The `Shape` of one direction of a link: a delay of half the round trip between two regions, and
+/// none within a region.
 fn half_round_trip(from: Option<&Place>, to: Option<&Place>) -> Shape {
     let (Some(from), Some(to)) = (from, to) else { return Shape::default() };
     if from.code == to.code {

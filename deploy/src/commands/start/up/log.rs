@@ -1,8 +1,9 @@
 //! The output of nodes: writes every line to a log file, and shows important ones.
 //!
 //! # Invariants
-//! - A log needs at most twice [`MAX_FILE_SIZE`] on disk, a line at most [`MAX_LINE_LEN`].
-//! - Of many warnings, only a few lines and a count are shown; the file contains all.
+//! - A log takes at most twice [`MAX_FILE_SIZE`] on disk, and a line at most [`MAX_LINE_LEN`].
+//! - Lines on the terminal are rate-limited, with a count of the omitted ones; the file contains
+//!   all.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ const MAX_LINE_LEN: usize = 16 << 10;
 /// Max burst of lines shown for one node.
 const BURST: f64 = 20.0;
 
-/// After that, lines per second.
+/// Lines shown per second once the burst is used up.
 const PER_SECOND: f64 = 2.0;
 
 /// Longer lines are truncated on the terminal.
@@ -121,7 +122,7 @@ pub(crate) fn terminal_message(line: &str) -> Option<String> {
             Some(truncate_line(&format!("{}: {}", parsed.level.to_lowercase(), parsed.text)))
         }
         None if line.is_empty() => None,
-        None => Some(truncate_line(line)), // output from before the log started, such as a failed start
+        None => Some(truncate_line(line)), // output from before logging was initialized, such as a startup error
     }
 }
 
@@ -155,7 +156,7 @@ impl LineLimiter {
         Self { cost: 0.04, ..Self::new(now) }
     }
 
-    /// Whether to show another line, and the number of lines omitted before it.
+    /// Returns `None` to omit a line, or else the number of lines omitted before it.
     pub(crate) fn admit(&mut self, now: Instant) -> Option<u64> {
         let elapsed: Duration = now.saturating_duration_since(self.updated_at);
         self.tokens = (self.tokens + elapsed.as_secs_f64() * PER_SECOND).min(BURST);

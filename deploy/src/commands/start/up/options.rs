@@ -46,7 +46,7 @@ pub(crate) struct Options {
     pub(crate) replicas: u16,
     /// Behaviour of replicas that cannot reach each other.
     pub(crate) consistency: Consistency,
-    /// The site.
+    /// The source of the site's content.
     pub(crate) site: SiteSource,
     /// The site file, if SITE is one. `site` is then its first origin.
     pub(crate) site_file: Option<WatchedSite>,
@@ -151,8 +151,8 @@ impl Options {
         Ok(Self {
             preserve_host: match (args.preserve_host, &site) {
                 (Some(flag), _) => flag == YesNo::Yes,
-                // The server's address is not the one that clients use, and applications compare
-                // `Host` with the latter.
+                // Preserve `Host` by default for a server at an IP address or `localhost`: clients
+                // use another address, and applications compare `Host` with that one.
                 (None, SiteSource::Server(server)) => {
                     bucket.is_none() && is_address(server.address.as_str())
                 }
@@ -334,7 +334,7 @@ fn parse_regions(codes: &[String]) -> Result<Vec<&'static Place>, UpError> {
     Ok(found)
 }
 
-/// The shield region: one of those with edges, but not the only one.
+/// Parses `--shield`. The region must have edges, and must not be the only region.
 fn parse_shield(code: &str, regions: &[&'static Place]) -> Result<&'static Place, UpError> {
     let found = parse_place(code).and_then(|named| regions.iter().find(|place| **place == named));
     let named = || regions.iter().map(|place| place.code).collect::<Vec<_>>().join(", ");
@@ -384,7 +384,8 @@ fn parse_site_arg(text: &str) -> Result<SiteSource, CommandError> {
     Ok(SiteSource::Dir(path))
 }
 
-/// `localhost:8000` probably means a web server.
+/// A hint for a missing directory that looks like the address of a web server, such as
+/// `localhost:8000`.
 fn url_hint(text: &str) -> String {
     let port = text.rsplit_once(':').and_then(|(_, rest)| rest.split('/').next());
     if port.is_some_and(|port| port.parse::<u16>().is_ok()) {

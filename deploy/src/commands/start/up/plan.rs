@@ -67,7 +67,7 @@ pub(crate) struct Plan {
     pub(crate) cluster: Cluster,
     /// The links between the nodes; `None` if they are direct.
     pub(crate) links: Option<NetSpec>,
-    /// Needed to plan further nodes.
+    /// The addresses and links, kept to plan nodes that are added later.
     pub(crate) layout: Layout,
 }
 
@@ -99,7 +99,8 @@ impl Node {
     }
 }
 
-/// The role of a node, in the order of the drain: senders of requests stop before their receivers.
+/// The role of a node. Variants are in drain order: nodes that send requests stop before those that
+/// receive them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodeKind {
     Console,
@@ -206,10 +207,10 @@ pub(crate) struct Layout {
     pub(crate) site_file: Option<SiteFile>,
 }
 
-/// What nodes need for HTTPS.
+/// The HTTPS settings that the front door and the edges share.
 #[derive(Debug)]
 struct Https {
-    /// The address of the site.
+    /// The front door's HTTPS listen address for the site.
     listen: SocketAddr,
     /// The directory of the local CA.
     ca_dir: PathBuf,
@@ -353,7 +354,7 @@ impl Planner<'_> {
                 ..Orders::default()
             },
             releases: Releases { folder: Some(self.dir.releases_dir()), ..Releases::default() },
-            identity: None, // browsers and other programs connect to it, too
+            identity: None, // no mTLS: browsers and other programs connect to it, too
             limits: OriginLimits { drain_timeout: OTHER_DRAIN, ..OriginLimits::default() },
             token: self.tokens(),
             log: self.log(),
@@ -437,7 +438,8 @@ impl Planner<'_> {
         node_tokens(self.dir)
     }
 
-    /// Not strict: programs that register edges or follow purges have no certificate.
+    /// The mTLS identity of `node`. Not strict, as programs that register edges or follow purges
+    /// have no certificate.
     fn identity(&self, node: &NodeName) -> Option<Identity> {
         Some(self.dir.cert_dir().identity(node.as_str(), false))
     }
@@ -499,7 +501,8 @@ mod site;
 #[cfg(test)]
 mod tests;
 
-/// On a small machine, a second thread would compete with the edges and the clients, and `site` would be slower.
+/// The front door's thread count: 2, or 1 with fewer than four cores. There, a second thread would
+/// compete with the edges and the clients, and slow down the `site` listener.
 fn choose_front_cores() -> NonZeroU16 {
     let is_small = thread::available_parallelism().is_ok_and(|cores| cores.get() < 4);
     NonZeroU16::MIN.saturating_add((!is_small).into())

@@ -26,7 +26,7 @@ const FIRST_HTTPS_PORT: u16 = 8_443;
 /// The address of all listeners, except those that `--listen` and `--console` expose.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Ports in the order of their use. Dropping it releases them.
+/// Allocates ports in sequence, and holds their reservations until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Ports {
     /// The next port; `None`: any free port.
@@ -41,7 +41,8 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Ports from `first` on; 0: only free ports. Fails if the first one is in use.
+    /// Reserves `first` for the front door, and continues the sequence after it. With 0, all ports
+    /// are arbitrary free ones. Fails if `first` is in use.
     pub(crate) fn starting_at(first: u16) -> Result<(Self, SocketAddr), UpError> {
         let (address, socket) =
             reserve_port(LOOPBACK, first).map_err(|source| match source.kind() {

@@ -19,7 +19,7 @@ pub(crate) struct SavedOptions {
     pub(crate) site: String,
 }
 
-/// The field that all versions have.
+/// The only field that all format versions share. Parsed first, to detect a newer version.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,

@@ -39,7 +39,7 @@ pub(super) async fn apply_saved(cluster: &Cluster, topology: &mut Topology<'_>) 
         );
     }
     let Some(file) = &topology.layout.site_file else { return };
-    // Cached responses have the headers and TTLs of the earlier rules.
+    // Purge the site, as cached responses still have the headers and TTLs of the earlier rules.
     let purged = async {
         purge_site(
             &Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?.control,
@@ -92,7 +92,8 @@ async fn reload_edges(cluster: &Cluster, topology: &Topology<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Also warns if the control plane has a site of this name, which takes precedence over the file.
+/// Prints the warnings of the site file. Also warns if the control plane has a site of this name,
+/// which takes precedence over the file.
 pub(super) async fn print_warnings(
     path: &Path,
     file: &SiteFile,

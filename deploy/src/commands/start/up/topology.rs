@@ -11,7 +11,7 @@ use crate::commands::start::up::options::Options;
 use crate::commands::start::up::plan::Layout;
 use crate::commands::start::up::ports::Ports;
 
-/// Needed to plan and connect further edges.
+/// The state needed to plan and connect edges that are added at run time.
 #[derive(Debug)]
 pub(crate) struct Topology<'u> {
     pub(crate) options: &'u Options,

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct WatchedSite {
     pub(crate) path: PathBuf,
     pub(crate) loaded: SiteFile,
-    /// `--preserve-host`
+    /// The value of `--preserve-host`, if given.
     pub(crate) preserve_host: Option<bool>,
     fingerprint: Option<Fingerprint>,
 }
@@ -51,7 +51,7 @@ impl WatchedSite {
     }
 }
 
-/// Nodes run in other directories, so the paths that stay in the site must be absolute.
+/// Loads a site file and makes its paths absolute, because nodes run in other directories.
 pub(super) fn load_absolute(path: &Path) -> Result<SiteFile, CommandError> {
     let mut file = load_site(path)?;
     let cwd = std::env::current_dir()

@@ -23,9 +23,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WebServer {
     pub(crate) address: Address,
-    /// For `https://`.
+    /// The TLS settings, for an `https://` URL.
     pub(crate) tls: Option<OriginTls>,
-    /// For `h2c://`.
+    /// Whether the URL is `h2c://`.
     pub(crate) h2c: bool,
 }
 
@@ -57,8 +57,9 @@ impl WebServer {
         is_same_host && self.port() == Some(listener.port())
     }
 
-    /// Connects over TLS. The server is told that all clients use HTTPS; otherwise it would
-    /// redirect plain HTTP clients to an address without the CDN, or in a loop.
+    /// Enables TLS to the server. By default, edges then report the client's scheme as HTTPS;
+    /// otherwise the server would redirect plain HTTP clients to an address without the CDN, or in
+    /// a loop.
     pub(crate) fn enable_tls(&mut self, tls: OriginTls) {
         let client_scheme = tls.client_scheme.or(Some(Scheme::Https));
         self.tls = Some(OriginTls { client_scheme, ..tls });

@@ -19,9 +19,9 @@ pub struct ConfiguredLimits {
 /// Memory in use.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MemoryUsage {
-    /// Measured; it includes the other fields.
+    /// The measured total, which includes the other fields.
     pub total: u64,
-    /// Without pinned responses, which cannot be evicted.
+    /// Cache size without pinned responses, which cannot be evicted.
     pub cache: u64,
     pub arriving: u64,
     pub evicted: u64,
@@ -32,7 +32,7 @@ pub struct MemoryUsage {
 pub struct EffectiveLimits {
     pub capacity: u64,
     pub in_flight: u64,
-    /// For each class of smaller bodies.
+    /// Bytes guaranteed to small bodies, and separately to medium ones.
     pub share: u64,
     pub compression: u64,
     pub pressure: MemoryPressure,
@@ -46,7 +46,7 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Call it about ten times a second.
+    /// Derives the limits from the latest measurement. Call it about ten times a second.
     pub fn compute_limits(
         &mut self,
         configured: ConfiguredLimits,

@@ -36,7 +36,7 @@ pub(super) enum Wait {
         time: Instant,
         is_weak: bool,
     },
-    /// Its result is on the way to the script.
+    /// The operation has completed, but the script has not received its result yet.
     Ready,
 }
 
@@ -59,9 +59,9 @@ pub(super) enum WorkResult {
 
 /// A body that the script writes. It is incomplete if it is dropped before the last chunk.
 struct Output {
-    /// Chunks, and whether each is the last.
+    /// Sends each chunk, with a flag that marks the last one.
     sender: mpsc::Sender<(Bytes, bool)>,
-    /// Until a request or response takes it.
+    /// The receiving end, until a request or response takes it as its body.
     body: Option<BodyStream>,
 }
 
@@ -77,7 +77,8 @@ pub(super) struct Session {
     pub(super) waits: Vec<(OpId, Wait)>,
     pub(super) readers: BTreeMap<u32, BodyReader>,
     outputs: BTreeMap<OpId, Output>,
-    /// The output that is streamed to the client, and its share in the count of open streams.
+    /// The output that is streamed to the client, and a token that counts it among the open
+    /// streams.
     pub(super) stream: Option<(OpId, Arc<()>)>,
     fetches: usize,
     log_lines: usize,
@@ -109,13 +110,14 @@ impl Session {
         self.reply.is_none()
     }
 
-    /// Whether it has responded and has only weak timers left.
+    /// Whether the function has responded and has only weak timers left.
     pub(super) fn is_finished(&self) -> bool {
         self.has_responded()
             && self.waits.iter().all(|(_, wait)| matches!(wait, Wait::Timer { is_weak: true, .. }))
     }
 
-    /// Only the first result goes to the caller. A failure that it does not get is logged.
+    /// Sends the first result to the caller and drops later ones. Logs a failure that the caller
+    /// does not receive.
     pub(super) fn respond(&mut self, result: Result<FunctionResponse, FunctionError>) {
         if self.stream.is_none() {
             self.user = None;
@@ -141,7 +143,8 @@ impl Session {
         }
     }
 
-    /// Removes a wait, and the output that it represents. `time` is left for other work after a streamed response.
+    /// Removes a pending operation, and its output stream if it has one. If that stream was the
+    /// response body, the request gets `time` for its remaining work.
     pub(super) fn remove_wait(&mut self, op_id: OpId, time: Duration) -> Option<Wait> {
         let index = self.waits.iter().position(|(other, _)| *other == op_id)?;
         self.outputs.remove(&op_id);
@@ -281,7 +284,8 @@ impl Session {
         }))
     }
 
-    /// The work ends when the receiver drops the body.
+    /// Opens a body for the script to write. The returned `Work` completes when the receiver drops
+    /// the body.
     fn open_output(&mut self, op_id: OpId) -> Work {
         let (sender, mut receiver) = mpsc::channel::<(Bytes, bool)>(1);
         let mut has_ended = false;

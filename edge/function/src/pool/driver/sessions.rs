@@ -27,11 +27,12 @@ use crate::wire::{
 pub(super) const CPU_EXCEEDED: FunctionError =
     FunctionError::TimedOut("it exceeded the CPU time limit (functions.cpu)");
 
-/// `web/wait.js` drops timers with this error silently.
+/// The error for operations of an ended request. `web/wait.js` silently drops timers that fail with
+/// it.
 const ENDED: &str = "the request has ended or timed out";
 /// Approximate max bytes of results in a batch.
 const MAX_BATCH_BYTES: usize = 128 << 10;
-/// A process that has more unread results is killed.
+/// Max unread results; a process that exceeds it is killed.
 const MAX_RESULTS: usize = 100_000;
 /// The max delay of `setTimeout`.
 const MAX_TIMER: Duration = Duration::from_millis(1 << 31);
@@ -45,9 +46,9 @@ struct CompletedOp {
 pub(super) struct Sessions {
     limits: Limits,
     by_ticket: HashMap<Ticket, Box<Session>>,
-    /// The request whose task runs, or is paused; 0: none.
+    /// The request whose task is running or paused; 0 if there is none.
     current: Ticket,
-    /// The CPU time left for that task if its request has ended.
+    /// The CPU time that the current task may still use if its request has ended.
     spare_cpu: Duration,
     futures: JoinSet<CompletedOp>,
     /// Ordered, so that timers with the same delay fire in the order in which they were set.
@@ -57,7 +58,7 @@ pub(super) struct Sessions {
     next_deadline: Instant,
     /// Each streamed response holds a clone.
     streams: Arc<()>,
-    /// Set when the process takes no more requests: its streams must end by then.
+    /// Set once the process takes no more requests: the deadline for its open streams.
     retired_until: Option<Instant>,
     /// Lines logged outside of any request. The next request reports them.
     orphan_lines: Vec<(u8, String)>,
@@ -88,7 +89,7 @@ impl Sessions {
         Arc::strong_count(&self.streams) - 1
     }
 
-    /// Without streamed responses, which have their own limit.
+    /// Number of running requests, excluding streamed responses, which have their own limit.
     pub(super) fn count_running(&self) -> usize {
         self.by_ticket.len() - self.count_streams()
     }
@@ -103,7 +104,7 @@ impl Sessions {
 
     /// Whether the paused task is still within its limits.
     pub(super) fn may_resume(&self) -> bool {
-        // The script of an ended request gets one turn of CPU time to clean up.
+        // The script of an ended request gets one time slice of CPU time to clean up.
         self.by_ticket.contains_key(&self.current) || self.spare_cpu > Duration::ZERO
     }
 
@@ -133,7 +134,7 @@ impl Sessions {
         self.results.drain(..fitting.count()).collect()
     }
 
-    /// Requeues the results that the process did not get to.
+    /// Requeues the results that the process has not handled.
     pub(super) fn return_results(&mut self, tasks: impl DoubleEndedIterator<Item = Task>) {
         for task in tasks.rev().filter(|task| matches!(task, Task::Settle { .. })) {
             self.results.push_front(task);
@@ -168,7 +169,8 @@ impl Sessions {
     }
 
     pub(super) fn apply_turn(&mut self, turn: Turn) -> Result<(), WorkerError> {
-        // Tasks are timed by the wall clock, which needs no system call, and share the turn's CPU time accordingly.
+        // Tasks are timed by the wall clock, which needs no system call. The `Turn`'s CPU time is
+        // split among them in proportion.
         let elapsed: f64 = turn.list_task_times().map(|time| time.as_secs_f64()).sum();
         let now = Instant::now();
         let mut touched = Vec::with_capacity(turn.events.len());
@@ -294,7 +296,7 @@ impl Sessions {
             let why = "this belongs to another request, which has ended".to_owned();
             return self.finish_work(CompletedOp { ticket: self.current, op_id, result: Err(why) });
         };
-        // Decoding takes too long to do it for a whole batch without a pause for other clients.
+        // Decoding bodies inline for an entire batch would block other clients for too long.
         let may_poll_inline = !matches!(want, Operation::Body { .. } | Operation::Chunk { .. });
         let result = match session.prepare_work(op_id, want, &self.limits) {
             Err(why) => Err(why),
@@ -408,6 +410,7 @@ impl Sessions {
                 });
             }
         }
+        // A deadline that is set later cannot be earlier than this.
         let earliest_new = now + self.limits.timeout.min(self.limits.stream_idle);
         let deadlines = self.by_ticket.values().map(|session| session.deadline);
         self.next_deadline = deadlines.fold(earliest_new, Instant::min);

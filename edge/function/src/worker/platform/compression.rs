@@ -21,7 +21,8 @@ enum Codec {
     Decompress(Decompress),
 }
 
-/// A function that owns the state, and takes the arguments of [`Codec::convert`].
+/// Creates a JavaScript function that owns the codec state, and takes the arguments of
+/// [`Codec::convert`].
 fn create_codec<'js>(ctx: Ctx<'js>, format: String, compresses: bool) -> Result<Function<'js>> {
     let level = Compression::default();
     let mut codec = match (format.as_str(), compresses) {
@@ -42,7 +43,7 @@ impl Codec {
         }
     }
 
-    /// `None` is the end of the input.
+    /// Compresses or decompresses a chunk. `None` marks the end of the input.
     fn convert<'js>(&mut self, ctx: Ctx<'js>, input: Option<&[u8]>) -> Result<Object<'js>> {
         let flush = if input.is_some() { FlushCompress::None } else { FlushCompress::Finish };
         let input = input.unwrap_or_default();

@@ -30,7 +30,7 @@ const ALREADY_USED: &str = "this body was already used, or a clone was read beyo
 pub(super) struct BodyTable {
     /// Indexed by ID.
     entries: Mutex<Vec<Entry>>,
-    /// `functions.body`
+    /// Max bytes buffered for a shared body (`functions.body`).
     pub(super) max_buffered: usize,
 }
 
@@ -107,7 +107,8 @@ impl BodyTable {
         }
     }
 
-    /// Takes a body for the message with these headers.
+    /// Takes the body `id` to send it in a message, and sets its `Content-Encoding` in the
+    /// message's `headers`.
     pub(super) fn take(&self, id: u32, headers: &mut HeaderMap) -> Result<TakenBody, &'static str> {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(id as usize).ok_or(ALREADY_USED)?;

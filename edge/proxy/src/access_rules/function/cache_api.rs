@@ -49,15 +49,15 @@ pub(super) struct CacheSlot<'a> {
     pub(super) client: CacheClient<'a>,
 }
 
-/// What separates the entries of different clients.
+/// The client attributes that partition cache entries.
 pub(super) struct CacheClient<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) visitor: &'a Visitor,
-    /// The access rules that it has passed.
+    /// The access rules that the client has passed.
     pub(super) guards: RuleSet,
-    /// The URL that it has passed them for, if they decide by that.
+    /// The URL for which the client passed them, if their decision depends on the URL.
     pub(super) admitted_to: Option<String>,
-    /// Its URL before a rewrite to this one.
+    /// The client's URL before it was rewritten to this one.
     pub(super) client_targets: Option<&'a ClientTargets>,
 }
 
@@ -69,7 +69,7 @@ impl CacheSlot<'_> {
         let scheme = url.scheme_str().unwrap_or("http");
         let matched =
             evaluate::match_rules(site, &Method::GET, &destination, client.headers, client.visitor);
-        // The whole URL, as the site may leave the host or parameters out of its keys.
+        // Include the full URL, as the site may omit the host or query parameters from its keys.
         let entry = format!("{:?} {:?} {url}", self.name, client.admitted_to);
         let guards = site.rules.names(client.guards).map(|(name, _)| name);
         let part = format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards)));

@@ -11,22 +11,23 @@ use meridian_edge_function::stream::BodyStream;
 use meridian_edge_semantics::coding::Coding;
 use parking_lot::Mutex;
 
-/// Buffer of brotli's reader.
+/// Buffer size of the brotli decoder.
 const BROTLI_BUFFER: usize = 4_096;
 /// 8 MiB, the limit of RFC 9659.
 const MAX_ZSTD_WINDOW_LOG: u32 = 23;
-/// Each coding needs a decoder with its own window.
+/// Max number of content codings per body. Each needs a decoder with its own window.
 const MAX_CODINGS: usize = 3;
 /// Max size of a decoded chunk.
 const MAX_CHUNK: usize = 32 << 10;
 
-/// `body` without the codings that `headers` name, if it then has at most `max_len` bytes.
+/// Decodes `body` according to the `Content-Encoding` in `headers`. Fails if the result exceeds
+/// `max_len` bytes.
 pub fn decode_bytes(body: &Bytes, headers: &HeaderMap, max_len: usize) -> Result<Bytes, String> {
     let stream = decode_stream(body.clone().into(), headers.get_all(CONTENT_ENCODING))?;
     stream.read_all(max_len).now_or_never().ok_or("the body is incomplete")?
 }
 
-/// `body` without the codings in these `Content-Encoding` lines.
+/// Wraps `body` in decoders for the codings in these `Content-Encoding` lines.
 pub(super) fn decode_stream<'a>(
     mut body: BodyStream,
     lines: impl IntoIterator<Item = &'a HeaderValue>,
@@ -40,6 +41,7 @@ pub(super) fn decode_stream<'a>(
     if codings.len() > MAX_CODINGS {
         return Err(format!("the body has more than {MAX_CODINGS} content codings"));
     }
+    // Codings are listed in the order in which they were applied.
     for name in codings.into_iter().rev() {
         let label = String::from_utf8_lossy(name).into_owned();
         let coding = Coding::from_name(name).ok_or_else(|| {

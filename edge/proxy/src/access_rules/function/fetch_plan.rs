@@ -29,7 +29,7 @@ pub(super) struct FetchPlan {
     pub(super) options: Option<Arc<CacheOptions>>,
 }
 
-/// The request for which a function fetches.
+/// The context of the client request whose function calls `fetch()`.
 pub(super) struct Caller<'a> {
     pub(super) edge: &'a Edge,
     pub(super) site: &'a Arc<Site>,
@@ -43,7 +43,8 @@ impl Caller<'_> {
         let is_listed =
             |site: &&Arc<Site>| site.external_url().is_some_and(|origin| is_at_origin(url, origin));
         let Some(site) = self.site.external.iter().find(is_listed) else { return Ok(None) };
-        // Otherwise `Host` could send a client's own request there. Scripts normalize other spellings of it.
+        // Reject a client `Host` that names the external origin, or the client's own request could
+        // be sent there. Normalize it first, as scripts do.
         let own =
             Url::parse(&format!("{}://{}", url.scheme_str().unwrap_or_default(), self.authority));
         let own = own.ok().and_then(|own| own.as_str().parse::<Uri>().ok());
@@ -134,7 +135,8 @@ fn list_own_credentials(sent: &HeaderMap, client_headers: &HeaderMap) -> Vec<Hea
         .collect()
 }
 
-/// `headers` is the hash of those that the function has set.
+/// Builds the fetch's part of the cache key. `headers` is the hash of the headers that the function
+/// has set.
 fn format_key_part(
     url: &Uri,
     headers: Option<&str>,

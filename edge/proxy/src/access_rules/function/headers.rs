@@ -38,7 +38,7 @@ static CLIENT_INFO_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static("x-forwarded-for"),
 ];
 
-/// Bytes of the hash in keys.
+/// Length in bytes of the hash in cache keys.
 const KEY_HASH_LEN: usize = 16;
 
 /// The headers of a client's request, split by the function's access to them.
@@ -97,13 +97,14 @@ impl ClientHeaders {
             let Some(name) = name.or_else(|| last.clone()) else { continue };
             last = Some(name.clone());
             let into = match &name {
-                // A connection cannot change its protocol behind a function, nor remove headers that it sets.
+                // Behind a function, a client can neither upgrade the protocol nor use `Connection`
+                // to remove headers that the function sets.
                 name if [header::HOST, header::UPGRADE, header::CONNECTION].contains(name) => {
                     continue;
                 }
                 name if is_fixed(name) => &mut headers.fixed,
                 name if handles_ranges && is_range_or_condition(name) => &mut headers.conditions,
-                name if CLIENT_INFO_HEADERS.contains(name) => continue, // a client may claim anything
+                name if CLIENT_INFO_HEADERS.contains(name) => continue, // the client could forge these
                 _ => &mut headers.visible,
             };
             into.append(name, value);
@@ -118,9 +119,9 @@ impl ClientHeaders {
         headers
     }
 
-    /// The headers of a subrequest for which the function has passed `requested`, and their hash
-    /// for the cache key. `assigned`: the names that the function has set or deleted. These are in
-    /// the key even if the client sent the same value, because the origin trusts them.
+    /// Builds a subrequest's headers from those that the function passed (`requested`), and their
+    /// hash for the cache key. `assigned`: the names that the function has set or deleted. These
+    /// are in the key even if the client sent the same value, because the origin trusts them.
     pub(super) fn for_fetch(
         &self,
         requested: &HeaderMap,
@@ -141,18 +142,20 @@ impl ClientHeaders {
             if is_assigned || !is_same {
                 changed.push(name);
             } else if overrides_url(name.as_str()) {
-                continue; // the client's: the origin must serve the URL that the function has checked
+                continue; // sent by the client: the origin must serve the URL that the function has checked
             }
             for value in requested.get_all(name) {
                 headers.append(name.clone(), value.clone());
             }
         }
+        // The hash must not depend on the order of the headers.
         changed.sort_unstable_by_key(|name| name.as_str());
         let function_key = (!changed.is_empty()).then(|| hash_headers(&changed, requested));
         (headers, function_key)
     }
 
-    /// Removes what proxies in front of the edge have added, for a fetch from another host.
+    /// Removes the `fixed` headers, such as those of proxies in front of the edge, for a fetch from
+    /// an external host.
     pub(super) fn remove_fixed(&self, sent: &mut HeaderMap) {
         for name in
             self.fixed.keys().filter(|name| ![CDN_LOOP, header::CONTENT_LENGTH].contains(name))
@@ -183,7 +186,7 @@ impl ClientHeaders {
         }
     }
 
-    /// The HTTP version of the client of a front door, which adds the last `Via`.
+    /// The HTTP version that the client used with the front door, read from the last `Via` entry.
     pub(super) fn find_front_version(&self) -> Option<Version> {
         let line = self.fixed.get_all(header::VIA).iter().next_back()?.to_str().ok()?;
         Some(match line.rsplit(',').next()?.split_whitespace().next()? {
@@ -230,6 +233,7 @@ fn hash_headers(names: &[&HeaderName], headers: &HeaderMap) -> Arc<str> {
 pub(super) fn hash_parts(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Arc<str> {
     let mut hash = Sha256::new();
     for part in parts {
+        // The length prefix makes the boundaries between parts unambiguous.
         hash.update(part.as_ref().len().to_le_bytes());
         hash.update(part);
     }

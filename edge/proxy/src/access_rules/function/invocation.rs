@@ -39,7 +39,7 @@ use crate::site::cache_key::format_purge_target;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
 
-/// Calls of the Cache API for one request.
+/// Max Cache API calls per request.
 const MAX_CACHE_CALLS: u32 = 64;
 
 pub(super) struct Invocation {
@@ -55,7 +55,7 @@ pub(super) struct Invocation {
     pub(super) method: Method,
     /// Path and query of the client's request.
     pub(super) target: String,
-    /// Its host and port.
+    /// Host and port of the client's request.
     pub(super) authority: String,
     /// The HTTP version of the client's request, which interim responses and `Via` depend on.
     pub(super) http: http::Version,
@@ -70,7 +70,7 @@ pub(super) struct Invocation {
 #[derive(Debug, Default)]
 pub(super) struct CallLog {
     has_fetched: bool,
-    /// The outcome of its last subrequest, and how long that waited for an upstream.
+    /// The outcome of the last subrequest, and how long it waited for an upstream.
     upstream: UpstreamSummary,
     body_headers: BodyHeaders,
     cache_calls: u32,
@@ -101,7 +101,7 @@ impl Invocation {
         self.calls().has_fetched
     }
 
-    /// Remembers what was fetched, for `explain`.
+    /// Records the function's fetches, for `explain`.
     pub(super) fn record_fetches(&self) {
         let fetched = std::mem::take(&mut self.calls().fetched);
         if let Some(function) = self.site.function.as_ref().filter(|_| self.method == Method::GET) {
@@ -126,7 +126,7 @@ impl Invocation {
         response
     }
 
-    /// The client's request as it was before the function, unless its body is gone.
+    /// Rebuilds the client's original request. `None` if its body is no longer available.
     pub(super) fn original_request(&self) -> Option<Request<ClientBody>> {
         let body = match self.has_body {
             false => ClientBody::None,
@@ -156,7 +156,7 @@ impl Invocation {
         Some(request)
     }
 
-    /// The scheme and the parts of a URL that the function names.
+    /// Parses a URL passed by the function and checks its length. Returns the scheme and the URL.
     fn parse_url(&self, text: &str) -> Result<(&'static str, Uri), String> {
         let (scheme, url) = parse_http_url(text)
             .ok_or_else(|| format!("{text:?} is not an absolute http or https URL"))?;
@@ -175,7 +175,7 @@ impl Invocation {
         target: &Destination<'_>,
     ) -> Option<Arc<ClientTargets>> {
         if site.name != self.site.name {
-            return None; // purges of this site do not apply to that one
+            return None; // this site's purges do not apply to another site
         }
         let existing = self.state.seen_as.as_ref();
         let function = self.site.function.as_ref()?;
@@ -202,7 +202,7 @@ impl Invocation {
         let mut access = self.access.clone();
         let target = Destination::resolve(request.uri());
         if self.target.split('?').next() != Some(target.path()) {
-            access.credentials.rewritten_from = None; // its signature is not for other paths
+            access.credentials.rewritten_from = None; // a signature for the pre-rewrite path does not cover other paths
         }
         let is_same = *request.method() == self.method
             && target.format_target() == self.target
@@ -243,7 +243,7 @@ impl Invocation {
             self.find_client_targets(&site, &Destination::resolve(request.uri()));
         if is_external {
             access = AccessContext::default();
-            client_targets.take_if(|_| !request.method().is_safe()); // a POST there does not change the client's page
+            client_targets.take_if(|_| !request.method().is_safe()); // a POST to an external host does not change the client's page
         } else {
             self.calls().fetched.push(FetchRecord {
                 site: site.name.clone(),
@@ -286,8 +286,8 @@ impl Invocation {
         }
     }
 
-    /// The URL to which an auth service or a signature has admitted the client. Another client may have been admitted
-    /// by the same rule, but to another URL.
+    /// The URL for which an auth service or a signature has authorized the client. The same rule
+    /// may have authorized another client for a different URL.
     fn find_admitted_url(&self) -> Option<String> {
         let AccessContext { guards, passed, .. } = &self.access;
         let target = if guards.indices().any(|rule| self.site.auth.find_service(rule).is_some()) {
@@ -342,7 +342,7 @@ impl Invocation {
         })
     }
 
-    /// Hands a response to the function.
+    /// Converts a response for the function, and records it in the `CallLog`.
     fn receive(&self, response: Response<Body>) -> FunctionResponse {
         let (head, body) = response.into_parts();
         let mut headers = head.headers;
@@ -388,7 +388,7 @@ impl Host for Invocation {
     }
 }
 
-/// Joins the header hashes of earlier functions of other sites with that of this function.
+/// Appends this function's header hash to that of the functions that ran earlier on other sites.
 fn join_hashes(earlier: Option<&Arc<str>>, own: Option<Arc<str>>) -> Option<Arc<str>> {
     match (earlier, own) {
         (Some(earlier), Some(own)) => Some(format!("{earlier}{own}").into()),

@@ -58,7 +58,7 @@ pub(super) async fn build_response(
         uncached_gzip::compress(&visit.site, &visit.method, &visit.headers.visible, &mut response);
     }
     if visit.method == Method::HEAD && !response.body().is_end_stream() {
-        *response.body_mut() = Body::empty(); // over HTTP/2 it would be sent
+        *response.body_mut() = Body::empty(); // HTTP/2 would send the body even for HEAD
     }
     let cpu_time =
         format!("function;dur={}.{:03}", cpu_time.as_millis(), cpu_time.subsec_micros() % 1_000);
@@ -93,7 +93,8 @@ async fn take_body(
             match visit.bodies.take(number, headers).map_err(FunctionError::ProcessLost)? {
                 TakenBody::Response(body) => body,
                 TakenBody::Stream(stream) => Body::from_function(stream),
-                // Many clients read nothing before they have sent everything.
+                // Buffer an echoed request body: many clients do not read the response until they
+                // have sent the entire request.
                 echoed @ TakenBody::Client(_) => {
                     let all = echoed.into_stream().read_all(visit.bodies.max_buffered).await;
                     Body::full(all.map_err(FunctionError::Threw)?)
@@ -152,7 +153,8 @@ fn apply_conditions(
     }
     let (mut head, body) = response.into_parts();
     let validators = Validators::from_headers(&head.headers);
-    // An encoding that this edge has created may have different bytes next time.
+    // No ranges for encoded bodies: an encoding that this edge has created may have different bytes
+    // next time.
     let is_full =
         head.status == StatusCode::OK && !head.headers.contains_key(header::CONTENT_ENCODING);
     if is_full

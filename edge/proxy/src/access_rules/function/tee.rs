@@ -45,7 +45,7 @@ impl Tee {
         Self { window: Arc::new(Mutex::new(window)), length }
     }
 
-    /// A reader from the start, unless that is no longer in memory.
+    /// Opens a reader at the start of the body. `None` if the start is no longer in memory.
     pub(super) fn open_reader(&self) -> Option<BodyStream> {
         let window = Arc::clone(&self.window);
         let mut index = 0;
@@ -81,7 +81,8 @@ impl Window {
             Ok(None) => {}
             Err(error) => self.source = Err(error.clone()),
             Ok(Some(data)) => {
-                // Before the new chunk is added: a read that fails at the limit has then dropped nothing.
+                // Evict before adding the new chunk, so that a read that fails at the limit has not
+                // dropped any chunk.
                 while let Some(oldest) = self.chunks.pop_front_if(|_| self.bytes > self.max_bytes) {
                     self.bytes -= oldest.len();
                     self.dropped += 1;

@@ -64,7 +64,7 @@ impl Default for LogEntry {
     }
 }
 
-/// An entry with its texts.
+/// An entry with its text fields.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EntryView<'b> {
     pub(super) entry: &'b LogEntry,
@@ -72,7 +72,7 @@ pub(super) struct EntryView<'b> {
 }
 
 impl<'b> EntryView<'b> {
-    /// Empty if the request has none.
+    /// The value of a text field; empty if the request has none.
     pub(super) fn text(&self, text: TextField) -> &'b [u8] {
         let index = text as usize;
         let end = |index: usize| self.entry.ends.get(index).copied().unwrap_or_default();
@@ -89,7 +89,7 @@ pub(super) struct EntryBatch {
 }
 
 impl EntryBatch {
-    /// Its size in memory.
+    /// Memory used by the entries, in bytes.
     pub(super) fn size(&self) -> usize {
         self.entries.len() * size_of::<LogEntry>() + self.texts.len()
     }

@@ -24,8 +24,8 @@ fn push_hex(out: &mut Vec<u8>, byte: u8) {
     out.extend([byte >> 4, byte & 15].iter().filter_map(|digit| DIGITS.get(usize::from(*digit))));
 }
 
-/// Whether `byte` is not visible ASCII, or would end a value. `min_plain`: a space, or the
-/// character after it.
+/// Whether `byte` is not visible ASCII, or would end a value. `min_plain`: the lowest byte that
+/// needs no escaping, a space or `!`.
 const fn is_special(byte: u8, min_plain: u8) -> bool {
     (byte < min_plain) | (byte > b'~') | (byte == b'"') | (byte == b'\\') // branchless, so that `is_plain` vectorizes
 }

@@ -245,14 +245,14 @@ fn write_address(out: &mut Vec<u8>, address: IpAddr) {
     }
 }
 
-/// `0.001234`
+/// Writes seconds with six decimals, like `0.001234`.
 fn write_seconds(out: &mut Vec<u8>, time: Duration) {
     write_number(out, time.as_secs());
     out.push(b'.');
     write_six_digits(out, time.subsec_micros());
 }
 
-/// Avoids `write!`, which is slow: each line has several numbers.
+/// Writes a decimal number without `write!`, which is slow: each line has several numbers.
 fn write_number(out: &mut Vec<u8>, mut number: u64) {
     let start = out.len();
     loop {

@@ -18,8 +18,8 @@ use crate::downstream::access_log::traffic_report::report_request;
 use crate::site::outcome::Outcome;
 use crate::site::traffic::TrafficSample;
 
-/// The status of a request whose client left before there was a response. It comes from nginx, and
-/// log tools know it.
+/// The status logged if the client disconnected before there was a response. This is nginx's
+/// convention, which log tools recognize.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// Longer header values are truncated: no browser sends them.
@@ -36,15 +36,15 @@ thread_local! {
 /// The logs that record a request.
 #[derive(Debug, Default)]
 pub(crate) struct LogTargets {
-    /// `log.access`.
+    /// Whether the request is logged to `log.access`.
     pub(super) is_traced: bool,
-    /// `[access_log]`.
+    /// The queue for `[access_log]`, if the request is logged there.
     pub(super) queue: Option<Arc<CoreQueue>>,
-    /// The top lists and tails.
+    /// Set if the request is reported to the top lists and live tails.
     pub(crate) sample: Option<TrafficSample>,
 }
 
-/// Who sent a request, and how.
+/// The client's address, scheme and TLS version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientInfo {
     /// The other end of the connection.

@@ -41,7 +41,7 @@ impl WriteError {
 }
 
 impl Output {
-    /// Blocks.
+    /// Opens the destination. Blocks.
     pub(super) fn open(to: &Destination) -> io::Result<Self> {
         Ok(match to {
             Destination::Stdout => {
@@ -158,7 +158,7 @@ fn connect_syslog(path: &Path) -> io::Result<UnixDatagram> {
 }
 
 impl Syslog {
-    /// One message for each line, in the form that local programs use: the receiver adds time and host.
+    /// Sends one message per line, in the local syslog format: the receiver adds time and host.
     fn write(&mut self, lines: &[u8]) -> Result<(), WriteError> {
         let prefix = format!("{PRIORITY}meridian[{}]: ", process::id());
         let mut failure: Option<WriteError> = None;

@@ -57,7 +57,7 @@ impl QueueShared {
     }
 }
 
-/// The entries of one core. Has its own cache lines.
+/// The queued entries of one core. Aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct CoreQueue {
@@ -95,7 +95,7 @@ impl CoreQueue {
         }
     }
 
-    /// Exchanges its entries for an empty batch.
+    /// Swaps the queued entries with the batch `empty`.
     pub(super) fn swap_batch(&self, empty: &mut EntryBatch) {
         let mut batch = self.batch.lock();
         std::mem::swap(&mut *batch, empty);

@@ -1,4 +1,4 @@
-//! Passes a finished request on to the top lists and the tails.
+//! Reports a finished request to the top lists and the live tails.
 
 use meridian_control_wire::traffic::{OTHER_NAME, TailLine, TopList};
 
@@ -7,7 +7,7 @@ use crate::site::traffic::TrafficSample;
 use crate::site::traffic::inputs::find_parameter_name;
 use crate::tls::unix_time;
 
-/// Longer URLs are truncated in a tail.
+/// Longer URLs are truncated in a live tail.
 const MAX_URL_LEN: usize = 512;
 
 pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>) {

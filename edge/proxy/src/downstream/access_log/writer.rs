@@ -18,7 +18,7 @@ use crate::downstream::access_log::format::Formatter;
 use crate::downstream::access_log::output::{Output, WriteError};
 use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
 
-/// How long it collects lines: each batch costs a few system calls.
+/// How long the writer collects lines before it writes them: each batch costs a few system calls.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Buffered bytes that trigger a write.
 const FLUSH_SIZE: usize = 64 << 10;
@@ -33,13 +33,13 @@ pub(super) struct LogSink {
 }
 
 impl LogSink {
-    /// Blocks.
+    /// Opens the configured destination. Blocks.
     pub(super) fn open(config: &Config) -> io::Result<Self> {
         let formatter = Formatter::new(config.format.layout().clone(), config.queries);
         Ok(Self { formatter, output: Output::open(&config.to)? })
     }
 
-    /// The log is off.
+    /// A sink that discards all lines.
     pub(super) fn off(config: &Config) -> Self {
         let formatter = Formatter::new(config.format.layout().clone(), false);
         Self { formatter, output: Output::Off }
@@ -63,7 +63,7 @@ pub(super) struct Writer {
     sink: LogSink,
     batch: EntryBatch,
     lines: Vec<u8>,
-    /// Dropped lines that were already reported, and the time of the last drop.
+    /// Number of dropped lines that were already reported.
     reported_drops: u64,
     last_drop: Option<u64>,
 }
@@ -97,7 +97,7 @@ impl Writer {
         }
     }
 
-    /// Writes what is queued; `false` if that was nothing.
+    /// Writes all queued entries; `false` if there were none.
     fn write_all(&mut self) -> bool {
         let context = Arc::clone(&self.context);
         self.sink.formatter.signatures = context.signatures.load_full();

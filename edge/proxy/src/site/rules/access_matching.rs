@@ -1,7 +1,7 @@
-//! Finds the access rules that match a request, under each interpretation of its path by an origin.
+//! Finds the access rules that match a request, under every way an origin may interpret its path.
 //!
 //! # Invariants
-//! - When in doubt a rule that restricts applies, and one that cancels does not. So `unless`
+//! - When in doubt, a rule that restricts applies, and one that cancels does not. So `unless`
 //!   exempts a request only if it does so under every interpretation.
 
 use std::iter;
@@ -87,7 +87,8 @@ impl SiteRules {
         };
         let mut result = AccessMatches { cancelling, first, others, ..AccessMatches::default() };
         if !uncertain.is_empty() {
-            // Without such a rule, an earlier one is the last that applies.
+            // A rule whose `unless` may match might not apply, and then an earlier rule is the last
+            // that does.
             let without = result
                 .interpretations()
                 .map(|set| set.without(uncertain))

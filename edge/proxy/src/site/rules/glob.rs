@@ -15,9 +15,9 @@ pub(super) struct Glob {
 /// The parts after the first star.
 #[derive(Debug, Clone)]
 struct Rest {
-    /// Between stars, in this order.
+    /// The parts between stars, in order.
     middle: Box<[Box<[u8]>]>,
-    /// At the end.
+    /// The part after the last star.
     last: Box<[u8]>,
 }
 
@@ -52,7 +52,7 @@ impl Glob {
         self.rest.is_some()
     }
 
-    /// Its fixed prefix or suffix, if one is more specific than `/`.
+    /// The pattern's fixed prefix or suffix, if one is more specific than `/`.
     pub(super) fn find_anchor(&self) -> Option<Anchor<'_>> {
         match &self.rest {
             Some(Rest { last, .. }) if self.first.len() <= 1 => {

@@ -74,7 +74,7 @@ impl RuleIndex {
     }
 }
 
-/// The root is the first node.
+/// A byte trie from anchors to rules. The root is the first node.
 #[derive(Debug, Default)]
 struct Trie(Vec<Node>);
 
@@ -100,7 +100,7 @@ impl Trie {
         self.node_mut(node_index).rules.push(rule);
     }
 
-    /// Creates the node if it is new.
+    /// The node at `node_index`, created if it is new.
     fn node_mut(&mut self, node_index: usize) -> &mut Node {
         self.0.resize_with(self.0.len().max(node_index + 1), Node::default);
         self.0.get_mut(node_index).expect("the vector was just extended")

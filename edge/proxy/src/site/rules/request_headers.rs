@@ -1,4 +1,5 @@
-//! What rules do to the headers of a request: `request_set`, `request_remove`, `cookies` and `image_types`.
+//! Applies rules to the headers of a request: `request_set`, `request_remove`, `cookies` and
+//! `image_types`.
 
 use http::header::{ACCEPT, COOKIE};
 use http::{HeaderMap, HeaderValue};
@@ -59,7 +60,7 @@ impl SiteRules {
         withheld
     }
 
-    /// A request that may be signed stays unchanged.
+    /// Reduces `Accept` according to `image_types`. A request that may be signed stays unchanged.
     fn reduce_accept(
         &self,
         matched: RuleSet,

@@ -11,14 +11,14 @@ use meridian_edge_semantics::policy::Policy;
 pub(crate) struct ResponseEffects {
     /// The site's policy with the changes by rules.
     pub(crate) policy: Policy,
-    /// Changes for clients only.
+    /// Header edits that apply only to the response sent to clients.
     pub(crate) edits: RuleEdits,
     /// Whether `Set-Cookie` is removed.
     pub(crate) strips_cookie: bool,
 }
 
 impl ResponseEffects {
-    /// Without a matching rule.
+    /// The effects if no rule matches.
     pub(crate) fn none(policy: &Policy) -> Self {
         let policy = policy.clone();
         let edits = RuleEdits::default();

@@ -28,7 +28,8 @@ pub(super) struct CompiledRule {
     pub(super) when: When,
     pub(super) unless: Option<When>,
     pub(super) needs_response: bool,
-    /// Whether it sets `networks`, `limits`, `signed`, `passwords`, `forward_auth` or `respond`.
+    /// Whether the rule sets `networks`, `rate_limits`, `signed`, `basic_auth`, `forward_auth` or
+    /// `respond`.
     pub(super) is_access_rule: bool,
     pub(super) bypass: Option<bool>,
     /// Index in the site's origins.
@@ -38,10 +39,10 @@ pub(super) struct CompiledRule {
     pub(super) key_cookies: Box<[Box<str>]>,
     /// See [`Condition::affects_key`].
     pub(super) affects_key: bool,
-    /// Whether the key contains its name.
+    /// Whether the cache key contains the rule's name.
     pub(super) in_key: bool,
-    /// It only acts before the cache lookup ([`crate::access_rules`]), so cached responses do not
-    /// depend on it.
+    /// The rule only acts before the cache lookup ([`crate::access_rules`]), so cached responses do
+    /// not depend on it.
     pub(super) is_access_only: bool,
     pub(super) overrides: RuleOverrides,
     pub(super) browser_lifetime: Option<Duration>,
@@ -186,7 +187,8 @@ impl CompiledRule {
         self.when.matches_response(status, headers) && !self.unless.as_ref().is_some_and(is_exempt)
     }
 
-    /// Whether it decides on the origin of a request, its headers, or which requests share its response.
+    /// Whether the rule affects the origin of a request, its headers, or which requests share its
+    /// response.
     pub(super) fn affects_request(&self) -> bool {
         self.origin.is_some()
             || self.overrides.lift_restrictions
@@ -200,7 +202,7 @@ impl CompiledRule {
             || !self.key_cookies.is_empty()
     }
 
-    /// Whether it does anything else than bypass the store.
+    /// Whether the rule changes what is cached, other than by bypassing the cache.
     fn affects_cached_response(&self) -> bool {
         self.origin.is_some()
             || self.overrides != RuleOverrides::default()

@@ -8,7 +8,7 @@ const WORDS: usize = MAX_RULES / 64;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RuleSet {
     words: [u64; WORDS],
-    /// A bit for each word that is not zero, so that the cost follows the rules in the set.
+    /// One bit per non-zero word, so that iteration cost depends only on the rules in the set.
     used: u8,
 }
 
@@ -24,7 +24,7 @@ impl RuleSet {
         Self { used: self.used | other.used, ..self }
     }
 
-    /// The rules that `other` does not have.
+    /// The rules of `self` that are not in `other`.
     pub(crate) fn without(mut self, other: Self) -> Self {
         if self.used & other.used != 0 {
             other.indices().for_each(|index| self.remove(index));

@@ -19,8 +19,8 @@ pub struct VariableValues<'a> {
 }
 
 impl VariableValues<'_> {
-    /// Empty if the value is unknown. The cache outcome is only known later, so it gets a
-    /// placeholder.
+    /// The value of `variable`; empty if unknown. The cache outcome is only known later, so it gets
+    /// a placeholder.
     pub(super) fn read(&self, variable: Variable) -> Cow<'_, str> {
         let Visitor { address, country, .. } = self.visitor;
         match variable {
@@ -37,7 +37,8 @@ impl VariableValues<'_> {
     }
 }
 
-/// A header value with at least one variable. It has no `Debug` output, as it may be a credential.
+/// A header value with at least one variable. `Debug` shows only the variables, as the text may be
+/// a credential.
 #[derive(Clone)]
 pub(super) struct HeaderTemplate(Box<[Result<Variable, Box<str>>]>);
 
@@ -61,7 +62,7 @@ impl HeaderTemplate {
         self.0.iter().flatten().copied()
     }
 
-    /// `None` if the value is empty: the header is then left out.
+    /// Fills in the variables. `None` if the result is empty: the header is then omitted.
     pub(super) fn render(&self, values: &VariableValues<'_>) -> Option<HeaderValue> {
         let parts = self.0.iter().map(|part| match part {
             Ok(variable) => values.read(*variable),

@@ -30,9 +30,9 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RuleInput<'a> {
     pub(crate) method: &'a Method,
-    /// Without its port.
+    /// The host without its port.
     pub(crate) host: Option<&'a str>,
-    /// Normalized as in the cache key.
+    /// The path, normalized as in the cache key.
     pub(crate) path: &'a str,
     pub(crate) query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
@@ -43,13 +43,13 @@ pub(crate) struct RuleInput<'a> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct When {
     /// Separate from the other conditions, because access rules match it against several
-    /// interpretations.
+    /// interpretations of the path.
     path: Option<PathMatcher>,
     request: Vec<RequestMatcher>,
     response: Vec<ResponseMatcher>,
 }
 
-/// Has either patterns or regular expressions.
+/// A path condition: either glob patterns or regular expressions.
 #[derive(Debug, Clone, Default)]
 struct PathMatcher {
     /// For the path as in the cache key.
@@ -66,7 +66,7 @@ struct PathMatcher {
 #[derive(Debug, Clone)]
 struct PathRegex {
     literal: Regex,
-    /// For interpretations, which are in lower case.
+    /// Case-insensitive, for matching `Interpretations`, which are in lower case.
     any_case: Regex,
     prefix: Box<[u8]>,
 }
@@ -163,8 +163,8 @@ impl When {
             && self.request.iter().all(|matcher| matcher.matches(input))
     }
 
-    /// Whether an origin may treat the request as one that matches, whatever its path. Override headers may replace
-    /// method and host, and a HEAD reveals the response to a GET.
+    /// Whether an origin may treat the request as matching, ignoring its path. Override headers may
+    /// replace method and host, and a HEAD reveals the response to a GET.
     pub(crate) fn may_match_apart_from_path(
         &self,
         input: &RuleInput<'_>,
@@ -187,7 +187,7 @@ impl When {
         })
     }
 
-    /// Whether an origin may treat the request as one that matches.
+    /// Whether an origin may treat the request as matching.
     pub(crate) fn may_match(&self, input: &RuleInput<'_>, overridden: OverriddenParts) -> bool {
         let is_path = || {
             let interpretations = Interpretations::new(input.path);
@@ -201,7 +201,7 @@ impl When {
     }
 
     /// Whether the request matches for every origin that interprets its path as `decoded_path`.
-    /// `None`: as any path.
+    /// `None`: the origin may read it as any path.
     pub(super) fn must_match(
         &self,
         input: &RuleInput<'_>,
@@ -220,7 +220,7 @@ impl When {
             | RequestMatcher::Network(_)
             | RequestMatcher::Country(_) => true,
         };
-        // `/a.php/b.css` runs the script.
+        // `/a.php/b.css` runs the script `/a.php`, so that path must match too.
         let is_path = |path| {
             self.matches_decoded(path)
                 && aliases::find_script(path).is_none_or(|script| self.matches_decoded(script))
@@ -274,7 +274,7 @@ impl When {
             || aliases::routed_paths(decoded_path).any(|route| any_matches(directories, route))
     }
 
-    /// Whether it has no path condition, or names `path` without a star.
+    /// Whether there is no path condition, or a pattern without `*` matches `path`.
     pub(crate) fn is_exact_for(&self, path: &str) -> bool {
         let is_exact = |glob: &Glob| !glob.has_star() && glob.matches(path.as_bytes());
         self.path.as_ref().is_none_or(|matcher| matcher.literal.iter().any(is_exact))
@@ -333,7 +333,7 @@ impl PathMatcher {
         })
     }
 
-    /// One anchor for each of `globs` and of its regular expressions; none if any of them has no
+    /// One anchor for each of `globs` and each regular expression; empty if any of them has no
     /// anchor.
     fn list_anchors<'s>(&'s self, globs: impl Iterator<Item = &'s Glob>) -> Vec<Anchor<'s>> {
         let regex_anchors = self

@@ -17,7 +17,7 @@ use meridian_edge_base::error::RunError;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
-/// Ten times the size of the largest public table.
+/// Max size of the database file: ten times the largest public one.
 const MAX_FILE_SIZE: u64 = 256 << 20;
 
 #[derive(Default)]
@@ -27,12 +27,12 @@ pub struct GeoIpResolver {
     table: ArcSwap<GeoIpTable>,
     /// The modification time and size of the file at the last read.
     file_version: Mutex<Option<(SystemTime, u64)>>,
-    /// Why the file is not in use.
+    /// Why the last reload of the file failed.
     error: Mutex<Option<String>>,
 }
 
 impl GeoIpResolver {
-    /// Blocks.
+    /// Opens the configured database. Blocks.
     ///
     /// # Errors
     /// If the file cannot be used.

@@ -27,7 +27,8 @@ impl MissDetail {
 pub struct Findings {
     details: Vec<Detail>,
     evidence: Vec<Evidence>,
-    /// Inputs separated by spaces. No set contains an earlier one.
+    /// Sets of request inputs, each separated by spaces, for which responses differed. No set is a
+    /// superset of an earlier one.
     differing: Vec<String>,
     differing_is_full: bool,
 }
@@ -40,8 +41,8 @@ impl Findings {
             return shorten_prefix(&mut row.prefix, path);
         }
         if self.details.len() == MAX_DETAILS {
-            // Clients choose the names in these details, so they are evicted first. The others
-            // restrict advice.
+            // Clients choose the names in `Query` and `Variant` details, so those are evicted
+            // first. The other details limit which advice is given.
             let is_evictable = |cause| [Cause::Query, Cause::Variant].contains(&cause);
             let rows = self.details.iter().enumerate();
             let victim = rows.min_by_key(|(_, row)| (!is_evictable(row.cause), row.requests));
@@ -52,13 +53,14 @@ impl Findings {
         self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
     }
 
-    /// Two fetches of `path` differed in these inputs, which are separated by spaces.
+    /// Records that two fetches of `path` differed in `inputs` (separated by spaces), and whether
+    /// their responses were equal.
     pub(crate) fn add_pair(&mut self, inputs: &str, is_equal: bool, path: &str) {
         if is_equal {
             return inputs.split(' ').for_each(|input| self.add_evidence(input, path));
         }
         let contains = |input| inputs.split(' ').any(|other| other == input);
-        // A set with an unnamed input can never be among the advised names.
+        // Skip a set with an unnamed input: advice can only list named ones.
         if contains(OTHER_NAME) || self.differing.iter().any(|set| set.split(' ').all(contains)) {
             return;
         }

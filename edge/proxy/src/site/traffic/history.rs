@@ -11,7 +11,7 @@ use crate::site::counters::SiteCounters;
 /// The minutes of a day.
 pub const MAX_MINUTES: usize = 1_440;
 
-/// Requests, hits, errors, the time of misses, and then each cause.
+/// Requests, hits, errors, the total wait time of misses, and then one count per `Cause`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TrafficCounts([u64; 4 + Cause::ALL.len()]);
 
@@ -56,14 +56,14 @@ impl TrafficCounts {
     }
 }
 
-/// Times are in seconds since 1970.
+/// Per-minute counts of a site. Times are Unix seconds.
 #[derive(Debug, Default)]
 pub struct TrafficHistory {
     /// When the site's counters started.
     pub since: u64,
     /// The start of the current minute, and the counts at that time.
     open: (u64, TrafficCounts),
-    /// Only minutes with requests.
+    /// Completed minutes; only those with requests.
     closed: VecDeque<(u64, TrafficCounts)>,
 }
 

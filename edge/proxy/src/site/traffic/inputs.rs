@@ -38,7 +38,7 @@ pub(crate) struct RequestInputs {
     unnamed: u32,
 }
 
-/// `name`, unless it may be a value or a token.
+/// `name` as text, unless it looks like a value or a token rather than a name.
 pub(crate) fn filter_name(name: &[u8]) -> Option<&str> {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.".contains(byte);
     let is_name = (1..=MAX_NAME).contains(&name.len()) && name.iter().all(is_plain);

@@ -14,8 +14,8 @@ pub(crate) struct RecentPaths(Box<[Mutex<Bucket>]>);
 
 #[derive(Debug, Default)]
 struct Bucket {
-    /// The low bits of each entry's path, and its index, newest first. A new path reads no entry, which would be a
-    /// miss in the CPU's caches.
+    /// The low bits of each entry's path hash, and its index, newest first. Looking up a new path
+    /// then reads no entry, which avoids a CPU cache miss.
     order: [(u16, u8); WAYS],
     /// Allocated on first use, so that a small site needs little memory.
     entries: Vec<RecentFetch>,
@@ -55,10 +55,10 @@ const fn make_tag(path: u64) -> u16 {
     u16::from_le_bytes([low, high])
 }
 
-/// One fetch.
+/// A summary of one fetch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecentFetch {
-    /// The hash of its key without the inputs.
+    /// The hash of the cache key without the `inputs`.
     pub(crate) path: u64,
     pub(crate) inputs: RequestInputs,
     /// `None` while the body arrives, or if it cannot be hashed.

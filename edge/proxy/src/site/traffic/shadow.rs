@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::site::visitor::Visitor;
 
-/// Memory for requests that wait for a trial. Further ones are counted as skipped.
+/// Max memory for requests that are queued for a trial. Further ones are counted as skipped.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// The assumed size of a copy without its target and request headers.
 const OVERHEAD: usize = 1_500;
@@ -76,7 +76,8 @@ pub(crate) struct ShadowQueue {
     bytes: usize,
 }
 
-/// Shared by all tasks that work on the request. It is queued when the last of them drops it.
+/// The copy of a request and its response, shared by all tasks that work on the request. It is
+/// queued for the trial when the last of them drops it.
 #[derive(Debug)]
 pub(crate) struct Shadow {
     request: Option<ShadowRequest>,
@@ -96,13 +97,13 @@ impl Shadow {
         *self.source.lock() = Some(ResponseSource::Cache(stored.clone()));
     }
 
-    /// The request has joined the fetch of another one.
+    /// Records the response of a shared fetch, unless one is already recorded.
     pub(crate) fn set_shared(&self, head: &StoredHead, surrogate: &HeaderMap) {
         let restore = || ResponseSource::Origin(restore_response(head, surrogate.clone()));
         self.source.lock().get_or_insert_with(restore);
     }
 
-    /// Keeps the cached response that the decision serves or validates.
+    /// Records the cached response that the decision serves or validates.
     pub(crate) fn set_decision(&self, decision: &Decision<CacheObject>) {
         match decision {
             Decision::Serve { stored, .. }

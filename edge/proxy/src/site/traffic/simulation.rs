@@ -29,7 +29,7 @@ use crate::site::traffic::shadow::{ShadowRequest, ShadowResponse};
 use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
 
-/// Responses that a simulated cache holds. Beyond that it drops half of them.
+/// Max responses in a simulated cache. Beyond that, about half of them are dropped.
 const MAX_RESPONSES: usize = 50_000;
 const MAX_VARIANTS: usize = 16;
 
@@ -52,19 +52,19 @@ impl AsRef<StoredHead<()>> for SharedEntry {
     }
 }
 
-/// What a site does with a request.
+/// How a site would handle a request.
 #[derive(Debug)]
 pub(super) enum SimulatedOutcome {
     Rejected,
     Redirected,
-    /// A rule answers it, or it bypasses the cache.
+    /// A rule sends a fixed response, or the request bypasses the cache.
     Uncached,
     Cached(CacheResult),
 }
 
 #[derive(Debug)]
 pub(super) struct CacheResult {
-    /// The response that it would get from the cache.
+    /// The response that the request would get from the cache.
     pub(super) hit: Option<Arc<SimulatedEntry>>,
     /// Equal for requests that share a response; `None`: its response is not stored.
     pub(super) id: Option<u64>,
@@ -89,7 +89,8 @@ impl Simulation {
         Self { site, cache: HashMap::new(), responses: 0 }
     }
 
-    /// `current`: for the proposed site, the current one and its [`Cached::id`] for this request.
+    /// Simulates one request. `current`: set when simulating the proposed site, to the current site
+    /// and its [`Cached::id`] for this request.
     pub(super) fn replay(
         &mut self,
         request: &ShadowRequest,
@@ -153,6 +154,8 @@ impl Simulation {
 
     fn insert(&mut self, hash: u64, entry: SimulatedEntry, headers: &HeaderMap) {
         if self.responses >= MAX_RESPONSES {
+            // A random hash bit selects the half to drop: a fixed bit would always spare the same
+            // keys.
             let bit = 1 << rand::random_range(0..u64::BITS);
             self.cache.retain(|hash, _| hash & bit == 0);
             self.responses = self.cache.values().map(Vec::len).sum();
@@ -199,8 +202,8 @@ fn list_required_credentials(site: &Site, matched: RuleSet) -> [bool; 3] {
     ]
 }
 
-/// Credentials are not checked. A request counts as rejected if it needs a kind of credential that
-/// the `current` site does not require.
+/// Simulates the access rules without checking credentials. A request counts as rejected if it
+/// needs a kind of credential that the `current` site does not require.
 fn apply_access_rules(
     site: &Site,
     matched: RuleSet,
@@ -259,7 +262,7 @@ fn make_effective(
     EffectiveRequest { key, headers, matched }
 }
 
-/// What the site would store if it fetched `response` at this time.
+/// The head that the site would store if it fetched `response` at this time.
 fn build_head(
     site: &Site,
     matched: RuleSet,

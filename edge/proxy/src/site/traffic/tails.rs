@@ -1,4 +1,5 @@
-//! The latest requests that match a filter, kept only while a reader polls for them.
+//! Live tails: the latest requests that match a filter, buffered only while a reader polls for
+//! them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,12 +8,12 @@ use std::time::{Duration, Instant};
 use meridian_control_wire::traffic::{TailFilter, TailLine, TailPage};
 use parking_lot::Mutex;
 
-/// Lines that a tail keeps between polls.
+/// Max lines that a tail buffers between polls.
 const MAX_LINES: usize = 2_000;
 /// A tail ends when it is not polled for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this long without a poll, a new tail may replace it: its reader has probably changed the
-/// filter.
+/// A tail that is not polled for this long may be replaced by a new one: its reader has probably
+/// changed the filter.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ pub struct Tails {
     pub max: usize,
 }
 
-/// Readers with equal filters share one.
+/// The buffered lines for one filter. Readers with equal filters share it.
 #[derive(Debug)]
 struct Tail {
     filter: TailFilter,

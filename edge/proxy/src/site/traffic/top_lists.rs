@@ -86,8 +86,8 @@ impl TopLists {
     }
 }
 
-/// Clients are kept as the 16 bytes of an IPv6 address, because formatting one costs more than the
-/// rest of a sample.
+/// Formats a row's name. Client addresses are stored as the 16 bytes of an IPv6 address, because
+/// formatting one costs more than the rest of a sample.
 fn format_name(list: TopList, name: &[u8]) -> String {
     match <[u8; 16]>::try_from(name) {
         Ok(address) if list == TopList::Clients => IpAddr::from(address).to_canonical().to_string(),

@@ -1,7 +1,7 @@
 //! Enters and leaves the stages of rollouts.
 //!
-//! The edge purges a failed rollout itself. So other regions keep their cache, and the purge cannot
-//! arrive before the site.
+//! Each edge purges the site of a failed rollout itself. So other regions keep their cache, and the
+//! purge cannot arrive before the restored site.
 //!
 //! # Invariants
 //! - A site that leaves a staged version for any other one is purged.
@@ -61,7 +61,7 @@ impl Draft<'_> {
     ) -> Result<(), SiteUpdateError> {
         match self.stages.get(name) {
             None => self.set_site(key, name, site),
-            Some(stage) if stage.base == site => Ok(()), // a snapshot repeats it
+            Some(stage) if stage.base == site => Ok(()), // unchanged: resent by a snapshot
             Some(_) => {
                 self.leave_stage(key, name, site)?;
                 // Traffic of another version must not count towards passing the stage.
@@ -111,7 +111,8 @@ impl Draft<'_> {
         if !has_passed {
             self.outdated.insert(name.to_owned());
             self.registry.reports.lock().reset_baseline(self.live, name);
-            // Purge before the swap too: after it, a shield serves edges that will not purge.
+            // Purge before the swap too: right after it, this edge may act as a shield for edges
+            // that will not purge the site.
             self.live.by_name(name).into_iter().for_each(|live| self.edge.retire_site(live));
             self.edge.purger.purge_site(name);
         }

@@ -20,6 +20,7 @@ impl Cgroups {
     fn from_membership(root: &Path, membership: &str) -> Self {
         let mut dirs = Vec::new();
         for line in membership.lines() {
+            // Each line is `id:controllers:path`; the controllers are empty for cgroup v2.
             let mut parts = line.splitn(3, ':').skip(1);
             let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
             let mount = match controllers {
@@ -34,22 +35,23 @@ impl Cgroups {
         Self(dirs)
     }
 
-    /// The lowest of their limits. Beyond `memory.high` the kernel throttles the process.
+    /// The lowest memory limit of these cgroups. Includes `memory.high`, beyond which the kernel
+    /// throttles the process.
     pub fn limit(&self) -> Option<u64> {
         const NAMES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
         let files = self.0.iter().flat_map(|dir| NAMES.map(|name| dir.join(name)));
         let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-        limits.filter(|limit| *limit < 1 << 60).min() // version 1 writes "unlimited" as a huge number
+        limits.filter(|limit| *limit < 1 << 60).min() // cgroup v1 writes "unlimited" as a huge number
     }
 
-    /// Socket buffers, which version 2 charges to the cgroup.
+    /// Bytes in socket buffers, which cgroup v2 charges to the cgroup.
     pub fn socket_memory(&self) -> Option<u64> {
         let stat = fs::read_to_string(self.0.first()?.join("memory.stat")).ok()?;
         stat.lines().find_map(|line| line.strip_prefix("sock ")?.parse().ok())
     }
 }
 
-/// The memory of the machine.
+/// Total RAM of the machine, in bytes.
 pub fn read_machine_memory() -> Option<u64> {
     let info = fs::read_to_string("/proc/meminfo").ok()?;
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
@@ -63,13 +65,13 @@ pub fn read_resident_memory() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// Reads the heap and stacks of a process, without files that are mapped. It stays open, so that reading needs
-/// neither a free file descriptor nor an allocation.
+/// Reads the resident size of a process's heap and stacks, excluding mapped files. Keeps its file
+/// open, so that reading needs neither a free file descriptor nor an allocation.
 #[derive(Debug)]
 pub struct HeapReader(File);
 
 impl HeapReader {
-    /// Opens the counters of a process.
+    /// Opens `/proc/<pid>/statm`.
     pub fn open(pid: u32) -> Option<Self> {
         File::open(format!("/proc/{pid}/statm")).ok().map(Self)
     }

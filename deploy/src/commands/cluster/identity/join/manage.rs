@@ -20,10 +20,11 @@ use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
 use crate::target::Target;
 
-/// Covers the start of a replica, or several elections.
+/// How long a call is retried. Long enough for a replica to start, or for several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The delay doubles, so that many nodes that start together do not keep a replica overloaded.
+/// The first retry delay. It doubles, so that many nodes that start together do not keep a replica
+/// overloaded.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
@@ -56,7 +57,8 @@ pub(super) async fn retry_call<T>(
     }
 }
 
-/// Prints the command that joins. Everything else goes to standard error, so the output can be piped to `ssh`.
+/// Creates an invitation, and prints the `meridian join` command. Everything else goes to standard
+/// error, so the output can be piped to `ssh`.
 pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
     let valid_seconds =
         NonZeroU32::new(args.expires.get().as_secs().try_into().unwrap_or(u32::MAX));
@@ -143,6 +145,7 @@ async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
     let path = format!("/v1/nodes/{name}");
     let mut may_be_removed = false;
     let remove = async || match control.delete_if(&path, None).await {
+        // An earlier attempt may have removed the node although its response was lost.
         Err(error) if error.is_not_found() && may_be_removed => Ok(()),
         outcome => outcome.inspect_err(|error| may_be_removed |= error.may_have_applied()),
     };

@@ -54,7 +54,8 @@ impl Listeners {
     }
 }
 
-/// The listener for `address`. A host name may resolve to any interface.
+/// The listen address for `address`. For a host name it is `0.0.0.0`, as the name may resolve to
+/// any interface.
 fn choose_listener(address: &Address) -> String {
     match address.as_str().rsplit_once(':') {
         Some((_, port)) if address.as_str().parse::<SocketAddr>().is_err() => {
@@ -68,7 +69,7 @@ fn build_token(name: &str, scopes: &[&str], file: &str) -> Value {
     json!({"name": name, "scopes": scopes, "file": format!("secrets/{file}")})
 }
 
-/// The keys of all roles.
+/// The configuration keys that all roles share.
 fn build_common(name: &str) -> Value {
     json!({
         "name": name,
@@ -81,7 +82,8 @@ fn build_common(name: &str) -> Value {
     })
 }
 
-/// A valid file with the keys of all `layers`; a later one replaces top-level keys.
+/// Merges the JSON objects in `layers` into a validated TOML file. Top-level keys of later objects
+/// replace earlier ones.
 fn render<C: Role>(layers: &[Value]) -> Result<String, CommandError> {
     let keys: Map<String, Value> =
         layers.iter().filter_map(Value::as_object).flat_map(Map::clone).collect();
@@ -184,7 +186,8 @@ pub(super) fn render_joined(
         JoinRole::Control => {
             let leader = toml::from_str(joined.control_file.as_deref().unwrap_or_default())
                 .map_err(to_failure)?;
-            // Last, because the first replica of the list creates a cluster.
+            // The new replica goes last, because the first replica in the list bootstraps a new
+            // cluster.
             let names: Vec<_> = names.into_iter().chain([name]).collect();
             let mut peers = replicas.clone();
             peers.insert(name.clone(), address.clone());

@@ -20,7 +20,8 @@ use crate::client::{Client, encode_query};
 use crate::commands::content::site::test::file::TestRequest;
 use crate::error::{CommandError, error_chain};
 
-/// The test client acts as a proxy, so that requests can be for HTTPS and from any address.
+/// The edge's configuration. It trusts the test client as a proxy, so that requests can claim HTTPS
+/// and any client address.
 const SETTINGS: &str = r#"
 name = "test"
 region = "local"
@@ -31,7 +32,8 @@ accept = { trusted_proxies = ["127.0.0.1"], drain_timeout = "100ms" }
 origin = []
 site = []
 "#;
-/// Longer than the default origin timeouts, whose errors are more informative.
+/// Timeout of one request. Longer than the default origin timeouts, whose errors are more
+/// informative.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_BODY: usize = 256 << 20;
 
@@ -50,7 +52,7 @@ pub(super) struct TestResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
-    /// A function may make several requests.
+    /// The cache outcomes. There may be several, as a function may make several requests.
     pub(super) outcomes: Vec<&'static str>,
     pub(super) is_from_cache: bool,
     pub(super) origin_requests: u64,
@@ -61,7 +63,7 @@ impl TestEdge {
         Self::start_with(site, host, |_config| {})
     }
 
-    /// `adjust` changes the edge's configuration first.
+    /// Like `start`, but first applies `adjust` to the edge's configuration.
     pub(crate) fn start_with(
         site: &Site,
         host: Option<&str>,
@@ -154,7 +156,7 @@ impl TestEdge {
         outcomes.retain(|name, count| before.outcomes.get(name) != Some(count));
         let is_hit = ["hit", "hit-stale"].iter().any(|name| outcomes.contains_key(name));
         if outcomes.contains_key("hit-stale") && origin_requests == before.origin_requests {
-            outcomes.insert("stale", 1); // its outcome in a real outage, until the breaker opens
+            outcomes.insert("stale", 1); // the outcome that a real outage would have until the breaker opens
         }
         Ok(TestResponse {
             status,
@@ -174,7 +176,7 @@ impl TestEdge {
             let line = format!("{name}: {}", String::from_utf8_lossy(value.as_bytes()));
             query.extend(["&header=", &encode_query(&line)]);
         }
-        // Not the error itself: its URL has the headers, which may be secrets.
+        // Discard the error: its URL contains the headers, which may be secrets.
         self.admin
             .get(&query)
             .await

@@ -30,7 +30,7 @@ pub(super) struct Test {
     pub(super) private: Option<Private>,
 }
 
-/// No client may get a response that was fetched for another.
+/// Asserts that no client gets a response that was fetched for another client.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Private {
@@ -83,7 +83,8 @@ pub(super) struct Expect {
     pub(super) stored: Option<bool>,
     pub(super) ttl: Option<HumanDuration>,
     pub(super) origin_requests: Option<u64>,
-    /// Patterns with `*`. An empty one means that the header is absent.
+    /// Expected header values, as patterns with `*`. An empty pattern means that the header must be
+    /// absent.
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body_contains: Option<String>,
     pub(super) body_lacks: Option<String>,
@@ -186,7 +187,7 @@ impl TryFrom<RawStep> for Step {
     }
 }
 
-/// Reads URLs as `meridian purge` does.
+/// Expands the URL selectors of `request` as `meridian purge` does.
 fn read_patterns(mut request: PurgeSpec) -> Result<PurgeSpec, String> {
     let read = |selector| match selector {
         Selector::Url(url) => url_input::url_selectors(&url),

@@ -23,7 +23,7 @@ pub(super) struct StepFailure {
 }
 
 impl StepFailure {
-    /// `start` is the offset of its test in `text`.
+    /// Resolves the line number of the failure. `start` is the offset of its test in `text`.
     pub(super) fn locate(self, text: &str, start: usize) -> Failure {
         let Self { offset, message, explanation } = self;
         Failure { line: find_line(text, offset.unwrap_or(start)), message, explanation }
@@ -124,7 +124,8 @@ async fn check_request(
     if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join("; ")) }
 }
 
-/// Fetches `url` for one client. The others then request it during an outage, when even stale responses are served.
+/// Fetches `url` for the client `owner`, and fails if another client then gets it from the cache.
+/// The others request it during a simulated outage, when even stale responses are served.
 async fn check_private(
     edge: &TestEdge,
     url: &Uri,

@@ -1,4 +1,4 @@
-//! An edge in this process, whose only way to the site is a [`Link`].
+//! An in-process edge that reaches the site only through a [`Link`].
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use crate::error::CommandError;
 /// Larger responses are skipped.
 pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);
 
-/// Retries would exceed `--rate`, and a busy machine must not look like a failing origin.
+/// The origin settings. Retries are off, as they would exceed `--rate`; timeouts are long, so that
+/// a busy machine does not look like a failing origin.
 const UPSTREAM: &str = r#"
 name = "origin"
 connect_timeout = "30s"
@@ -47,7 +48,7 @@ pub(super) struct Response {
 }
 
 impl Response {
-    /// Empty if it is missing.
+    /// The value of the header `name`; empty if it is missing.
     pub(super) fn read_header(&self, name: &str) -> String {
         let value = self.headers.get(name).map(HeaderValue::as_bytes);
         String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
@@ -61,7 +62,7 @@ pub(super) struct Observation {
 }
 
 impl Cdn {
-    /// `last_resort` applies to all URLs, on top of the site's rules.
+    /// Starts the edge and its link. `last_resort` applies to all URLs, on top of the site's rules.
     pub(super) fn start(
         target: &Target,
         last_resort: Option<HumanDuration>,
@@ -121,7 +122,8 @@ impl Cdn {
         Ok(())
     }
 
-    /// Requests each path without a pause, so the link must be cut.
+    /// Requests each path, and gets the edge's verdict on it. Not rate-limited, so call it only
+    /// after `cut_link`.
     pub(super) async fn observe_all(
         &self,
         paths: &[&str],

@@ -1,9 +1,12 @@
-//! Warms the cache: the first page, the pages that it links to, those of the sitemap, then further links.
+//! Warms the cache: the first page, the pages that it links to, those of the sitemap, then further
+//! links.
 //!
 //! # Invariants
-//! - Every request, also for `robots.txt` and sitemaps, passes the rate limit and the bounds of a [`Fetcher`].
-//! - The assets of a page come before the next page, so a limit leaves at most one page incomplete.
-//! - What is left out is in the notes.
+//! - Every request, including those for `robots.txt` and sitemaps, is subject to the rate limit and
+//!   the bounds of a [`Fetcher`].
+//! - The assets of a page are fetched before the next page, so a limit leaves at most one page
+//!   incomplete.
+//! - Skipped URLs are reported in the notes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,7 +27,7 @@ use crate::commands::measure::load::paths::{SITEMAPS, parse_robots};
 use crate::error::CommandError;
 use crate::output::print_notice;
 
-/// Half of the edge's cache, so that nothing is evicted.
+/// Max total size of the crawled bodies: half of the edge's cache, so that nothing is evicted.
 const MAX_BYTES: ByteSize = ByteSize::mib(128);
 const MAX_REQUESTS: usize = 10_000;
 const MAX_PATH: usize = 2_048;
@@ -59,7 +62,8 @@ impl<'a> Fetcher<'a> {
         }
     }
 
-    /// The error completes "left out because".
+    /// Fetches `path` within the limits. The error is a phrase that completes "URLs left out
+    /// because ...".
     pub(super) async fn fetch(&mut self, path: &str) -> Result<Response, String> {
         if self.requests >= MAX_REQUESTS || self.bytes >= MAX_BYTES.to_usize() {
             self.stopped =
@@ -101,7 +105,7 @@ pub(super) struct Resource {
     /// Includes the query string.
     pub(super) path: String,
     pub(super) status: StatusCode,
-    /// Only set for a successful response.
+    /// HTML, CSS or JavaScript, by `Content-Type`. Only set for a successful response.
     pub(super) syntax: Option<Syntax>,
     pub(super) cache_control: String,
     location: String,
@@ -177,7 +181,7 @@ pub(super) async fn crawl_site(
 }
 
 impl Crawler<'_> {
-    /// Reads `robots.txt` and the first page. Returns the sitemaps that the former names.
+    /// Reads `robots.txt` and the first page. Returns the sitemaps that `robots.txt` names.
     async fn visit_start(&mut self, ignore_robots: bool) -> Result<Vec<String>, String> {
         let robots = self.fetch_text("/robots.txt").await;
         if !ignore_robots {
@@ -208,7 +212,8 @@ impl Crawler<'_> {
         Err(self.skipped.keys().next().cloned().or(reason).unwrap_or_default())
     }
 
-    /// Follows redirects within the site. `None`: the site has no such file.
+    /// Fetches a text file, following redirects within the site. Returns `None` if the site has no
+    /// such file.
     async fn fetch_text(&mut self, path: &str) -> Result<Option<String>, String> {
         let mut next = Some(path.to_owned());
         for _ in 0..=MAX_REDIRECTS {

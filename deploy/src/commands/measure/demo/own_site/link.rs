@@ -11,19 +11,19 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// The edge sends one request at a time.
+/// Max relayed connections. Ample, as the edge sends one request at a time.
 const MAX_CONNECTIONS: u16 = 64;
 
 pub(super) struct Link {
     pub(super) address: SocketAddr,
     stop: CancellationToken,
     relay: JoinSet<()>,
-    /// Keeps other programs from getting the port after the cut.
+    /// Stays bound to the port, so that no other program gets it once the listener is closed.
     _reserved: TcpSocket,
 }
 
 impl Link {
-    /// `server` is `host:port`.
+    /// Starts a relay to `server`, which is `host:port`, on a free local port.
     pub(super) fn open(server: &str) -> io::Result<Self> {
         let reserved = bind_socket((Ipv4Addr::LOCALHOST, 0).into())?;
         let address = reserved.local_addr()?;
@@ -34,7 +34,7 @@ impl Link {
         Ok(Self { address, stop, relay, _reserved: reserved })
     }
 
-    /// Returns when the listener and all connections are closed.
+    /// Stops the relay. Returns when the listener and all connections are closed.
     pub(super) async fn cut(&mut self) {
         self.stop.cancel();
         self.relay.join_next().await;

@@ -25,8 +25,8 @@ type Cells = Vec<Vec<String>>;
 pub(super) fn format_text(report: &Report) -> String {
     let mut lost = list_urls(report, Row::is_lost);
     for row in &mut lost {
-        row.pop(); // Cache-Control
-        row.rotate_left(1); // a long URL would push the other columns off the screen
+        row.pop(); // drops the Cache-Control column
+        row.rotate_left(1); // URL last: a long one would push the other columns off the screen
     }
     let tables = [count_served(report), lost, list_causes(report), list_degraded_pages(report)];
     let mut parts: Vec<_> = tables.iter().filter_map(|cells| format_table(cells)).collect();
@@ -78,7 +78,7 @@ pub(super) fn format_page(report: &Report) -> String {
     render_document(&format!("If {} goes down", report.site), &body)
 }
 
-/// Returns at least one sentence.
+/// Summarizes the result in at least one sentence.
 fn summarize_outcome(report: &Report) -> Vec<String> {
     let count =
         |is_counted: fn(&Row) -> bool| report.urls.iter().filter(|row| is_counted(row)).count();
@@ -158,7 +158,7 @@ fn list_urls(report: &Report, is_listed: fn(&Row) -> bool) -> Cells {
     )
 }
 
-/// Rounds to a unit that fits.
+/// Formats a duration, rounded to days, hours or minutes if it is long enough.
 fn format_seconds(seconds: u64) -> String {
     let unit = [86_400, 3_600, 60].into_iter().find(|unit| seconds >= 3 * unit).unwrap_or(1);
     HumanDuration::secs(seconds.saturating_add(unit / 2) / unit * unit).to_string()

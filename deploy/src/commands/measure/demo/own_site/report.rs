@@ -16,7 +16,7 @@ pub(super) struct Report {
     pub(super) site: String,
     /// The length of the outage.
     pub(super) after: HumanDuration,
-    /// The value that was tried.
+    /// The `last_resort` duration that was tried.
     pub(super) last_resort: HumanDuration,
     pub(super) urls: Vec<Row>,
     /// Notes about skipped URLs.
@@ -44,7 +44,7 @@ pub(super) enum Kind {
     /// A style sheet or script.
     Asset,
     Other,
-    /// It failed before the outage.
+    /// A URL that already failed before the outage.
     Broken,
 }
 
@@ -57,7 +57,8 @@ pub(super) struct Row {
     pub(super) before: u16,
     pub(super) at_once: u16,
     pub(super) after: u16,
-    /// Only measured for lost URLs.
+    /// The status during an outage with `last_resort` set. Only measured for URLs that did not
+    /// survive.
     pub(super) with_last_resort: Option<u16>,
     /// Whether the URL is still served at the end of the outage.
     pub(super) survives: bool,
@@ -104,7 +105,7 @@ impl Row {
         self.with_last_resort == Some(self.before)
     }
 
-    /// Records the outage at the edge with `last_resort`.
+    /// Records the result of the repeated outage, at the edge that has `last_resort` set.
     pub(super) fn add_last_resort(&mut self, observation: &Observation) {
         self.with_last_resort = Some(observation.status);
         // The other fixes have just been tried.

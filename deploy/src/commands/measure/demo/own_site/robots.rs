@@ -59,7 +59,7 @@ impl Robots {
         has_group.then_some(robots)
     }
 
-    /// The longest matching rule decides, and `Allow` wins a tie.
+    /// Whether `path` may be crawled. The longest matching rule decides, and `Allow` wins a tie.
     pub(super) fn allows(&self, path: &str) -> bool {
         let path = normalize_escapes(path);
         let matching = self.rules.iter().filter(|rule| matches_pattern(&rule.pattern, &path));

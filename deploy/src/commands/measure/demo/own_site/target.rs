@@ -12,7 +12,7 @@ use crate::error::CommandError;
 
 pub(super) struct Target {
     pub(super) server: WebServer,
-    /// Has `server` as its only origin.
+    /// The site's configuration, with `server` as its only origin.
     pub(super) site: Site,
     /// The first page, with the scheme and host that visitors use.
     pub(super) start: Url,

@@ -11,7 +11,7 @@ use crate::table::Table;
 /// Max failures, pages, and assets per page in the text output; `--json` has all.
 const MAX_ROWS: usize = 10;
 
-/// Rounded down, so that 100.0 % means all.
+/// Formats a share as a percentage, rounded down so that 100.0 % means all.
 pub(super) fn format_share(share: Option<f64>) -> String {
     let round_down = |share: f64| (share * 1_000.0 + 1e-9).floor() / 1_000.0;
     share.map_or("-".to_owned(), |share| format_percent(round_down(share)))

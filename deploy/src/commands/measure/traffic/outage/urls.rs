@@ -22,7 +22,7 @@ const MAX_CHECKED: usize = 100_000;
 /// popular.
 const MAX_COUNTED: usize = 1_000_000;
 
-/// `None` if the arguments name no URLs.
+/// Reads the URLs that the arguments name; `None` if they name none.
 pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, CommandError> {
     let mut list = if let Some(file) = &args.trace {
         read_trace(file).map_err(|error| CommandError::Usage(escape_text(&error_chain(&error))))?
@@ -45,7 +45,8 @@ pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, Comm
     Ok(Some(list))
 }
 
-/// Keeps the order, because sitemaps tend to begin with the main pages.
+/// Removes duplicates, and gives each URL the weight 1. Keeps the order, because sitemaps tend to
+/// begin with the main pages.
 fn weigh_equally(mut urls: Vec<String>) -> UrlList {
     let mut seen = BTreeSet::new();
     urls.retain(|url| seen.insert(url.clone()));

@@ -20,7 +20,7 @@ fn read_variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.trim().is_empty()))
 }
 
-/// `None` if SITE is not an `s3://` URL.
+/// Builds the bucket settings from SITE and the environment; `None` if SITE is not an `s3://` URL.
 pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
     let site = args.site.as_ref().filter(|site| site.to_ascii_lowercase().starts_with("s3://"));
     let Some(site) = site else {

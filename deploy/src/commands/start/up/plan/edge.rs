@@ -90,7 +90,7 @@ impl Planner<'_> {
             }),
             peers: self.peers(&edge.name, dialled.chain(&shields)),
             origin: std::iter::once(Upstream {
-                authority: Some(self.layout.addresses.origin()), // the link has another address
+                authority: Some(self.layout.addresses.origin()), // the origin's own address, as `peers` has that of the link
                 tls: self.origin_tls(),
                 ..self.upstream()
             })
@@ -112,7 +112,8 @@ impl Planner<'_> {
         build_node(NodeKind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
     }
 
-    /// Objects seldom have `Cache-Control`, and the heuristic TTL of a new one is almost zero.
+    /// Gives a bucket site a default TTL of one hour: S3 objects seldom have `Cache-Control`, and
+    /// the heuristic TTL of a new one is almost zero.
     fn add_bucket_ttl(&self, mut site: EdgeSite) -> EdgeSite {
         if self.options.bucket.is_some() {
             site.default_ttl = Some(HumanDuration::secs(3_600));
@@ -125,7 +126,7 @@ impl Planner<'_> {
     fn upstream(&self) -> Upstream {
         let mut settings = self.options.origin_settings.clone();
         settings.insert("name".to_owned(), "origin-1".into());
-        // They were checked with the options.
+        // Parsing cannot fail: `read_origin_settings` has validated these settings.
         Upstream { s3: self.options.bucket.clone(), ..parse_table(&settings.to_string()) }
     }
 

@@ -36,7 +36,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The site of a file, with what `up URL` would add to it.
+    /// The site from a site file, adapted with the defaults that `up URL` uses.
     fn adapt_site(&self, file: &SiteFile) -> EdgeSite {
         let mut site = file.site.clone();
         let is_written = |key: &str| file.explicit_keys.contains(key);
@@ -67,8 +67,8 @@ impl Planner<'_> {
         site
     }
 
-    /// The addresses of this machine and of the application, so that its purge plugin needs no
-    /// token.
+    /// The networks that may purge without a token: loopback and the application's address, for its
+    /// purge plugin.
     fn purge_networks(&self) -> NetworkSet {
         let server = match &self.options.site {
             SiteSource::Server(server) => server.address.as_str().parse::<SocketAddr>().ok(),
