@@ -87,7 +87,7 @@ pub enum ReloadError {
 
 impl<C> fmt::Debug for Reloader<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reloads").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("Reloader").field("file", &self.file).finish_non_exhaustive()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | file in `acme.state` | content |
 //! | --- | --- |
-//! | `certificates.json` | the registers: see [`file_store`](super::file_board) |
+//! | `certificates.json` | the registers: see [`file_store`](super::file_store) |
 //! | `encryption-key` | encrypts their values |
 //! | `lock` | locked by the process that orders |
 //!

@@ -52,7 +52,7 @@ pub(crate) struct GeoDatabase(Reader<Vec<u8>>);
 
 impl fmt::Debug for GeoDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Database").field(&self.0.metadata().database_type).finish()
+        f.debug_tuple("GeoDatabase").field(&self.0.metadata().database_type).finish()
     }
 }
 

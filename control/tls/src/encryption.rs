@@ -187,7 +187,7 @@ impl Key {
 
 impl fmt::Debug for Keyring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Seals").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("Keyring").field("file", &self.file).finish_non_exhaustive()
     }
 }
 

@@ -114,7 +114,7 @@ impl LocalCa {
 
 impl fmt::Debug for LocalCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Local").field("authority", &self.authority).finish_non_exhaustive()
+        f.debug_struct("LocalCa").field("authority", &self.authority).finish_non_exhaustive()
     }
 }
 

@@ -193,7 +193,7 @@ impl SharedSecrets {
 
     /// The TLS-ALPN-01 challenges, for [`CertResolver::set_challenges`].
     ///
-    /// [`CertResolver::set_challenges`]: crate::names::Names::answer_cas
+    /// [`CertResolver::set_challenges`]: crate::cert_resolver::CertResolver::set_challenges
     pub const fn challenges(&self) -> &Arc<AlpnChallenges> {
         &self.challenges
     }

@@ -44,7 +44,7 @@ pub struct PrivateKeyPem(pub String);
 
 impl fmt::Debug for PrivateKeyPem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Private(..)")
+        f.write_str("PrivateKeyPem(..)")
     }
 }
 

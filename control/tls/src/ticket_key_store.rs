@@ -7,7 +7,7 @@
 //! - Only its owner can read the file, and it is replaced atomically.
 //! - A key is at most three periods old, even after a long downtime.
 //!
-//! [`Ticketer::set_keys`]: crate::tickets::Tickets::turn
+//! [`Ticketer::set_keys`]: crate::tickets::Ticketer::set_keys
 
 use std::fs;
 use std::io;

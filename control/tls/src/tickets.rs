@@ -56,7 +56,7 @@ impl TicketKeys {
 
 impl fmt::Debug for TicketKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secrets(..)") // not for logs
+        f.write_str("TicketKeys(..)") // not for logs
     }
 }
 
@@ -148,7 +148,7 @@ impl ProducesTickets for Ticketer {
 
 impl fmt::Debug for Ticketer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tickets(..)") // not for logs
+        f.write_str("Ticketer(..)") // not for logs
     }
 }
 

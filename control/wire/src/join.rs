@@ -116,7 +116,7 @@ pub struct JoinResponse {
 
 impl fmt::Debug for JoinResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Joined").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("JoinResponse").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -201,7 +201,7 @@ fn hash_register(register: &Register) -> u64 {
 
 impl std::fmt::Debug for ClusterWatcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Watch").field("view", &self.view).finish_non_exhaustive()
+        f.debug_struct("ClusterWatcher").field("view", &self.view).finish_non_exhaustive()
     }
 }
 

@@ -20,7 +20,7 @@ use crate::segment_set::SegmentSet;
 /// Max bytes and records that are buffered before a commit.
 const BUFFER_SIZE: usize = 1 << 20;
 const MAX_UNCOMMITTED: usize = 256;
-/// Zeros to fill the gap between the end of a record and the [start](Front::start) of the next one.
+/// Zeros to fill the gap between the end of a record and the start of the next one.
 const PADDING: [u8; PAGE] = [0; PAGE];
 
 #[derive(Debug)]

@@ -30,7 +30,7 @@ struct JobQueue {
 
 impl fmt::Debug for ReaderPool {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Readers").field("waiting", &self.lock().jobs.len()).finish()
+        out.debug_struct("ReaderPool").field("waiting", &self.lock().jobs.len()).finish()
     }
 }
 

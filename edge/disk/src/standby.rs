@@ -72,7 +72,7 @@ impl StandbyDir {
         contents
     }
 
-    /// The hash by which [`DiskStore::remove_hashed`](crate::Content::remove_hashed) finds a record.
+    /// The hash by which [`DiskStore::remove_hashed`](crate::DiskStore::remove_hashed) finds a record.
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.dir.checksums().compute(key)
     }

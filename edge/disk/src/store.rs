@@ -278,7 +278,7 @@ impl DiskStore {
         self.queue.remove_key(self.hash(key), &self.segments.index);
     }
 
-    /// Removes a record by the hash of its key: see [`Waiting::hash`](crate::Waiting::hash).
+    /// Removes a record by the hash of its key: see [`Waiting::hash`](crate::StandbyDir::hash).
     pub fn remove_hashed(&self, hash: u64) {
         self.queue.remove_key(hash, &self.segments.index);
     }

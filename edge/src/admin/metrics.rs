@@ -57,7 +57,7 @@ struct SeriesLimits {
 
 impl fmt::Debug for EdgeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Reader")
+        f.write_str("EdgeCollector")
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct ReopenableDatabase {
 
 impl fmt::Debug for ReopenableDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reopening").finish_non_exhaustive()
+        f.debug_struct("ReopenableDatabase").finish_non_exhaustive()
     }
 }
 

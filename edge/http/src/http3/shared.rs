@@ -39,7 +39,7 @@ pub struct Http3Shared {
 
 impl fmt::Debug for Http3Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Http3").field("announcement", &self.alt_svc).finish_non_exhaustive()
+        f.debug_struct("Http3Shared").field("announcement", &self.alt_svc).finish_non_exhaustive()
     }
 }
 

@@ -121,7 +121,7 @@ pub(crate) struct QuicConnection {
 
 impl fmt::Debug for QuicConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Conveyed").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("QuicConnection").field("state", &self.state).finish_non_exhaustive()
     }
 }
 

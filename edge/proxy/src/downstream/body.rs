@@ -1,6 +1,6 @@
 //! Response bodies sent to clients.
 //!
-//! A response body is empty, bytes in memory, a [`SharedBody`](crate::collapse::arriving_body) that is
+//! A response body is empty, bytes in memory, a [`SharedBody`](crate::collapse::shared_body) that is
 //! still arriving, [`Segments`] of both, or a forwarded upstream body. It marks its connection as
 //! busy until it is dropped ([`crate::downstream::connection::RequestGuard`]).
 //!

@@ -54,7 +54,7 @@ struct PendingRead {
 
 impl fmt::Debug for DiskSegments {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FromDisk").field("plan", &self.segments).finish_non_exhaustive()
+        f.debug_struct("DiskSegments").field("plan", &self.segments).finish_non_exhaustive()
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct SliceStream {
 
 impl fmt::Debug for SliceStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Assembly").field("plan", &self.plan).finish_non_exhaustive()
+        f.debug_struct("SliceStream").field("plan", &self.plan).finish_non_exhaustive()
     }
 }
 

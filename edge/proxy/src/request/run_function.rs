@@ -1,4 +1,4 @@
-//! The phase that hands a request to the site's [function](crate::access_rules::function), if one
+//! The phase that hands a request to the site's [function], if one
 //! applies.
 
 use meridian_edge_semantics::decide::Fwd;

@@ -1,7 +1,7 @@
 //! The breakers of one origin: a general one, and scoped ones for single URLs, paths or clients.
 //!
 //! The general breaker counts all calls ([`crate::resilience::breaker`]). When it trips,
-//! and most of the failures share one URL, one path or one client ([`blame`]), it becomes the
+//! and most of the failures share one URL, one path or one client ([`super::failure_scope`]), it becomes the
 //! scoped breaker of these calls, and a new general one replaces it. If that trips as well before
 //! any call has succeeded, the two are merged: for what their failures have in common, or for the
 //! whole origin.

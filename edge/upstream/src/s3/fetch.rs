@@ -23,7 +23,7 @@ use crate::server::Upstream;
 /// Max size of an error body.
 const MAX_ERROR_SIZE: usize = 64 << 10;
 
-/// Like [`exchange`], for the `bucket` of `upstream`. Errors have no body.
+/// Like [`send_request`], for the `bucket` of `upstream`. Errors have no body.
 pub async fn fetch_object(
     bucket: &Bucket,
     upstream: &Arc<Upstream>,

@@ -39,7 +39,7 @@ pub(super) struct SimulatedEntry {
     head: StoredHead<()>,
     pub(super) digest: Option<Digest>,
     pub(super) inputs: RequestInputs,
-    /// [`Cached::id`] of its request under the current site.
+    /// [`CacheResult::id`] of its request under the current site.
     pub(super) current_id: Option<u64>,
 }
 
@@ -90,7 +90,7 @@ impl Simulation {
     }
 
     /// Simulates one request. `current`: set when simulating the proposed site, to the current site
-    /// and its [`Cached::id`] for this request.
+    /// and its [`CacheResult::id`] for this request.
     pub(super) fn replay(
         &mut self,
         request: &ShadowRequest,
