@@ -1,6 +1,7 @@
-//! The conditions of a `when` table as one enum. Code that depends on the kind of a condition matches on it
-//! exhaustively, so a new kind does not compile until each such place handles it. The manual's page on
-//! contributing names the two lists that the compiler cannot check.
+//! The conditions of a `when` table as one enum.
+//!
+//! To add one, follow "Add a rule condition" in the manual's page on contributing: the compiler
+//! finds most, but not all, of the places that have to handle it.
 
 use crate::host_pattern::HostPattern;
 use crate::network_set::NetworkSet;

@@ -124,7 +124,7 @@ pub fn decide_with_validation<F, S: AsRef<StoredHead<F>> + Clone>(
 }
 
 fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(
-    judge: impl FnOnce(&StoredHead<F>, &RequestDirectives, &Policy, Now) -> Reuse,
+    check_reuse: impl FnOnce(&StoredHead<F>, &RequestDirectives, &Policy, Now) -> Reuse,
     request: &RequestView<'_>,
     lookup: Lookup<S>,
     policy: &Policy,
@@ -159,7 +159,7 @@ fn decide_with<F, S: AsRef<StoredHead<F>> + Clone>(
     // A heuristic lifetime is only a guess, so a client may request revalidation.
     let is_heuristic = head.lifetime_source == LifetimeSource::Heuristic;
     let directives = if is_heuristic { client.for_heuristic } else { client.obeyed };
-    let reuse = judge(head, &directives, policy, now);
+    let reuse = check_reuse(head, &directives, policy, now);
     let forward = |reason| Forward {
         reason,
         validate: (!head.validators.is_empty()).then(|| stored.clone()),

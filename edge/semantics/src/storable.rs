@@ -1,4 +1,5 @@
-//! Whether a response may be stored (§3), and if not, why.
+//! The storage rules of RFC 9111 §3, and why a response fails them. They are one input of
+//! [`crate::verdict::judge`], which decides whether a response is cached.
 //!
 //! For a shared cache that stores complete responses to GET, and serves HEAD from them.
 

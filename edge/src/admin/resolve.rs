@@ -82,7 +82,8 @@ fn find_visitor(edge: &Edge, headers: &HeaderMap) -> Visitor {
     let address = find_client_address(headers, |_| false);
     let country =
         address.and_then(|address| edge.settings().geoip.find_country(headers, true, address));
-    Visitor { address, country, ..Visitor::UNKNOWN }
+    // No `..`, so that a new attribute of visitors has to be handled here, too.
+    Visitor { address, country, request_id: Visitor::UNKNOWN.request_id }
 }
 
 fn match_rules(edge: &Edge, site: &Site, probe: &ProbeRequest) -> RuleSet {
