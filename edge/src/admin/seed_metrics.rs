@@ -44,7 +44,7 @@ pub(crate) fn encode(
     ConstGauge::new(urls).encode(metric)?;
     let metric = encoder.encode_descriptor(
         "edge_pinned",
-        "Memory of pinned responses that the cache has evicted, in addition to edge_cache_bytes",
+        "Memory of pinned responses that the cache has evicted, in addition to edge_store_bytes",
         Some(&Unit::Bytes),
         MetricType::Gauge,
     )?;
