@@ -1,5 +1,6 @@
 //! Common checks: ranges, listeners, names and tokens.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ pub(crate) fn check_range<T: PartialOrd + Display + Serialize>(
     max: T,
     errors: &mut Vec<Violation>,
 ) {
-    if value < min {
+    // NaN compares with nothing.
+    if value.partial_cmp(&min).is_none_or(Ordering::is_lt) {
         errors.push(at.invalid(&value, format!("must be at least {min}")));
     } else if value > max {
         errors.push(at.invalid(&value, format!("must be at most {max}")));

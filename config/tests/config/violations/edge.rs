@@ -23,6 +23,14 @@ origins = ["origin-1"]
 const FOLLOWS: &str = "control = { replicas = ['control-1'], token_file = 't' }";
 
 #[test]
+fn nan_is_in_no_range() {
+    for key in ["origin[0].adaptive.factor", "origin[0].retry.budget_floor"] {
+        let found = violations::<Edge>(EDGE, &format!("{key} = nan"));
+        assert!(matches!(&found[..], [one] if one.contains("must be at least")), "{found:?}");
+    }
+}
+
+#[test]
 fn a_single_edge_refuses_dns_challenges() {
     let acme = "tls.listen = '127.0.0.1:3' & acme.contact = 'a@b' & site[0].certificate = 'acme'";
     let wildcard = "site[0].hosts = ['a.example', '*.a.example']";
