@@ -179,8 +179,8 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
     let limits = config.stream.clone();
     let lease = config.health.lease.get();
     let purges = Arc::clone(stores.get(DataClass::Purges));
-    let site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
-    let site_store = ap.clone().filter(|_| site_store);
+    let needs_site_store = config.consistency.is_ap_with_cp_purges(DataClass::Config);
+    let site_store = ap.clone().filter(|_| needs_site_store);
     let broadcaster =
         Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
     registry.set_broadcaster(&broadcaster);

@@ -90,8 +90,8 @@ impl Default for Etcd {
             lease: HumanDuration::secs(2),              // the minimum with etcd's own defaults
             request_size: ByteSize::mib(1),             // etcd accepts 1.5 MiB by default
             allow_local_reads: false,                   // stale reads are opt-in
-            snapshot_every: count(10_000), // etcd's storage quota is 2 GiB
-            keep_entries: count(1_000),    // a restarted replica needs no snapshot
+            snapshot_every: count(10_000),              // etcd's storage quota is 2 GiB
+            keep_entries: count(1_000),                 // a restarted replica needs no snapshot
             log_size: ByteSize::mib(64),
             compact: true, // by default etcd keeps all revisions until it rejects all writes
         }

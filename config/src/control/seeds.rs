@@ -33,8 +33,8 @@ impl Default for Seeds {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         Self {
             max_urls: count(10_000),               // one log entry: 1 MiB with the hashes
-            keep: count(100),                      // each seed uses a register, and those are limited
-            tries: count(10),                      // tolerates half a minute without the origin
+            keep: count(100), // each seed uses a register, and those are limited
+            tries: count(10), // tolerates half a minute without the origin
             edge_timeout: HumanDuration::secs(30), // a restarted node is back by then
         }
     }

@@ -112,10 +112,10 @@ impl Default for Accept {
             send_timeout: HumanDuration::secs(30),   // a stalled reader occupies memory
             min_rate: ByteSize::bytes(256),          // a tenth of the slowest mobile networks
             rate_grace: HumanDuration::secs(60),     // outlasts a brief loss of signal
-            body_size: ByteSize::tib(1),             // bodies are streamed; container image layers take gigabytes
-            body_memory: ByteSize::mib(64),          // a thousand bodies of the default `retry_buffer` size
-            drain_timeout: HumanDuration::secs(10),  // below the 30 s that orchestrators allow
-            trusted_proxies: NetworkSet::default(),  // any client can forge the headers
+            body_size: ByteSize::tib(1), // bodies are streamed; container image layers take gigabytes
+            body_memory: ByteSize::mib(64), // a thousand bodies of the default `retry_buffer` size
+            drain_timeout: HumanDuration::secs(10), // below the 30 s that orchestrators allow
+            trusted_proxies: NetworkSet::default(), // any client can forge the headers
             proxy_protocol: ProxyProtocol::Optional,
             max_tunnels: count(1_024), // each needs two connections
             tunnel_idle_timeout: HumanDuration::secs(120), // twice the interval of browsers' pings

@@ -375,18 +375,18 @@ impl Accept {
     fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
         let count = |n: u32| NonZeroU32::new(n).unwrap_or(NonZeroU32::MIN);
         let key = |name: &str| at.key(name);
-        let variable = NonZeroU32::MIN;
+        let min_count = NonZeroU32::MIN;
         check_proxy_protocol(at, self.proxy_protocol, &self.trusted_proxies, errors);
         // Beyond a million, ports and kernel tables run out before memory.
         check_range(
             &key("max_connections"),
             self.max_connections,
-            variable,
+            min_count,
             count(1_000_000),
             errors,
         );
         // RFC 9113 §5.1.1 limits stream ids to 31 bits anyway.
-        check_range(&key("max_streams"), self.max_streams, variable, count(65_536), errors);
+        check_range(&key("max_streams"), self.max_streams, min_count, count(65_536), errors);
         // Common servers accept at least 8KiB; a megabyte of headers is an attack.
         let min = ByteSize::kib(8);
         let max = ByteSize::mib(1);
@@ -418,7 +418,7 @@ impl Accept {
         check_timeout(&key("rate_grace"), self.rate_grace, HumanDuration::secs(3_600), errors);
         let max = ByteSize::gib(1_024);
         check_range(&key("body_memory"), self.body_memory, ByteSize::bytes(0), max, errors);
-        check_range(&key("max_tunnels"), self.max_tunnels, variable, count(1_000_000), errors);
+        check_range(&key("max_tunnels"), self.max_tunnels, min_count, count(1_000_000), errors);
         let day = HumanDuration::secs(86_400);
         check_timeout(&key("tunnel_idle_timeout"), self.tunnel_idle_timeout, day, errors);
         let max = HumanDuration::secs(3_600); // an upgrade that drains for longer has failed

@@ -70,9 +70,7 @@ impl Site {
             }
         }
         for (index, regex) in when.path_regex.iter().enumerate() {
-            if regex.as_str().contains("\\?")
-                || regex.literal_prefix().starts_with(|other| other != '/')
-            {
+            if regex.as_str().contains("\\?") || regex.literal_prefix().starts_with(|c| c != '/') {
                 let text = "never matches: a path starts with / and has no query";
                 warnings.push(here.key("path_regex").index(index).invalid(regex, text));
             }
@@ -80,7 +78,7 @@ impl Site {
         for (index, test) in when.header.iter().enumerate() {
             let value = test.equals.as_ref().or(test.matches.as_ref());
             if test.name.eq_ignore_ascii_case("cookie")
-                && value.is_some_and(|other| !other.starts_with('*'))
+                && value.is_some_and(|pattern| !pattern.starts_with('*'))
             {
                 let text = "misses clients with further cookies: use the condition cookie";
                 warnings.push(here.key("header").index(index).error(text));

@@ -131,20 +131,20 @@ impl Writer {
     /// Writes until shutdown, or until all senders are gone. Blocks.
     pub fn run(mut self) {
         while let Some(first) = self.next_message() {
-            let mut queue = Vec::new();
+            let mut commands = Vec::new();
             let mut replies = Vec::new();
             let mut next = Some(first);
             while let Some(message) = next {
                 match message {
                     WriterMessage::Command(command, reply) => {
-                        queue.push(command);
+                        commands.push(command);
                         replies.push(reply);
                     }
                     WriterMessage::Shutdown => self.queue.close(), // commands already in the queue are still written
                 }
-                next = if queue.len() < MAX_BATCH { self.queue.try_recv().ok() } else { None };
+                next = if commands.len() < MAX_BATCH { self.queue.try_recv().ok() } else { None };
             }
-            self.commit(queue, replies);
+            self.commit(commands, replies);
         }
     }
 
@@ -171,12 +171,12 @@ impl Writer {
         self.queue.blocking_recv()
     }
 
-    fn apply(&mut self, queue: Vec<Command>) -> Result<Vec<Outcome>, WriteError> {
+    fn apply(&mut self, commands: Vec<Command>) -> Result<Vec<Outcome>, WriteError> {
         let wall_ms = millis(sys::wall());
         let at_ms = self.clock.read(self.machine.clock_ms(), wall_ms, sys::now());
         let date_ms = Some(wall_ms);
         let bounds = self.bounds;
-        let batch = Batch { at_ms, date_ms, bounds, orders: queue, agreed: 0 };
+        let batch = Batch { at_ms, date_ms, bounds, orders: commands, agreed: 0 };
         self.machine.commit(batch)
     }
 
@@ -184,17 +184,17 @@ impl Writer {
     /// ignored.
     fn commit(
         &mut self,
-        queue: Vec<Command>,
+        commands: Vec<Command>,
         replies: Vec<oneshot::Sender<Result<Outcome, OperationError>>>,
     ) {
-        if queue.is_empty() {
+        if commands.is_empty() {
             return;
         }
         if self.space.is_full(sys::now()) {
             replies.into_iter().for_each(|reply| drop(reply.send(Err(OperationError::DiskFull))));
             return;
         }
-        match self.apply(queue) {
+        match self.apply(commands) {
             Ok(outcomes) => {
                 self.space.record_success();
                 for (outcome, reply) in outcomes.into_iter().zip(replies) {

@@ -64,8 +64,8 @@ fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, Api
     })??;
     let url = query_param(query, "url").transpose()?;
     let steering = context.steering.load();
-    let options = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
-    let map = EdgeMap::new(&list_edges(context), &options);
+    let health = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
+    let map = EdgeMap::new(&list_edges(context), &health);
     let client = match parse_location(&from, &steering.prefixes, |region| map.locate(region)) {
         ParsedLocation::Found(client) => client,
         ParsedLocation::UnknownAddress(address) => {

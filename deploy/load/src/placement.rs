@@ -30,7 +30,8 @@ impl Placement {
                 join_names(regions.iter().map(|region| &region.name))
             )));
         }
-        let share_of = |name: &Region| match shares.iter().find(|(is_known, _)| *is_known == name) {
+        let share_of = |name: &Region| match shares.iter().find(|(candidate, _)| *candidate == name)
+        {
             Some((_, share)) => share,
             None if shares.is_empty() => 1.0,
             None => 0.0,

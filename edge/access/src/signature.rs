@@ -125,9 +125,9 @@ impl SignaturePolicy {
         signatures: &[String],
         request: &SignedRequest<'_>,
     ) -> Result<(), SignatureError> {
-        let result = |text: &String| self.keys.check(text, request, self.leeway);
+        let verify = |text: &String| self.keys.check(text, request, self.leeway);
         let mut first_error = None;
-        for result in signatures.iter().take(MAX_SIGNATURES).map(result) {
+        for result in signatures.iter().take(MAX_SIGNATURES).map(verify) {
             match result {
                 Ok(_) if request.is_safe => return Ok(()),
                 Ok(_) => return Err(SignatureError::Method),

@@ -49,10 +49,10 @@ impl Record {
     /// kernel's cost of sending a 1 MiB slice by a third.
     pub fn align(&mut self) {
         if self.bodies.first().is_some_and(|body| len(body) >= MIN_ALIGNED_LEN) {
-            let header = FIXED_HEADER_LEN + self.key.len() + self.meta.len();
+            let header_len = FIXED_HEADER_LEN + self.key.len() + self.meta.len();
             let numbers = self.bodies.iter().map(|body| 1 + len(body).div_ceil(CHUNK_SIZE as u64));
-            let header = header as u64 + 8 * numbers.sum::<u64>();
-            self.meta.extend((header..header.next_multiple_of(UNIT)).map(|_| 0));
+            let header_len = header_len as u64 + 8 * numbers.sum::<u64>();
+            self.meta.extend((header_len..header_len.next_multiple_of(UNIT)).map(|_| 0));
         }
     }
 
@@ -60,10 +60,12 @@ impl Record {
     pub(crate) fn cost(&self) -> Option<u64> {
         let bodies = self.bodies.iter().map(|body| len(body)).sum::<u64>();
         let chunks = bodies / CHUNK_SIZE as u64 + self.bodies.len() as u64;
-        let checksums = 8 * (chunks + self.bodies.len() as u64);
-        let header =
-            FIXED_HEADER_LEN as u64 + checksums + self.key.len() as u64 + self.meta.len() as u64;
-        (header <= MAX_HEADER_LEN).then_some(header + bodies + OVERHEAD)
+        let checksums_len = 8 * (chunks + self.bodies.len() as u64);
+        let header_len = FIXED_HEADER_LEN as u64
+            + checksums_len
+            + self.key.len() as u64
+            + self.meta.len() as u64;
+        (header_len <= MAX_HEADER_LEN).then_some(header_len + bodies + OVERHEAD)
     }
 }
 
@@ -116,10 +118,10 @@ impl RecordHeader {
 
     /// The offset at which the record starts if the segment is `after` bytes long.
     pub(crate) fn start(&self, after: u64) -> u64 {
-        let header = self.len() as u64;
+        let header_len = self.len() as u64;
         let is_large = self.lengths.first().is_some_and(|len| *len >= MIN_ALIGNED_LEN);
-        if is_large && header.is_multiple_of(UNIT) {
-            (after + header).next_multiple_of(PAGE as u64) - header
+        if is_large && header_len.is_multiple_of(UNIT) {
+            (after + header_len).next_multiple_of(PAGE as u64) - header_len
         } else {
             after.next_multiple_of(UNIT)
         }
@@ -127,8 +129,8 @@ impl RecordHeader {
 
     /// Length of the header and all bodies, in bytes.
     pub(crate) fn record_len(&self) -> u64 {
-        let header = self.len() as u64;
-        self.lengths.iter().fold(header, |sum, len| sum.saturating_add(*len))
+        let header_len = self.len() as u64;
+        self.lengths.iter().fold(header_len, |sum, len| sum.saturating_add(*len))
     }
 
     /// The record's length in `UNIT`s of 64 bytes.

@@ -34,7 +34,10 @@ impl fmt::Debug for FunctionCode {
     /// Omits `env`, which contains secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { site, file, .. } = self;
-        f.debug_struct("FunctionCode").field("site", site).field("file", file).finish_non_exhaustive()
+        f.debug_struct("FunctionCode")
+            .field("site", site)
+            .field("file", file)
+            .finish_non_exhaustive()
     }
 }
 

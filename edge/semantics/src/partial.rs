@@ -168,13 +168,13 @@ impl<B: PartContent> Parts<B> {
     pub fn with_part(&self, content_range: ContentRange, content: B, limits: PartLimits) -> Self {
         let mut new = Part { range: content_range.range, content: content.clone() };
         let mut separate = Vec::with_capacity(self.parts.len() + 1);
-        for parts in &self.parts {
-            let is_before = parts.range.last.saturating_add(1) < new.range.first;
-            let is_after = parts.range.first > new.range.last.saturating_add(1);
+        for existing in &self.parts {
+            let is_before = existing.range.last.saturating_add(1) < new.range.first;
+            let is_after = existing.range.first > new.range.last.saturating_add(1);
             if is_before || is_after {
-                separate.push(parts.clone());
+                separate.push(existing.clone());
             } else {
-                new = new.merge(parts);
+                new = new.merge(existing);
             }
         }
         // The merged part alone exceeds the limit: keep only the new bytes.

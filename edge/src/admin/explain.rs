@@ -250,7 +250,7 @@ fn explain_variant(
         ttl_seconds: ttl,
         apparent_age_seconds: apparent_age,
         clock_behind_seconds: Some(apparent_age.saturating_sub(initial_age))
-            .filter(|cache_effects| *cache_effects > DATE_PRECISION_SECS)
+            .filter(|lag_secs| *lag_secs > DATE_PRECISION_SECS)
             .unwrap_or_default(),
         resident_seconds: resident.as_secs(),
         no_cache: head.no_cache,

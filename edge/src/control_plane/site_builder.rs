@@ -59,14 +59,14 @@ impl SiteBuilder<'_> {
         configs: impl Iterator<Item = (&'c SiteConfig, bool)>,
     ) -> Result<Sites, RunError> {
         let upstreams = self.upstreams.iter().map(|entry| (&*entry.name, entry)).collect();
-        let file_site: HashMap<_, _> =
+        let file_sites: HashMap<_, _> =
             self.file.site.iter().map(|site| (&site.name, site)).collect();
         let results = configs.map(|(site, is_unchanged)| {
             let old_site = self.previous.and_then(|sites| sites.by_name(site.name.as_str()));
             if let Some(old_site) = old_site.filter(|_| is_unchanged) {
                 return Ok(Arc::clone(old_site));
             }
-            let file_site = file_site.get(&site.name).copied();
+            let file_site = file_sites.get(&site.name).copied();
             let build = |site: &SiteConfig| {
                 let origins =
                     self.build_origins(site, file_site == Some(site), old_site, &upstreams)?;

@@ -177,8 +177,8 @@ impl Rewriter<'_, '_> {
                 }
             }
         }
-        let has_integrity = tag == "script" || tag == "link" && supports_integrity(rel);
-        if let Some((end, hash)) = integrity.filter(|_| has_integrity) {
+        let allows_integrity = tag == "script" || tag == "link" && supports_integrity(rel);
+        if let Some((end, hash)) = integrity.filter(|_| allows_integrity) {
             self.set_integrity(element, end, hash);
         }
     }

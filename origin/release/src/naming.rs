@@ -166,29 +166,29 @@ impl<'s> Namer<'s> {
             };
             if is_acyclic {
                 for path in members {
-                    let outputs = self.render(path);
-                    let digest = outputs.sha256;
-                    self.outputs.insert(path, outputs);
+                    let output = self.render(path);
+                    let digest = output.sha256;
+                    self.outputs.insert(path, output);
                     self.assign_name(path, &digest);
                 }
                 continue;
             }
             let mut hasher = Sha256::new();
             for path in &members {
-                let outputs = self.render(path); // references within the cycle stay unchanged
+                let output = self.render(path); // references within the cycle stay unchanged
                 hasher.update(Sha256::digest(path.as_bytes()));
-                hasher.update(outputs.sha256);
+                hasher.update(output.sha256);
             }
             let digest = Digest::from(hasher.finalize());
             for path in &members {
                 self.assign_name(path, &digest);
             }
             for path in members {
-                let outputs = self.render(path);
+                let output = self.render(path);
                 if let Some(name) = self.names.get_mut(path) {
-                    name.integrity = integrity_hash(&outputs.sha256);
+                    name.integrity = integrity_hash(&output.sha256);
                 }
-                self.outputs.insert(path, outputs);
+                self.outputs.insert(path, output);
             }
         }
     }
@@ -304,11 +304,11 @@ impl<'s> Namer<'s> {
             }
             self.report.rewritten += rewritten;
             self.report.left.extend(skipped);
-            let outputs = self.outputs.remove(path.as_str()).unwrap_or_else(|| self.render(path));
+            let output = self.outputs.remove(path.as_str()).unwrap_or_else(|| self.render(path));
             let file = File {
                 source: path.clone(),
-                text: outputs.text,
-                sha256: outputs.sha256,
+                text: output.text,
+                sha256: output.sha256,
                 is_immutable: self.is_hashed(path),
             };
             if let Some(name) = self.names.get(path.as_str()) {

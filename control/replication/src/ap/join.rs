@@ -146,10 +146,10 @@ fn join_registers(
     let empty = Arc::new(Register::default());
     // Includes the register's own `seen`: a received write may have superseded one that was never
     // received.
-    let extend = |vectors: &Vector, register: &Register| {
-        let mut vectors = vectors.clone();
-        vectors.join(register.seen());
-        vectors
+    let extend = |vector: &Vector, register: &Register| {
+        let mut joined = vector.clone();
+        joined.join(register.seen());
+        joined
     };
     let registers = &mut local.registers;
     let keys: BTreeSet<String> =

@@ -108,10 +108,10 @@ impl Driver {
 
     /// Follows the log until an error.
     async fn follow(&mut self, stop: &CancellationToken) -> Result<(), EtcdError> {
-        let incarnation_term = sys::now();
-        self.history.check_same_log(incarnation_term + self.timeout()).await?;
+        let started_at = sys::now();
+        self.history.check_same_log(started_at + self.timeout()).await?;
         let revision = self.history.catch_up(self.timeout()).await?;
-        self.confirmed_at = Some(incarnation_term);
+        self.confirmed_at = Some(started_at);
         if !self.history.shared.caught_up.swap(true, Ordering::Relaxed) {
             tracing::info!(index = self.history.position.index, "following the log in etcd");
         }

@@ -73,8 +73,8 @@ impl CommandQueue {
         let deadline = sys::now() + self.timeout;
         let state = Arc::new(AtomicU8::new(WAITING));
         let size = serde_json::to_vec(&command).map_or(0, |bytes| bytes.len());
-        let sender = PendingCommand { command, size, deadline, reply, state: Arc::clone(&state) };
-        match tokio::time::timeout(self.timeout, self.sender.send(sender)).await {
+        let pending = PendingCommand { command, size, deadline, reply, state: Arc::clone(&state) };
+        match tokio::time::timeout(self.timeout, self.sender.send(pending)).await {
             Ok(Ok(())) => {}
             Ok(Err(_closed)) => return Err(OperationError::ShuttingDown),
             Err(_elapsed) => return Err(OperationError::Busy),
@@ -118,10 +118,10 @@ impl CommandReceiver {
     }
 
     #[expect(clippy::unused_self, reason = "marks that a command leaves the queue")]
-    fn claim(&self, receiver: PendingCommand, batch: &mut Vec<PendingCommand>) {
-        let state = &receiver.state;
+    fn claim(&self, pending: PendingCommand, batch: &mut Vec<PendingCommand>) {
+        let state = &pending.state;
         if state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-            batch.push(receiver);
+            batch.push(pending);
         }
     }
 
@@ -130,8 +130,8 @@ impl CommandReceiver {
         self.receiver.close();
         let carried_over = self.carried_over.take();
         let rest = std::iter::from_fn(|| self.receiver.try_recv().ok());
-        for receiver in carried_over.into_iter().chain(rest) {
-            drop(receiver.reply.send(Err(OperationError::ShuttingDown)));
+        for pending in carried_over.into_iter().chain(rest) {
+            drop(pending.reply.send(Err(OperationError::ShuttingDown)));
         }
     }
 }

@@ -56,14 +56,14 @@ impl SnapshotBuilder {
         let mut file = Some(file);
         let size = u64::try_from(self.chunk_size).unwrap_or(u64::MAX);
         while let Some(open) = file.take() {
-            let (chunk_size, open) = run_blocking(move || {
-                let mut chunk_size = Vec::new();
-                (&open).take(size).read_to_end(&mut chunk_size)?;
-                Ok((chunk_size, open))
+            let (chunk, open) = run_blocking(move || {
+                let mut chunk = Vec::new();
+                (&open).take(size).read_to_end(&mut chunk)?;
+                Ok((chunk, open))
             })
             .await?;
-            if !chunk_size.is_empty() {
-                self.log.put_chunk(&base, base.pieces, &chunk_size).await?;
+            if !chunk.is_empty() {
+                self.log.put_chunk(&base, base.pieces, &chunk).await?;
                 base.pieces += 1;
                 file = Some(open);
             }

@@ -212,9 +212,8 @@ impl RaftListener {
     /// Parses a vote request, and checks that this replica may vote for the candidate.
     fn parse_vote_request(&self, body: &Bytes) -> Result<VoteRequest<TypeConfig>, ApiError> {
         let request: VoteRequest<TypeConfig> = parse_body(body)?;
-        let rejection =
-            |error: VoteRejection| ApiError::new(ErrorCode::NotReady, error.to_string());
-        self.client.vote_guard.check_vote(request.last_log_id).map_err(rejection)?;
+        let to_error = |error: VoteRejection| ApiError::new(ErrorCode::NotReady, error.to_string());
+        self.client.vote_guard.check_vote(request.last_log_id).map_err(to_error)?;
         Ok(request)
     }
 

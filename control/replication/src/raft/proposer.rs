@@ -95,8 +95,8 @@ impl CommandQueue {
     pub(crate) async fn submit(&self, command: Command) -> Result<Outcome, OperationError> {
         let (reply, response) = oneshot::channel();
         let deadline = sys::now() + self.timeout;
-        let sender = PendingCommand { size: encoded_size(&command), command, deadline, reply };
-        match tokio::time::timeout(self.timeout, self.sender.send(sender)).await {
+        let pending = PendingCommand { size: encoded_size(&command), command, deadline, reply };
+        match tokio::time::timeout(self.timeout, self.sender.send(pending)).await {
             Ok(Ok(())) => {}
             Ok(Err(_closed)) => return Err(OperationError::ShuttingDown),
             Err(_elapsed) => return Err(OperationError::Busy),
@@ -259,13 +259,13 @@ impl Proposer {
             commands.insert(0, begin_command(self.client.machine.state().incarnation));
         }
         let count = commands.len();
-        let incarnation_leader = sys::now();
+        let started_at = sys::now();
         let agreed = match self.agreed_version() {
             VERSION.. => 0,
             _ => self.member_versions().newly_agreed().unwrap_or_default(),
         };
         let wall_ms = millis(sys::wall());
-        let at_ms = self.clock.read(self.client.machine.clock_ms(), wall_ms, incarnation_leader);
+        let at_ms = self.clock.read(self.client.machine.clock_ms(), wall_ms, started_at);
         let batch =
             Batch { at_ms, date_ms: Some(wall_ms), bounds: self.bounds, orders: commands, agreed };
         let (responder, response) = ProgressResponder::complete_only();
@@ -276,7 +276,7 @@ impl Proposer {
             OperationError::ShuttingDown
         })?;
         let min_timeout = self.client.limits.quorum_timeout.get() / 4;
-        let timeout = deadline.saturating_duration_since(incarnation_leader).max(min_timeout);
+        let timeout = deadline.saturating_duration_since(started_at).max(min_timeout);
         // After a timeout the batch may still take effect, so the result is unknown.
         let response = tokio::time::timeout(timeout, response).await;
         let mut outcomes = match response {
@@ -290,9 +290,7 @@ impl Proposer {
             }
             Ok(Err(_)) | Err(_) => return Err(OperationError::Unknown),
         };
-        self.client
-            .metrics
-            .record_commit(count, sys::now().saturating_duration_since(incarnation_leader));
+        self.client.metrics.record_commit(count, sys::now().saturating_duration_since(started_at));
         if is_new_term {
             self.incarnation_leader = Some(leadership);
             // Drops the outcome of the inserted `Begin` command, which no caller waits for.

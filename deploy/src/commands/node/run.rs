@@ -147,8 +147,8 @@ where
     let fingerprint = reload::fingerprint_blocking(&reloader); // before any slow step, so that a change during startup is detected
     let predecessor = Predecessor::find()?;
     if !args.supervised && !args.take_over {
-        let addr = config.listen_addrs().into_iter();
-        addr.filter(|addr| handover::listeners_at(*addr) == 0).try_for_each(check_addr_free)?;
+        let addrs = config.listen_addrs().into_iter();
+        addrs.filter(|addr| handover::listeners_at(*addr) == 0).try_for_each(check_addr_free)?;
     }
     telemetry::log_functions(args.supervised);
     telemetry::init(config.log());

@@ -326,8 +326,8 @@ impl Limit {
 impl Reservation<'_> {
     fn refund(&self) {
         let Some(quota) = &self.limit.quota else { return };
-        for ((_, factor), entries) in self.entries.iter().flatten() {
-            entries.counter.refund(&quota.scaled(*factor));
+        for ((_, factor), entry) in self.entries.iter().flatten() {
+            entry.counter.refund(&quota.scaled(*factor));
         }
     }
 
@@ -337,14 +337,14 @@ impl Reservation<'_> {
         let Some(quota) = self.limit.quota.as_ref().filter(|_| self.limit.config.region) else {
             return;
         };
-        let Some(((key, _), entries)) = &self.entries[0] else { return };
+        let Some(((key, _), entry)) = &self.entries[0] else { return };
         let threshold = (quota.burst() / 16).max(1);
-        if entries.unreported.fetch_add(1, Ordering::Relaxed) + 1 == threshold {
+        if entry.unreported.fetch_add(1, Ordering::Relaxed) + 1 == threshold {
             let mut to_report = self.limit.lock_to_report();
             if to_report.len() < MAX_REPORTED {
                 to_report.push(*key);
             } else {
-                entries.unreported.store(0, Ordering::Relaxed);
+                entry.unreported.store(0, Ordering::Relaxed);
             }
         }
     }

@@ -208,9 +208,9 @@ impl PurgeJournal {
         match state {
             Ok(Some(JournalState { seed, epochs, meta })) => {
                 let epochs = Epochs::restore(limits, seed, epochs);
-                let handover =
+                let previous =
                     PreviousState { epochs, meta, has_history: true, is_same_boot: true };
-                Self::from_previous(handover, sync_timeout, start)
+                Self::from_previous(previous, sync_timeout, start)
             }
             Ok(None) => Self { tracks_meta: true, ..Self::without_disk(limits, start.now.mono) },
             Err(error) => {

@@ -170,8 +170,9 @@ impl SampledKeys {
                 sizes.min_uses.unwrap_or(if self.weight as f64 <= capacity { 1 } else { 2 });
             if u16::from(uses) >= min_uses { capacity } else { 0.0 }
         };
-        let is_miss =
-            |sizes: f64| if distance.is_some_and(|bytes| bytes <= sizes) { 0.0 } else { 1.0 };
+        let is_miss = |cache_size: f64| {
+            if distance.is_some_and(|bytes| bytes <= cache_size) { 0.0 } else { 1.0 }
+        };
         let [by_memory, by_disk] = &mut self.misses;
         for ((with_memory, with_disk), size) in by_memory.iter_mut().zip(by_disk).zip(SIZES) {
             *with_memory += is_miss((memory * size).max(disk(1.0)));

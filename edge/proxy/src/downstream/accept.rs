@@ -265,8 +265,8 @@ impl<H: Handler> Listener<H> {
                     ConnectionService { handler, connection: Arc::clone(&connection), peer };
                 let mut node = node_acceptor.as_deref();
                 if let Some(node_acceptor) = node {
-                    let is_tls = node_acceptor.detect_tls(&mut stream, &mut peeked);
-                    node = connection.unless_closing(is_tls).await?.then_some(node_acceptor);
+                    let detecting = node_acceptor.detect_tls(&mut stream, &mut peeked);
+                    node = connection.unless_closing(detecting).await?.then_some(node_acceptor);
                 }
                 match (tls_acceptor, node) {
                     (None, None) => {

@@ -101,13 +101,13 @@ impl AccessLog {
             if !is_on || last.as_ref() != Some(config) {
                 let failed = |source| RunError::AccessLog { to: config.to.to_string(), source };
                 let sink = LogSink::open(config).map_err(failed)?;
-                let queues = self.context.queues.len().max(1);
+                let queue_count = self.context.queues.len().max(1);
                 // Each queue is double-buffered: one half fills while the writer processes the
                 // other.
                 self.context
                     .shared
                     .capacity
-                    .store(config.buffer.to_usize() / queues / 2, Ordering::Relaxed);
+                    .store(config.buffer.to_usize() / queue_count / 2, Ordering::Relaxed);
                 match &*last {
                     Some(_) => self.switch_sink(sink),
                     None => self.start_writer(sink)?,

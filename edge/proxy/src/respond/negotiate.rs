@@ -209,8 +209,8 @@ fn select_encoding<'a>(
     match find_client_copy(request, stored.head(), accepted) {
         Some(ClientCopy::Identity) => return Some(identity),
         Some(ClientCopy::Coded(coding, tag)) => {
-            let same = |selected: &Representation<'_, _, _>| {
-                selected.head.validators.etag.as_ref() == Some(&tag)
+            let same = |candidate: &Representation<'_, _, _>| {
+                candidate.head.validators.etag.as_ref() == Some(&tag)
             };
             let available = coded(coding).filter(same);
             return available
@@ -222,8 +222,8 @@ fn select_encoding<'a>(
         let if_range = headers.get(header::IF_RANGE);
         if if_range.is_some() || headers.contains_key(header::IF_MATCH) {
             let tag = if_range.and_then(|value| EntityTag::parse(value.as_bytes()));
-            let is_named = |selected: &Representation<'_, _, _>| {
-                let ours = &selected.head.validators;
+            let is_named = |candidate: &Representation<'_, _, _>| {
+                let ours = &candidate.head.validators;
                 ours.etag.as_ref().zip(tag.as_ref()).is_some_and(|(own, tag)| own.strong_eq(tag))
                     || is_named_by_if_match(headers, ours)
             };

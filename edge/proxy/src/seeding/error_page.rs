@@ -143,11 +143,11 @@ impl PageRequest {
         // Not at background priority: after a full purge, the origin has no free permit for
         // background fetches.
         let priority = Priority::for_client(client, true);
-        let upstream = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
-        let upstream = upstream.map_err(|error| transient_failure(error.to_string()))?;
-        let times = upstream.times(sent, core.now());
-        let fill = ShieldFill::from_response(&upstream.response);
-        let (mut response, mut body) = upstream.response.into_parts();
+        let reply = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
+        let reply = reply.map_err(|error| transient_failure(error.to_string()))?;
+        let times = reply.times(sent, core.now());
+        let fill = ShieldFill::from_response(&reply.response);
+        let (mut response, mut body) = reply.response.into_parts();
         if response.status != StatusCode::OK {
             return Err(transient_failure(format!("the origin answered {}", response.status)));
         }

@@ -138,9 +138,9 @@ impl TestHost {
     /// The client for `url`, if `--fetch-origin` names its server.
     fn open_external(&self, url: &http::Uri) -> Result<Option<Client>, String> {
         if let Some(origin) = self.fetch_origins.iter().find(|origin| is_at_origin(url, origin)) {
-            let client_headers =
+            let client =
                 Client::for_site(origin.as_str(), None).map_err(|error| error_chain(&error))?;
-            return Ok(Some(client_headers.with_timeout(FETCH_TIMEOUT)));
+            return Ok(Some(client.with_timeout(FETCH_TIMEOUT)));
         }
         if let Some(host) = url
             .authority()

@@ -95,8 +95,8 @@ impl LinkPlan {
 
     /// The addresses at which `from` reaches the other control replicas for Raft.
     pub(crate) fn raft_peers(&self, from: &NodeName) -> Peers {
-        let mode = self.raft_routes.iter().filter(|((client, _), _)| client == from);
-        mode.map(|((_, to), address)| (to.clone(), address.clone())).collect()
+        let routes = self.raft_routes.iter().filter(|((client, _), _)| client == from);
+        routes.map(|((_, to), address)| (to.clone(), address.clone())).collect()
     }
 
     /// Creates a link to the address `dial` of `to`. Returns the address that `from` has to connect

@@ -68,10 +68,7 @@ pub(super) fn mask_url<'u>(url: &'u [u8], signature_names: Option<&[String]>) ->
 
 fn is_secret(name: &[u8], signature_names: &[String]) -> bool {
     let name: Cow<'_, [u8]> = percent_decode(name).into();
-    if signature_names
-        .binary_search_by(|signature_names| signature_names.as_bytes().cmp(&name))
-        .is_ok()
-    {
+    if signature_names.binary_search_by(|candidate| candidate.as_bytes().cmp(&name)).is_ok() {
         return true;
     }
     let letters = name.iter().filter(|byte| byte.is_ascii_alphanumeric());

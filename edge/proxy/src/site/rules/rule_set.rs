@@ -78,8 +78,8 @@ impl Iterator for RuleIndices {
     type Item = usize;
 
     fn next(&mut self) -> Option<usize> {
-        let word = self.0.used.trailing_zeros() as usize;
-        let index = word * 64 + self.0.words.get(word)?.trailing_zeros() as usize;
+        let word_index = self.0.used.trailing_zeros() as usize;
+        let index = word_index * 64 + self.0.words.get(word_index)?.trailing_zeros() as usize;
         self.0.remove(index);
         Some(index)
     }
@@ -87,8 +87,8 @@ impl Iterator for RuleIndices {
 
 impl DoubleEndedIterator for RuleIndices {
     fn next_back(&mut self) -> Option<usize> {
-        let word = self.0.used.checked_ilog2()? as usize;
-        let index = word * 64 + self.0.words.get(word)?.checked_ilog2()? as usize;
+        let word_index = self.0.used.checked_ilog2()? as usize;
+        let index = word_index * 64 + self.0.words.get(word_index)?.checked_ilog2()? as usize;
         self.0.remove(index);
         Some(index)
     }

@@ -83,9 +83,9 @@ impl GeoIpResolver {
     fn read_if_changed(&self) -> Result<bool, String> {
         let Some(file) = &self.file else { return Ok(false) };
         // A file that reappears is read again, even if it has not changed.
-        let version = file.metadata().inspect_err(|_| *self.file_version.lock() = None);
-        let version = version.map_err(|error| error.to_string())?;
-        let version = version.modified().ok().map(|modified| (modified, version.len()));
+        let stat_result = file.metadata().inspect_err(|_| *self.file_version.lock() = None);
+        let metadata = stat_result.map_err(|error| error.to_string())?;
+        let version = metadata.modified().ok().map(|modified| (modified, metadata.len()));
         let mut file_version = self.file_version.lock();
         if version.is_some() && *file_version == version {
             return Ok(false);
