@@ -165,10 +165,18 @@ fn sweeps_keep_purges_for_running_fetches() {
 
 #[test]
 fn folding_hides_no_purge_from_concurrent_checks() {
-    in_every_order(|| {
+    // These are folded into the selector of their site, but a tag into that of everything.
+    let site_tag = Selector::SiteTag { site: "s", tag: "a" };
+    for purged in [Selector::Url(RESOURCE), PREFIX, site_tag, Selector::Tag("a")] {
+        check_while_folding(purged);
+    }
+}
+
+fn check_while_folding(purged: Selector<'static>) {
+    in_every_order(move || {
         let epochs = Epochs::new(EpochLimits { selectors: 2, shards: 1 }, 3);
-        let mark = PurgeMark::new(epochs.stamp().epoch(), Tags::default());
-        epochs.apply([Selector::Url(RESOURCE)], PurgeStrength::Hard);
+        let mark = PurgeMark::new(epochs.stamp().epoch(), epochs.hash_tags(["a"].into_iter()));
+        epochs.apply([purged], PurgeStrength::Hard);
         let applying = Arc::clone(&epochs);
         let fold = thread::spawn(move || {
             applying.apply([Selector::Tag("b"), Selector::Tag("c")], PurgeStrength::Hard);

@@ -139,8 +139,15 @@ impl SelectorTable {
     }
 
     /// The newest epochs of all selectors that match `resource`, or are in `tags`.
+    ///
+    /// Reads from narrow selectors to wide ones. [`Self::fold`] moves a purge in that direction,
+    /// so in any other order a concurrent reader could miss it.
     pub(crate) fn newest(&self, resource: &Resource<'_>, tags: &[u64]) -> NewestEpochs {
-        let mut newest = self.newest_global();
+        let mut newest = NewestEpochs::default();
+        for tag in tags {
+            newest.raise(self.find(*tag));
+            newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
+        }
         for resource in resource.split_targets() {
             newest.raise(self.find(self.hashes.url(&resource)));
             if !resource.host.is_empty() {
@@ -148,11 +155,15 @@ impl SelectorTable {
             }
             self.for_each_prefix(&resource, |_, found| newest.raise(found));
         }
-        for tag in tags {
-            newest.raise(self.find(*tag));
-            newest.raise(self.find(SelectorHashes::site_tag(resource.site, *tag)));
-        }
+        // Again, because the site is the shortest prefix, and so was read before the longer ones.
+        newest.raise(self.find(self.site_hash(resource.site)));
+        newest.raise(self.newest_global());
         newest
+    }
+
+    /// A site is stored as its empty prefix.
+    fn site_hash(&self, site: &str) -> u64 {
+        self.hashes.prefix(self.hashes.site(Some(site)), 0, 0)
     }
 
     /// The newest epochs of one selector.
@@ -186,7 +197,7 @@ impl SelectorTable {
         newest: NewestEpochs,
     ) -> Option<(u64, Entry)> {
         let hashes = &self.hashes;
-        let site_hash = |site: &str| hashes.prefix(hashes.site(Some(site)), 0, 0);
+        let site_hash = |site| self.site_hash(site);
         Some(match selector {
             Selector::All | Selector::Prefix { site: None, path: "" } => return None,
             Selector::Site(site) => {
