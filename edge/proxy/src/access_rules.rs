@@ -185,7 +185,7 @@ pub(crate) fn check_request(
 /// Adds to `guards` the access rules that protect this URL. Only clients with the same `guards`
 /// share Cache API entries, so the Cache API cannot bypass access rules.
 fn add_guards(guards: &mut RuleSet, site: &Site, rules: &AccessRules, state: &RequestState<'_>) {
-    if site.function.is_none() && state.inner.is_none() || !site.rules.has_access_rules() {
+    if site.function.is_none() && state.subrequest.is_none() || !site.rules.has_access_rules() {
         return;
     }
     // Signatures and auth services authorize one URL only, so they count even if already in

@@ -68,8 +68,10 @@ pub(super) fn select_function<'s>(
 ) -> Option<&'s SiteFunction> {
     site.function.as_ref()?;
     crate::access_rules::decision::count_access_check();
-    let has_run =
-        state.inner.as_ref().is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
+    let has_run = state
+        .subrequest
+        .as_ref()
+        .is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = state.child.is_none() && !has_run && has_url;
     if may_run { find_function(site, method, target, headers) } else { None }
@@ -88,10 +90,10 @@ pub(crate) fn handle(
     let destination = Destination::resolve(request.uri());
     let function = select_function(site, request.method(), &destination, request.headers(), state)?;
     let entered_sites =
-        state.inner.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
+        state.subrequest.as_ref().map(|subrequest| &*subrequest.call_chain).unwrap_or_default();
     let entered_sites = entered_sites.iter().chain([&site.name]).cloned().collect();
     let fetches = state
-        .inner
+        .subrequest
         .as_ref()
         .map_or_else(Arc::default, |subrequest| Arc::clone(&subrequest.fetches));
     let access = access.cloned().unwrap_or_default();
@@ -143,8 +145,11 @@ impl CallSetup<'_> {
             cf: Some(describe_client(function, &headers, state, http, country)),
             options: FetchOptions::default(),
         };
-        let sources =
-            state.inner.as_ref().and_then(|subrequest| subrequest.sources.clone()).or_else(|| {
+        let sources = state
+            .subrequest
+            .as_ref()
+            .and_then(|subrequest| subrequest.sources.clone())
+            .or_else(|| {
                 let stamp = version.as_ref()?.uses_cache_api.then(|| core.edge.epochs.stamp())?;
                 let retired = site.retired.get().filter(|retired| retired.epoch() < stamp.epoch());
                 let stamp =
@@ -155,7 +160,7 @@ impl CallSetup<'_> {
         let subrequest = FunctionSubrequest {
             scheme,
             call_chain: entered_sites,
-            function_key: state.said().cloned(),
+            function_key: state.function_key().cloned(),
             credentials: Vec::new(),
             fetches,
             options: None,
@@ -240,7 +245,7 @@ async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response
         && let Some(request) = visit.original_request()
     {
         let subrequest = Some(Arc::new(visit.subrequest.clone()));
-        let state = RequestState { inner: subrequest, ..visit.state.clone() };
+        let state = RequestState { subrequest, ..visit.state.clone() };
         let access = AccessContext { check: AccessCheck::Passed, ..visit.access.clone() };
         return (visit.handler)(core, site, request, state, access).await;
     }

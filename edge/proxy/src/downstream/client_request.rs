@@ -122,9 +122,9 @@ impl ClientRequest {
             received_at: state.peer.connection.now(),
             child: state.child.clone(),
             is_plain: state.is_plain,
-            client_targets: state.seen_as.clone(),
-            function_key: state.said().cloned(),
-            subrequest: state.inner.clone(),
+            client_targets: state.client_targets.clone(),
+            function_key: state.function_key().cloned(),
+            subrequest: state.subrequest.clone(),
             login,
             miss: Mutex::default(),
             shadow: extensions.remove(),
@@ -208,7 +208,7 @@ impl ClientRequest {
     /// Forwards interim responses to the client, if `site` allows it and the client accepts them.
     pub(crate) fn with_interims(mut self, site: &Site, state: &RequestState<'_>) -> Self {
         let is_same_site =
-            state.inner.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
+            state.subrequest.as_ref().is_none_or(|subrequest| subrequest.is_from_site(&site.name));
         if site.forwards_interims && is_same_site && self.version >= Version::HTTP_11 {
             self.interims = Some(state.peer.open_interims());
         }

@@ -63,9 +63,9 @@ pub(crate) struct RequestState<'c> {
     /// Whether the request is plain ([`crate::request::fast_path`]).
     pub(crate) is_plain: bool,
     /// The client-facing URLs, if a rule has rewritten the path.
-    pub(crate) seen_as: Option<Arc<ClientTargets>>,
+    pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// Set for a subrequest of a function.
-    pub(crate) inner: Option<Arc<FunctionSubrequest>>,
+    pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
 }
 
 impl<'c> RequestState<'c> {
@@ -80,8 +80,8 @@ impl<'c> RequestState<'c> {
             visitor: Visitor::UNKNOWN,
             child: None,
             is_plain: false,
-            seen_as: None,
-            inner: None,
+            client_targets: None,
+            subrequest: None,
         }
     }
 
@@ -103,22 +103,22 @@ impl<'c> RequestState<'c> {
             visitor: self.visitor,
             child: self.child.clone(),
             is_plain: self.is_plain,
-            seen_as: self.seen_as.clone(),
-            inner: self.inner.clone(),
+            client_targets: self.client_targets.clone(),
+            subrequest: self.subrequest.clone(),
         }
     }
 
     /// The cache key component for headers that a function has set or changed, on this edge or on
     /// the child edge that sent the request.
-    pub(crate) fn said(&self) -> Option<&Arc<str>> {
-        match (&self.inner, &self.child) {
-            (Some(inner), _) => inner.function_key.as_ref(),
+    pub(crate) fn function_key(&self) -> Option<&Arc<str>> {
+        match (&self.subrequest, &self.child) {
+            (Some(subrequest), _) => subrequest.function_key.as_ref(),
             (None, child) => child.as_ref().and_then(|child| child.function_key.as_ref()),
         }
     }
 
     pub(crate) fn cache_sources(&self) -> Option<&CacheSources> {
-        self.inner.as_ref()?.sources.as_deref()
+        self.subrequest.as_ref()?.sources.as_deref()
     }
 
     /// Whether the request belongs to an NTLM or Negotiate login, and must bypass the cache.
@@ -129,27 +129,27 @@ impl<'c> RequestState<'c> {
     pub(super) fn sender(&self) -> SenderKind {
         SenderKind {
             is_proxy: self.peer.trusted || self.child.is_some(),
-            is_function: self.inner.is_some(),
+            is_function: self.subrequest.is_some(),
         }
     }
 
     /// The scheme that the client used. It is part of the cache key, as responses differ by it.
     pub(crate) fn scheme(&self, headers: &HeaderMap) -> &'static str {
-        if let Some(inner) = &self.inner {
-            return inner.scheme;
+        if let Some(subrequest) = &self.subrequest {
+            return subrequest.scheme;
         }
         // Prefer the scheme that a trusted proxy reports: its connection to the edge may use a
         // different one than its client did.
-        let said = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
-        let is_https = match said {
-            Some(said) => said.as_bytes().eq_ignore_ascii_case(b"https"),
+        let proto = self.peer.trusted.then(|| headers.get(X_FORWARDED_PROTO)).flatten();
+        let is_https = match proto {
+            Some(proto) => proto.as_bytes().eq_ignore_ascii_case(b"https"),
             None => self.peer.connection.sni().is_some(),
         };
         if is_https { "https" } else { "http" }
     }
 
     /// The values of rule variables for this request.
-    pub(crate) fn values<'r>(
+    pub(crate) fn variable_values<'r>(
         &'r self,
         target: &'r Uri,
         headers: &'r HeaderMap,

@@ -16,7 +16,7 @@ pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
         None => None,
     };
     if site.rules.uses_visitor() {
-        let values = state.values(request.uri(), request.headers());
+        let values = state.variable_values(request.uri(), request.headers());
         site.rules.add_variable_headers(progress.matched, &values, &mut progress.effects);
     }
     edits.add_access(core, site, progress, request.method(), &state.visitor);
@@ -28,7 +28,7 @@ pub(super) fn check_access(session: &mut Session<'_, '_>) -> Step {
     state.matched = progress.matched;
     state.limited_by = progress.access.passed.limits;
     state.miss_auth = progress.access.miss_auth;
-    state.seen_as = progress.client_targets.take();
+    state.client_targets = progress.client_targets.take();
     edits.links = LinkMap::for_request(site, request, state, progress);
     Step::Next(Phase::RunFunction)
 }

@@ -104,7 +104,7 @@ fn build_response(
 fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
     let request = lookup.view();
     lookup.state.child.is_none()
-        && lookup.state.inner.is_none()
+        && lookup.state.subrequest.is_none()
         && accepts_delta(request.headers)
         && !request.headers.contains_key(header::RANGE)
         && !forbids_transformation(request.headers, &header::CACHE_CONTROL)

@@ -146,7 +146,7 @@ fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a LookupResult<'_>) -> Option
     let has = |name: &HeaderName| head.headers.contains(name);
     let replaces_header =
         !lookup.header_edits.is_append_only(has) || (lookup.has_alt_svc && has(&header::ALT_SVC));
-    let is_rewritten = || state.seen_as.is_some();
+    let is_rewritten = || state.client_targets.is_some();
     if replaces_header
         || !stored.has_content_length()
         || !head.headers.can_write_head(head, &status, is_rewritten)

@@ -52,7 +52,7 @@ fn check_client_certificate(
     const CODE: &str = "client_certificate_required";
     let chain = state.peer.connection.client_chain.get().filter(|chain| chain.site == site.name);
     let explain = |how: &str| format!("this site requires a client certificate: {how}");
-    let detail = if state.inner.is_some() {
+    let detail = if state.subrequest.is_some() {
         explain("the function of another site cannot request it")
     } else if state.peer.trusted {
         // A certificate on this connection would be the proxy's.
@@ -82,7 +82,7 @@ fn check_connection(
 ) -> Option<Response<Body>> {
     let method = request.method();
     let headers = request.headers();
-    if state.inner.is_none() && is_for_another_connection(edge, request, state) {
+    if state.subrequest.is_none() && is_for_another_connection(edge, request, state) {
         let status = StatusCode::MISDIRECTED_REQUEST;
         let detail =
             "this connection was opened for a host with another certificate: open a new one";

@@ -244,14 +244,14 @@ fn write_key(
     }
     let mut input =
         KeyInput::new(site, state.scheme(headers), &destination, headers, state.matched);
-    input.client_targets = state.seen_as.as_deref();
+    input.client_targets = state.client_targets.as_deref();
     // Only trusted peers, which include other edges, and subrequests can have these key parts, so
     // direct clients skip both.
     let public_url;
-    if state.peer.trusted || state.inner.is_some() {
+    if state.peer.trusted || state.subrequest.is_some() {
         public_url = state.read_public_url(headers);
         input.public_url = Some(&public_url);
-        input.function_part = state.said().map(|function_key| &**function_key);
+        input.function_part = state.function_key().map(|function_key| &**function_key);
     }
     cache_key::write_key(into, site, &input);
     true
@@ -278,7 +278,8 @@ fn withhold_headers(
     } else if !site.rules.uses_visitor() {
         return site.rules.withhold_headers(state.matched, request.headers_mut(), None);
     }
-    let VariableValues { scheme, host, .. } = state.values(request.uri(), request.headers());
+    let VariableValues { scheme, host, .. } =
+        state.variable_values(request.uri(), request.headers());
     let scheme = scheme.to_owned();
     let host = host.map(str::to_owned);
     let values = VariableValues { visitor: &state.visitor, scheme: &scheme, host: host.as_deref() };
@@ -301,7 +302,7 @@ fn may_use_cache(request: &Request<ClientBody>, state: &RequestState<'_>) -> boo
         && !state.is_logged_in(request.headers())
         && !state.child.as_ref().is_some_and(|child| child.bypasses_cache())
         && !state
-            .inner
+            .subrequest
             .as_ref()
             .and_then(|subrequest| subrequest.options.as_ref())
             .is_some_and(|options| options.bypasses)

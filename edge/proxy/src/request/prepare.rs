@@ -86,7 +86,7 @@ pub(super) fn prepare_subrequest(
 ) -> Option<Response<Body>> {
     let Session { core, site, request, state, progress, edits, .. } = session;
     let is_own_site =
-        state.inner.as_ref().is_some_and(|subrequest| subrequest.is_from_site(&site.name));
+        state.subrequest.as_ref().is_some_and(|subrequest| subrequest.is_from_site(&site.name));
     if !is_own_site {
         if let Some(rejection) = https::check_request(&core.edge, site, request, state) {
             return Some(core.count_response(site, Outcome::Rejected, rejection));
@@ -103,7 +103,7 @@ pub(super) fn prepare_subrequest(
         &state.visitor,
     );
     **progress = Some(if is_own_site {
-        AccessProgress::for_subrequest(matched, access, state.seen_as.clone())
+        AccessProgress::for_subrequest(matched, access, state.client_targets.clone())
     } else {
         AccessProgress::for_other_site(matched, &access)
     });

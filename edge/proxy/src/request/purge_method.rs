@@ -113,7 +113,7 @@ fn authorize(
         && ["x-forwarded-for", "forwarded"].iter().any(|name| headers.contains_key(*name));
     if is_proxied {
         forbid(format!("{address} is a proxy that is not in accept.trusted_proxies"))
-    } else if state.inner.is_some() {
+    } else if state.subrequest.is_some() {
         forbid("a function needs a token to purge".to_owned())
     } else if site.config.purge_allow.contains(address) {
         Ok(None)

@@ -98,7 +98,7 @@ pub(super) fn accept_edge<'s>(
     let child = outsider.unwrap_or(child);
     state.peer.trusted = true;
     state.is_plain = false;
-    state.seen_as = child.client_targets.clone();
+    state.client_targets = child.client_targets.clone();
     state.child = Some(Arc::new(child));
     base.unwrap_or(site)
 }

@@ -55,7 +55,7 @@ fn start_shared(
 ) -> Step {
     let may_inline = session.state.is_plain
         && session.request.version() == Version::HTTP_11
-        && session.state.inner.is_none()
+        && session.state.subrequest.is_none()
         && session.site.function.is_none();
     let (context, _empty) = take_request(session, limits);
     if session.core.is_rehearsal() {

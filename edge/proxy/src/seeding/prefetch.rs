@@ -447,10 +447,10 @@ impl Prefetcher<'_> {
         site.rules.withhold_headers(
             matched,
             &mut head.headers,
-            Some(&state.values(&target, headers)),
+            Some(&state.variable_values(&target, headers)),
         );
         state.matched = matched;
-        state.seen_as = client_targets;
+        state.client_targets = client_targets;
         Ok(ClientRequest::new(head, &state))
     }
 }

@@ -177,7 +177,7 @@ impl Invocation {
         if site.name != self.site.name {
             return None; // this site's purges do not apply to another site
         }
-        let existing = self.state.seen_as.as_ref();
+        let existing = self.state.client_targets.as_ref();
         let function = self.site.function.as_ref()?;
         if target.format_target() == self.target || function.config.key_url == KeyUrl::Fetched {
             return existing.cloned();
@@ -260,8 +260,8 @@ impl Invocation {
             ..self.subrequest.clone()
         });
         let mut state = RequestState {
-            inner: Some(Arc::clone(&subrequest)),
-            seen_as: client_targets,
+            subrequest: Some(Arc::clone(&subrequest)),
+            client_targets,
             ..self.state.clone()
         };
         if is_external {
@@ -322,7 +322,7 @@ impl Invocation {
             visitor: &self.state.visitor,
             guards: self.access.guards,
             admitted_to: self.find_admitted_url(),
-            client_targets: self.state.seen_as.as_deref().filter(|_| is_own_path),
+            client_targets: self.state.client_targets.as_deref().filter(|_| is_own_path),
         };
         let slot =
             CacheSlot { core, site, sources, name: call.name.as_deref(), url: &url, host, client };

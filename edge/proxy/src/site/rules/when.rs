@@ -241,8 +241,8 @@ impl When {
         path_anchors.filter(|anchors| !anchors.is_empty()).or(host_anchors).unwrap_or_default()
     }
 
-    /// The anchors for the index of interpretations and their aliases. A header may override the
-    /// host, so that is not an anchor.
+    /// The literal path prefixes and suffixes that index this rule for decoded paths and their
+    /// aliases. The host is not a key, because a header may override it.
     pub(super) fn list_decoded_anchors(&self) -> Vec<Anchor<'_>> {
         let Some(path) = &self.path else { return Vec::new() };
         path.list_anchors(path.decoded.iter().chain(&path.short_forms).chain(&path.directories))
