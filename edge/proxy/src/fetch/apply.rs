@@ -1,5 +1,4 @@
-//! Decides whether an upstream response may be cached, and applies that `Verdict` to the responses
-//! already in the cache.
+//! Gets the verdict on an upstream response from `edge/semantics`, and applies it to the cache.
 
 use http::HeaderMap;
 use meridian_edge_cache::store::CacheObject;

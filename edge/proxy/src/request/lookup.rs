@@ -219,9 +219,9 @@ fn plan_upgrade(session: &mut Session<'_, '_>) -> Option<Phase> {
 }
 
 fn bypass_cache(request: &mut Request<ClientBody>, withheld: WithheldHeaders) -> Step {
-    let is_cacheable = matches!(*request.method(), Method::GET | Method::HEAD);
+    let is_get_or_head = matches!(*request.method(), Method::GET | Method::HEAD);
     withheld.attach(request.extensions_mut());
-    Step::Next(Phase::InterceptPurge(if is_cacheable { Fwd::Bypass } else { Fwd::Method }))
+    Step::Next(Phase::InterceptPurge(if is_get_or_head { Fwd::Bypass } else { Fwd::Method }))
 }
 
 fn request_view(request: &Request<ClientBody>) -> RequestView<'_> {

@@ -106,6 +106,7 @@ pub(super) enum Step {
     Wait(Wait),
     /// The response, or the future of a fetch or function that makes it.
     Respond(ResponseFuture),
+    /// A hit that is already serialized as HTTP/1.1. Other hits are a `Respond`.
     Hit(Hit),
 }
 
