@@ -16,7 +16,7 @@
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
 //! - [`side_effects`]: how uncached responses change the cache
-//! - [`span`]: tracing
+//! - [`span`]: what traces record
 
 mod check_access;
 mod check_miss;

@@ -225,9 +225,7 @@ mod tests {
 
     #[test]
     fn notes_report_amplification_across_origin_restarts() {
-        let mut history = History::default();
-        history.sent = 100;
-        history.received = 100;
+        let mut history = History { sent: 100, received: 100, ..History::default() };
         history.update_origin_count(100);
         history.received = 100;
         history.add_change(10.0, OriginState::Failing);

@@ -92,7 +92,7 @@ impl<'a> Fetcher<'a> {
     async fn send_paced(&mut self, path: &str) -> Result<Response, ClientError> {
         sleep(self.interval.saturating_sub(self.last.elapsed())).await;
         self.last = Instant::now();
-        self.requests = self.requests + 1;
+        self.requests += 1;
         if self.requests.is_multiple_of(PROGRESS_STEP) {
             print_notice(&format!("  {} requests", self.requests));
         }
@@ -240,7 +240,6 @@ impl Crawler<'_> {
     }
 
     /// Queues the pages of the `declared` sitemaps, or else of the first default one that exists.
-
     async fn read_sitemaps(&mut self, declared: Vec<String>) {
         let mut guesses =
             if declared.is_empty() { VecDeque::from(SITEMAPS) } else { VecDeque::new() };
