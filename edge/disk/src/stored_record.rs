@@ -99,7 +99,6 @@ struct Body {
 
 impl FileRange {
     /// Length of the body in bytes.
-    #[expect(clippy::len_without_is_empty, reason = "it is never empty: those are in memory")]
     pub fn len(&self) -> u64 {
         self.body.len
     }

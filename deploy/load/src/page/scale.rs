@@ -30,7 +30,6 @@ impl Scale {
         let (from, to) = exponents
             .fold((f64::MAX, 1.0_f64), |(from, to), value| (from.min(value), to.max(value)));
         let from = from.min(to);
-        let to = to;
         if to.floor() > from.ceil() {
             return Self::Log4(from, to);
         }

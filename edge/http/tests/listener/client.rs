@@ -1,5 +1,7 @@
 //! Which requests the pool of the API client sends on a reused connection, and which it repeats.
 
+#![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
+
 use std::time::Duration;
 
 use bytes::Bytes;
