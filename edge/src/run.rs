@@ -33,7 +33,6 @@ use meridian_edge_cache::store::compressor::{Compressor, lower_priority};
 use meridian_edge_cache::store::hit_estimate::{CacheSizes, HitEstimator};
 use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
-use meridian_edge_http::http3::Server;
 use meridian_edge_http::http3::misrouted::MisroutedQueues;
 use meridian_edge_proxy::collapse::Collapser;
 use meridian_edge_proxy::downstream::accept::{Listener, listen};
@@ -42,10 +41,9 @@ use meridian_edge_proxy::downstream::connection::CoreLoad;
 use meridian_edge_proxy::downstream::connection_limit::ConnectionSlots;
 use meridian_edge_proxy::downstream::counters::EdgeCounters;
 use meridian_edge_proxy::downstream::node_acceptor::NodeTlsAcceptor;
-use meridian_edge_proxy::downstream::tls_acceptor::ClientTlsAcceptor;
 use meridian_edge_proxy::downstream::tunnel::Tunnels;
 use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
-use meridian_edge_proxy::http3::{self, QuicListener};
+use meridian_edge_proxy::listeners::{CoreSockets, serve_clients};
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::purge_selectors::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
@@ -118,17 +116,6 @@ pub struct BoundEdge {
     memory: MemoryMonitor,
     /// Number of compression threads.
     compressors: u16,
-}
-
-/// The sockets of a core.
-struct CoreSockets {
-    plain: ReservedListener,
-    /// For HTTPS, if enabled.
-    tls: Option<ReservedListener>,
-    /// For HTTP/3, if enabled.
-    udp: Option<UdpSocket>,
-    /// Queues that forward misrouted QUIC datagrams to the other cores.
-    misrouted: Arc<MisroutedQueues>,
 }
 
 /// The future of a running edge.
@@ -545,19 +532,6 @@ struct Drain {
     all_cores: TaskTracker,
 }
 
-/// The HTTP/3 server of a core. Only the first 256 cores have one, because connection IDs encode
-/// the core in one byte.
-fn build_http3_server(
-    listener: &Listener<ClientHandler>,
-    misrouted: Arc<MisroutedQueues>,
-) -> Option<Server<QuicListener<ClientHandler>>> {
-    let core = &listener.handler.0;
-    let shared = core.edge.tls.as_ref()?.http3.as_ref()?;
-    let edge = core.edge.name.clone();
-    let core = u8::try_from(core.index).ok()?;
-    Some(http3::build_server(listener.clone(), shared, core, misrouted, edge))
-}
-
 /// Starts a core: a thread with its own runtime.
 fn spawn_core(
     name: String,
@@ -570,26 +544,7 @@ fn spawn_core(
         core.edge.runtimes.add(&Handle::current());
         seeder::spawn_seed_worker(&core);
         let Drain { stop, core_token, all_cores } = drain;
-        let CoreSockets { plain, tls, udp, misrouted } = sockets;
-        let serve_quic = async {
-            match udp.zip(build_http3_server(&listener, misrouted)) {
-                Some((socket, listener)) => listener.run(socket, stop.clone()).await,
-                None => Ok(()),
-            }
-        };
-        let tls_listener = tls.zip(core.edge.tls.as_ref()).map(|(socket, tls)| {
-            let edge = Arc::clone(&core.edge);
-            let tls_acceptor =
-                Some(Arc::new(ClientTlsAcceptor::new(tls, move || edge.sites.load())));
-            (socket, Listener { tls_acceptor, ..listener.clone() })
-        });
-        let serve_tls = async {
-            match tls_listener {
-                Some((socket, listener)) => listener.run(socket, stop.clone()).await,
-                None => Ok(()),
-            }
-        };
-        tokio::try_join!(listener.clone().run(plain, stop.clone()), serve_tls, serve_quic)?;
+        serve_clients(listener, sockets, stop).await?;
         core.tasks.close();
         // Fetches are shared: one from this core may still serve clients of another core.
         drop(core_token);

@@ -1,5 +1,5 @@
 //! Serves HTTP/3 with the same handler, certificates, connection state and limits as HTTP over TCP.
-//! The protocol itself is implemented in `control/node`.
+//! The protocol itself is implemented in `edge/http`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::downstream::http2::header_limits;
 use crate::downstream::serve::Handler;
 
 /// The HTTP/3 connections of one core.
-pub struct QuicListener<H> {
+pub(crate) struct QuicListener<H> {
     /// The TCP listener, whose permits, limits and handler the HTTP/3 connections share.
     listener: Listener<H>,
     open: OpenConnections,
@@ -35,7 +35,7 @@ pub struct QuicListener<H> {
 }
 
 /// Builds the HTTP/3 server of `core`. `node` is the name of this edge.
-pub fn build_server<H: Handler>(
+pub(crate) fn build_server<H: Handler>(
     listener: Listener<H>,
     http3: &Arc<Http3Shared>,
     core: u8,
@@ -117,7 +117,7 @@ impl QuicConnection for Connection {
 
 /// Adapts the TCP listener's handler to HTTP/3.
 #[derive(Clone)]
-pub struct QuicHandler<H>(H);
+pub(crate) struct QuicHandler<H>(H);
 
 impl<H: Handler> service::Handler for QuicHandler<H> {
     type Connection = Connection;

@@ -4,6 +4,7 @@
 //! `request/hit.rs`, and a miss goes through [`fetch`].
 //!
 //! Each module only imports from those below it in this list, which `tests/tidy` checks:
+//! - [`listeners`] serves the sockets of one core
 //! - [`request`] the phases of a request, in order
 //! - [`access_rules`] access control and other rules that run before the cache lookup
 //! - [`seeding`] prefills the cache
@@ -23,7 +24,8 @@ pub mod collapse;
 pub mod downstream;
 pub mod fetch;
 pub mod functions;
-pub mod http3;
+mod http3;
+pub mod listeners;
 pub mod range;
 pub mod request;
 pub mod respond;

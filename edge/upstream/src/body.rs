@@ -316,6 +316,7 @@ impl HttpBody for UpstreamBody {
         }
     }
 
+    #[inline]
     fn size_hint(&self) -> SizeHint {
         let this = match self {
             Self::Complete(bytes) => return SizeHint::with_exact(bytes.len() as u64),

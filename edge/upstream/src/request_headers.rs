@@ -21,6 +21,7 @@ pub struct RequestHeaderLines {
 }
 
 impl RequestHeaderLines {
+    #[inline]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { text: Vec::with_capacity(bytes), ..Self::default() }
     }

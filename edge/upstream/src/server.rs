@@ -324,6 +324,7 @@ impl Upstream {
     }
 
     /// The deadline and the timeout for the response headers. A gRPC server sends them with its first message.
+    #[inline]
     pub(crate) fn response_timeouts(
         &self,
         deadline: Deadline,

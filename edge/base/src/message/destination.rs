@@ -36,22 +36,26 @@ impl<'a> Destination<'a> {
     }
 
     /// The query as it was sent. Compare its parameters after decoding them.
+    #[inline]
     pub fn query(&self) -> Option<&'a str> {
         self.uri.query()
     }
 
     /// The host without its port.
+    #[inline]
     pub fn host(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         host::host(self.uri, headers)
     }
 
     /// The host with its port.
+    #[inline]
     pub fn authority(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         host::authority(self.uri, headers)
     }
 
     /// Whether some origins would still interpret the path differently, as they do for `..%2F` and
     /// `..;`.
+    #[inline]
     pub fn is_ambiguous(&self) -> bool {
         !self.is_plain && is_ambiguous(self.uri.path())
     }
@@ -75,6 +79,7 @@ impl<'a> Destination<'a> {
     }
 }
 
+#[inline]
 fn is_plain(path: &str) -> bool {
     let mut previous = 0;
     path.bytes().all(|byte| {

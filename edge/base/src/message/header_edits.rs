@@ -49,6 +49,7 @@ pub struct AccessEffects {
 }
 
 impl AccessEffects {
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.permits.is_empty()
     }
@@ -89,10 +90,12 @@ impl<'a> HeaderEdits<'a> {
         Self { request: &effects.changes, ..self }
     }
 
+    #[inline]
     fn iter(&self) -> impl Iterator<Item = &'a HeaderEdit> + use<'a> {
         self.site.iter().chain(self.rule).chain(self.request)
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }

@@ -71,6 +71,7 @@ thread_local! {
 }
 
 /// Writes the HTTP date for a Unix time.
+#[inline]
 pub fn write_date(out: &mut Vec<u8>, seconds: u64) {
     DATES.with_borrow_mut(|dates| {
         let slot = usize::try_from(seconds).unwrap_or_default() % SLOTS;
@@ -105,6 +106,7 @@ pub fn with_age<T>(seconds: u64, read: impl FnOnce(&HeaderValue) -> T) -> T {
 }
 
 /// A member of `Cache-Status`; `None` if it is not a valid header value.
+#[inline]
 pub fn cache_status(status: &CacheStatus<'_>) -> Option<HeaderValue> {
     with_cache_status(status, HeaderValue::clone)
 }

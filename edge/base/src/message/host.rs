@@ -23,6 +23,7 @@ fn read_header(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// The host with its port, as the client wrote it.
+#[inline]
 pub fn authority<'a>(target: &'a Uri, headers: &'a HeaderMap) -> Option<&'a str> {
     match target.authority() {
         Some(authority) => Some(authority.as_str()),
@@ -115,6 +116,7 @@ fn is_valid_host(bytes: &[u8]) -> bool {
     })
 }
 
+#[inline]
 pub fn without_port(host: &str) -> Option<&str> {
     let end = match host.strip_prefix('[') {
         Some(inner) => inner.find(']')? + 2,

@@ -25,6 +25,7 @@ pub enum LinkKind {
 
 impl LinkKind {
     /// The kind of link in this header.
+    #[inline]
     pub fn classify(name: &[u8], value: &[u8]) -> Self {
         if !LINK_HEADERS.iter().any(|other| other.as_str().as_bytes() == name) {
             Self::None

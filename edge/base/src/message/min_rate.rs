@@ -57,6 +57,7 @@ impl RateMeter {
     }
 
     /// Counts bytes received from or sent to the client.
+    #[inline]
     pub fn record_bytes(&self, bytes: usize) {
         let has_started = self.since.load(Ordering::Relaxed) > 0 || self.has_waited();
         if has_started {
@@ -69,6 +70,7 @@ impl RateMeter {
     }
 
     /// Starts a new period.
+    #[inline]
     pub fn reset(&self) {
         if self.has_waited() {
             self.waited.store(0, Ordering::Relaxed);
@@ -114,6 +116,7 @@ impl ConnectionRate {
         Arc::new(Self { meter: RateMeter::default(), streams: AtomicU32::new(0), clock })
     }
 
+    #[inline]
     pub fn now(&self) -> Instant {
         self.clock.mono()
     }

@@ -53,6 +53,7 @@ impl PublicUrl {
     }
 
     /// The headers for upstream.
+    #[inline]
     pub fn to_headers(
         &self,
         with_default_port: bool,

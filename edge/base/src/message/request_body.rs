@@ -75,6 +75,7 @@ impl RequestBody {
 
     /// The rate meter, if the body is still arriving and has no announced length: it may be one
     /// half of a bidirectional stream.
+    #[inline]
     pub fn open_ended_rate(&self) -> Option<Arc<UploadRate>> {
         let Self::Client { body, rate, .. } = self else { return None };
         body.size_hint().exact().is_none().then(|| Arc::clone(rate))
@@ -87,6 +88,7 @@ impl RequestBody {
     }
 
     /// A copy, if the body is in memory or empty.
+    #[inline]
     pub fn try_clone(&self) -> Option<Self> {
         match self {
             Self::Empty => Some(Self::Empty),
@@ -99,6 +101,7 @@ impl RequestBody {
 
     /// The framing header: `Content-Length` if the length is known, else chunked, for any method.
     /// An empty body has `Content-Length` only if the client sent one (`had_length`).
+    #[inline]
     pub fn framing_header(&self, had_length: bool) -> Option<(HeaderName, HeaderValue)> {
         match self.size_hint().exact() {
             Some(0) if !had_length => None,
@@ -157,6 +160,7 @@ impl Body for RequestBody {
         Poll::Ready(next)
     }
 
+    #[inline]
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
@@ -165,6 +169,7 @@ impl Body for RequestBody {
         }
     }
 
+    #[inline]
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),

@@ -29,6 +29,7 @@ pub fn is_signed(request: &HeaderMap) -> bool {
 }
 
 /// Whether `Accept-Encoding` must be forwarded unchanged, even though the response may be shared.
+#[inline]
 pub fn must_keep_accept_encoding(request: &HeaderMap) -> bool {
     has_credentials(request) && has_only_known_codings(request)
 }

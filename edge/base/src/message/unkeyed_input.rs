@@ -124,6 +124,7 @@ pub fn list_method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &Heade
     overrides.map(|(_, value)| value)
 }
 
+#[inline]
 fn contains_name(names: &[&str], name: &str) -> bool {
     names.iter().any(|other| {
         other.len() == name.len() && other.bytes().eq(name.bytes().map(underscore_to_hyphen))

@@ -36,6 +36,7 @@ impl Via {
     }
 
     /// Adds the entry after those of previous nodes.
+    #[inline]
     pub fn add(&self, headers: &mut HeaderMap, received: Version) {
         headers.append(header::VIA, self.entry(received).clone());
     }
@@ -63,6 +64,7 @@ impl CdnLoop {
     }
 
     /// Whether these headers show that this process has already forwarded the request.
+    #[inline]
     pub fn detects_loop(&self, headers: &HeaderMap) -> bool {
         has_header(headers, &CDN_LOOP) && is_loop(headers, &self.name, &self.id)
     }

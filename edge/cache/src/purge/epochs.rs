@@ -298,6 +298,7 @@ impl Epochs {
     }
 
     /// Number of purges applied.
+    #[inline]
     pub fn current(&self) -> u64 {
         self.current.load(Ordering::Acquire)
     }

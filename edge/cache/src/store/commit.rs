@@ -53,6 +53,7 @@ impl NewEntry {
         Self { stored: CacheObject::from_parts(head, body, mark), former_vary: None }
     }
 
+    #[inline]
     pub fn with_encodings(self, forms: Option<Encodings<StoredBody>>) -> Self {
         Self { stored: self.stored.with_encodings(forms), ..self }
     }

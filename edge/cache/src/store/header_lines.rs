@@ -277,6 +277,7 @@ pub fn parse_lines(lines: &[u8]) -> Option<HeaderMap> {
 }
 
 /// Whether `value` is a valid header value. No early exit, so that the loop is vectorized.
+#[inline]
 pub fn is_valid_value(value: &[u8]) -> bool {
     value
         .iter()

@@ -98,6 +98,7 @@ pub fn normalize_prefix(text: &str) -> String {
 }
 
 impl From<&str> for CacheKey {
+    #[inline]
     fn from(text: &str) -> Self {
         Self(Arc::from(text))
     }
@@ -170,6 +171,7 @@ pub fn write_key_with(
 }
 
 /// Appends the client's targets to a key, if the request was rewritten.
+#[inline]
 pub fn add_client_targets(out: &mut String, targets: Option<&ClientTargets>) {
     if let Some(targets) = targets {
         out.push(TARGET_SEPARATOR);

@@ -91,6 +91,7 @@ impl MemoryTracker {
     }
 
     /// Whether a body of this length could be reserved now.
+    #[inline]
     pub fn can_reserve(&self, length: u64) -> bool {
         self.fits(SizeClass::for_length(length), length)
     }

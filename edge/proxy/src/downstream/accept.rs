@@ -304,7 +304,7 @@ impl<H: Handler> Listener<H> {
 }
 
 /// An entry in the list of open connections.
-pub struct ConnectionEntry<H: Handler> {
+pub(crate) struct ConnectionEntry<H: Handler> {
     open: OpenConnections,
     id: u64,
     pub(crate) handler: H,

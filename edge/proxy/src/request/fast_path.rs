@@ -42,6 +42,7 @@ pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
 
 /// Parses `message` if it is exactly one plain request, or one POST that is plain except for its
 /// body. The parser accepts a bare LF as a line ending, but such requests are left to hyper.
+#[inline]
 pub fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
     let is_post = !message.starts_with(b"GET ");
     if is_post && !message.starts_with(b"POST ") {

@@ -11,6 +11,7 @@
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body::Body as HttpBody;
 use meridian_config::edge::Accept;
+use meridian_control_tls::shared_secrets::CHALLENGE_PATH;
 use meridian_edge_base::message::host;
 use meridian_edge_base::message::unkeyed_input::SENSITIVE;
 use meridian_edge_http::ambiguous_request::find_ambiguity;
@@ -52,7 +53,9 @@ pub(super) fn validate_request(
 /// Serves an ACME challenge of the control plane. The CA may request it from any edge over plain
 /// HTTP, whatever the site requires of clients; other paths and tokens go to the origin.
 fn serve_acme_challenge(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    let proof = edge.secrets.challenge_response(request.uri().path())?;
+    // Every request comes here, so the others are spared the call.
+    let path = Some(request.uri().path()).filter(|path| path.starts_with(CHALLENGE_PATH))?;
+    let proof = edge.secrets.challenge_response(path)?;
     if *request.method() != Method::GET {
         return None;
     }

@@ -29,7 +29,8 @@ use crate::state::Core;
 #[derive(Default)]
 pub(super) struct ResponseEdits {
     /// Headers and permits added while forwarding: see [`Self::add_forwarding`].
-    forwarding: AccessEffects,
+    /// Boxed, because hits have none and would pay for its size and its drop.
+    forwarding: Option<Box<AccessEffects>>,
     pub(super) is_from_disk: bool,
     /// Undoes a rewrite in the response's links.
     pub(super) links: Option<LinkMap>,
@@ -54,8 +55,9 @@ impl ResponseEdits {
     /// apply first.
     pub(super) fn add_forwarding(&mut self, effects: AccessEffects) {
         if !effects.is_empty() {
-            let earlier = mem::replace(&mut self.forwarding, effects);
-            self.forwarding.merge(earlier);
+            let forwarding = self.forwarding.get_or_insert_default();
+            let earlier = mem::replace(&mut **forwarding, effects);
+            forwarding.merge(earlier);
         }
     }
 
@@ -116,8 +118,10 @@ impl ResponseEdits {
     }
 
     pub(super) fn apply(&mut self, core: &Core, site: &Site, response: &mut Response<Body>) {
-        edit_headers(response, HeaderEdits::default().with_access_effects(&self.forwarding));
-        hold_permits(response, self.forwarding.take_permits());
+        if let Some(forwarding) = &mut self.forwarding {
+            edit_headers(response, HeaderEdits::default().with_access_effects(forwarding));
+            hold_permits(response, forwarding.take_permits());
+        }
         if self.is_from_disk {
             respond::add_disk_detail(response.headers_mut());
         }
@@ -165,7 +169,7 @@ impl ResponseEdits {
             hides_dictionary_id,
         } = self;
         !(*is_from_disk || *has_hsts || *has_alt_svc || *hides_dictionary_id)
-            && forwarding.is_empty()
+            && forwarding.is_none()
             && access.is_empty()
             && links.is_none()
             && error_pages.is_none()
@@ -211,7 +215,10 @@ mod tests {
             edits.add_forwarding(extra);
         }
         let mut response = Response::new(Body::empty());
-        edit_headers(&mut response, HeaderEdits::default().with_access_effects(&edits.forwarding));
+        edit_headers(
+            &mut response,
+            HeaderEdits::default().with_access_effects(&edits.forwarding.unwrap()),
+        );
         let values: Vec<_> = response.headers().get_all(header::VIA).iter().collect();
         assert_eq!(values, ["limit", "auth"]);
     }

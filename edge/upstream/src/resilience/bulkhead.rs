@@ -234,6 +234,7 @@ impl Bulkhead {
         u32::try_from(self.withheld.lock().len()).unwrap_or(u32::MAX)
     }
 
+    #[inline]
     pub fn in_flight(&self) -> u32 {
         let free = u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX);
         self.max_requests.saturating_sub(free).saturating_sub(self.withheld())

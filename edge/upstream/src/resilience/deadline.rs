@@ -15,11 +15,13 @@ pub struct Deadline {
 
 impl Deadline {
     /// Ends `total` after `now`.
+    #[inline]
     pub fn after(now: Instant, total: Duration) -> Self {
         Self { at: now + total, total }
     }
 
     /// The remaining time.
+    #[inline]
     pub fn remaining(self, now: Instant) -> Duration {
         self.at.saturating_duration_since(now)
     }
@@ -37,6 +39,7 @@ impl Deadline {
     }
 
     /// The time at which a step with this `limit` times out, and the limit that applies.
+    #[inline]
     pub(crate) fn find_end(self, now: Instant, limit: Duration) -> (Instant, Duration) {
         match now + limit {
             at if at < self.at => (at, limit),

@@ -99,6 +99,7 @@ pub struct GuardCounters {
 }
 
 /// A random number in `0.0..1.0`.
+#[inline]
 fn random_unit() -> f64 {
     rand::random()
 }
@@ -301,6 +302,7 @@ impl UpstreamGuard {
         self.health.lock().is_up(now) && !self.is_hung()
     }
 
+    #[inline]
     pub fn is_hung(&self) -> bool {
         self.liveness.as_ref().is_some_and(Liveness::is_hung)
     }
@@ -310,6 +312,7 @@ impl UpstreamGuard {
     }
 
     /// Records the result of a health check or call.
+    #[inline]
     pub(crate) fn record_health(&self, signal: HealthSignal, now: Instant) {
         if signal == HealthSignal::CheckFailed {
             self.counters.checks_failed.fetch_add(1, Ordering::Relaxed);
@@ -330,6 +333,7 @@ impl UpstreamGuard {
 
     /// Records a latency sample and returns the new concurrency limit; `None` if the limit is not
     /// adaptive.
+    #[inline]
     pub fn update_adaptive_limit(&self, elapsed: Duration, in_flight: u32) -> Option<u32> {
         self.gradient.as_ref().map(|gradient| gradient.lock().add_sample(elapsed, in_flight))
     }

@@ -45,6 +45,7 @@ pub enum RetryDecision {
     Retry,
 }
 
+#[inline]
 pub fn decide_retry(
     retry: &RetryPolicy,
     context: &RetryContext,

@@ -24,6 +24,7 @@ impl SilenceDetector {
     }
 
     /// Records a response.
+    #[inline]
     pub fn record_response(&self, now: Instant) {
         self.last_response.fetch_max(self.to_millis(now), Ordering::Relaxed);
     }

@@ -31,6 +31,7 @@ pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
 }
 
 /// Whether a normalised path ends with a slash once it is decoded.
+#[inline]
 pub fn is_directory(path: &str) -> bool {
     path.ends_with('/') || path.ends_with("%2F")
 }

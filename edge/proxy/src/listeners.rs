@@ -1,0 +1,73 @@
+//! Serves clients on one core: in clear text, over TLS and over QUIC.
+
+use std::io;
+use std::net::UdpSocket;
+use std::sync::Arc;
+
+use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::sys::ReservedListener;
+use meridian_edge_http::http3::Server;
+use meridian_edge_http::http3::misrouted::MisroutedQueues;
+use tokio_util::sync::CancellationToken;
+
+use crate::downstream::accept::Listener;
+use crate::downstream::tls_acceptor::ClientTlsAcceptor;
+use crate::http3::{self, QuicListener};
+use crate::request::handler::ClientHandler;
+
+pub struct CoreSockets {
+    pub plain: ReservedListener,
+    /// For HTTPS, if enabled.
+    pub tls: Option<ReservedListener>,
+    /// For HTTP/3, if enabled.
+    pub udp: Option<UdpSocket>,
+    /// Queues that forward misrouted QUIC datagrams to the other cores.
+    pub misrouted: Arc<MisroutedQueues>,
+}
+
+/// Accepts connections until `stop`, and then drains them.
+///
+/// The future is boxed so that the generic connection code is compiled in this crate, where the
+/// request path can be inlined into it.
+pub fn serve_clients(
+    listener: Listener<ClientHandler>,
+    sockets: CoreSockets,
+    stop: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let CoreSockets { plain, tls, udp, misrouted } = sockets;
+        let edge = &listener.handler.0.edge;
+        let serve_quic = async {
+            match udp.zip(build_http3_server(&listener, misrouted)) {
+                Some((socket, server)) => server.run(socket, stop.clone()).await,
+                None => Ok(()),
+            }
+        };
+        let tls_listener = tls.zip(edge.tls.as_ref()).map(|(socket, tls)| {
+            let edge = Arc::clone(edge);
+            let acceptor = ClientTlsAcceptor::new(tls, move || edge.sites.load());
+            (socket, Listener { tls_acceptor: Some(Arc::new(acceptor)), ..listener.clone() })
+        });
+        let serve_tls = async {
+            match tls_listener {
+                Some((socket, listener)) => listener.run(socket, stop.clone()).await,
+                None => Ok(()),
+            }
+        };
+        tokio::try_join!(listener.clone().run(plain, stop.clone()), serve_tls, serve_quic)?;
+        Ok(())
+    })
+}
+
+/// The HTTP/3 server of a core. Only the first 256 cores have one, because connection IDs encode
+/// the core in one byte.
+fn build_http3_server(
+    listener: &Listener<ClientHandler>,
+    misrouted: Arc<MisroutedQueues>,
+) -> Option<Server<QuicListener<ClientHandler>>> {
+    let core = &listener.handler.0;
+    let shared = core.edge.tls.as_ref()?.http3.as_ref()?;
+    let edge = core.edge.name.clone();
+    let core = u8::try_from(core.index).ok()?;
+    Some(http3::build_server(listener.clone(), shared, core, misrouted, edge))
+}
