@@ -15,7 +15,7 @@ const DEFAULT_HEADERS: [(&str, &str); 3] = [
     ("Referrer-Policy", "strict-origin-when-cross-origin"),
 ];
 
-/// See the module. The origin's headers take precedence.
+/// The security headers of a rule. The origin's headers take precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(untagged, expecting = "must be true, false, or a table of headers and their values")]
 pub enum SecurityHeaders {
