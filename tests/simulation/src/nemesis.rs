@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use meridian_config::control::consistency::Consistency;
-use meridian_control_replication::disk::simulated::{crash, fill};
+use meridian_control_replication::disk::simulated::{crash, set_full};
 use meridian_control_replication::fault_injection::jump_clocks;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -88,7 +88,7 @@ impl Nemesis {
                     sim.set_link_max_message_latency(one, other, LATENCY);
                 }
                 Harm::Dead(host) => sim.bounce(host),
-                Harm::Full(host) => fill(&self.folder.join(host), false, false),
+                Harm::Full(host) => set_full(&self.folder.join(host), false, false),
                 Harm::Relapse(_) if is_over => {}
                 Harm::Relapse(relapse) => self.forget(&relapse, now, sim, recorder),
             }
@@ -191,7 +191,7 @@ impl Nemesis {
         for host in controls().iter().copied().filter(|host| shared || *host == control) {
             if !self.is_dead(host) {
                 recorder.moment(&format!("the disk of {host} is full"));
-                fill(&self.folder.join(host), true, short);
+                set_full(&self.folder.join(host), true, short);
                 self.harm.push((end, Harm::Full(host)));
             }
         }
@@ -261,7 +261,7 @@ impl Nemesis {
             return;
         }
         recorder.moment(&format!("{host} dies"));
-        fill(&self.folder.join(host), false, false); // no replica starts on a full disk
+        set_full(&self.folder.join(host), false, false); // no replica starts on a full disk
         // Keeps none or some of the unsynced writes.
         let luck = if self.chance.random_bool(0.5) { 0 } else { self.chance.random() };
         crash(&self.folder.join(host), luck);

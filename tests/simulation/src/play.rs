@@ -45,7 +45,7 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
     }
     verdict::begin(&mut sim, &recorder, seed, broken, classes);
     match broken {
-        Broken::LyingDisks => controls().iter().for_each(|name| lie(&folder.0.join(name))),
+        Broken::LyingDisks => controls().iter().for_each(|name| ignore_syncs(&folder.0.join(name))),
         Broken::Replicas(what) => inject(what),
         Broken::Nothing
         | Broken::NoProbes

@@ -19,7 +19,7 @@ pub(crate) struct Relapse {
     pub(crate) ahead: Vec<&'static str>,
     /// Those that were cut off.
     pub(crate) behind: Vec<&'static str>,
-    copy: Copied,
+    copy: DiskBackup,
     folder: PathBuf,
 }
 
@@ -40,12 +40,12 @@ impl Relapse {
         let folder = agreed(&folder.join(victim), classes)?;
         let (ahead, behind) = others.split_at(others.len() / 2);
         let (ahead, behind) = (ahead.to_vec(), behind.to_vec());
-        Some(Self { victim, ahead, behind, copy: Copied::capture(&folder), folder })
+        Some(Self { victim, ahead, behind, copy: DiskBackup::capture(&folder), folder })
     }
 
     /// Puts the copy back, after the victim has crashed. Its last snapshot may be newer.
     pub(crate) fn put_back(&self, with_snapshot: bool) {
-        self.copy.put_back();
+        self.copy.restore();
         if !with_snapshot {
             // There may be none yet.
             drop(std::fs::remove_dir_all(self.folder.join("snapshots")));

@@ -267,7 +267,7 @@ impl LogWriter {
 
     /// Writes on the simulation's only thread, until all senders are gone.
     #[cfg(feature = "simulation")]
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut next = None;
         loop {
             let job = match next.take() {

@@ -7,7 +7,6 @@ use meridian_control_node::sys::TcpStream;
 /// Holds no socket.
 pub struct IdleSockets<T>(std::marker::PhantomData<T>);
 
-#[expect(clippy::unused_self, clippy::unnecessary_wraps, reason = "as with real sockets")]
 impl<T> IdleSockets<T> {
     pub const fn new() -> io::Result<Self> {
         Ok(Self(std::marker::PhantomData))

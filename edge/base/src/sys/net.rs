@@ -43,7 +43,7 @@ pub fn set_ack_timeout(stream: &TcpStream, limit: Duration) {
 
 /// A no-op, since simulated peers never vanish silently.
 #[cfg(feature = "simulation")]
-pub(crate) fn set_ack_timeout(_: &TcpStream, _: Duration) {}
+pub fn set_ack_timeout(_: &TcpStream, _: Duration) {}
 
 /// A client's socket.
 pub trait Socket: Transport {
@@ -181,10 +181,7 @@ where
 /// Runs `work` on the simulator's only thread.
 #[cfg(feature = "simulation")]
 #[expect(clippy::disallowed_methods, reason = "like a thread, it reports its end on the channel")]
-pub(crate) fn spawn_runtime<F>(
-    _name: String,
-    work: F,
-) -> io::Result<oneshot::Receiver<io::Result<()>>>
+pub fn spawn_runtime<F>(_name: String, work: F) -> io::Result<oneshot::Receiver<io::Result<()>>>
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
