@@ -184,7 +184,7 @@ pub struct RegistrationResponse {
     pub id: NodeName,
     /// The secret for its heartbeats, as `Authorization: Bearer`. It replaces the previous one.
     pub secret: Secret,
-    /// Requested interval between heartbeats, in milliseconds; 1 to [`MAX_HEARTBEAT_INTERVAL`].
+    /// Requested interval between heartbeats, in milliseconds; 1 to 3,600,000.
     #[serde(deserialize_with = "beat_ms")]
     pub beat_ms: u64,
     /// What the control plane knew of its disk before.
