@@ -187,14 +187,14 @@ impl AcmeStore for Arc<FileStore> {
     /// This process has already applied the change. But with `--take-over`, the CA may reach
     /// another process, which needs time to poll the file.
     fn wait_applied(&self, _seq: u64, timeout: Duration) -> WaitFuture<'_> {
-        self.sleep(timeout.min(2 * POLL_INTERVAL))
+        self.delay(timeout.min(2 * POLL_INTERVAL))
     }
 
     fn now(&self) -> Seconds {
         sys::wall().as_secs()
     }
 
-    fn sleep(&self, duration: Duration) -> WaitFuture<'_> {
+    fn delay(&self, duration: Duration) -> WaitFuture<'_> {
         Box::pin(tokio::time::sleep(duration))
     }
 }

@@ -141,7 +141,7 @@ impl<B: AcmeStore> Renewer<B> {
             last.mark_unchanged();
             if !self.store.is_leader() {
                 processed = None;
-                self.store.sleep(FOLLOWER_SLEEP).await;
+                self.store.delay(FOLLOWER_SLEEP).await;
                 continue;
             }
             let version = self.state_version();
@@ -157,10 +157,10 @@ impl<B: AcmeStore> Renewer<B> {
             }
             let wait = due.saturating_sub(self.store.now()).clamp(1, MINUTE);
             tokio::select! {
-                () = self.store.sleep(Duration::from_secs(wait)) => {}
+                () = self.store.delay(Duration::from_secs(wait)) => {}
                 changed = last.changed() => if changed.is_err() { return },
             }
-            self.store.sleep(DEBOUNCE).await;
+            self.store.delay(DEBOUNCE).await;
         }
     }
 
@@ -341,7 +341,7 @@ impl<B: AcmeStore> Renewer<B> {
             }
         };
         let publish = |challenges| self.publish_challenges(name, challenges);
-        let sleep = |duration| self.store.sleep(duration);
+        let sleep = |duration| self.store.delay(duration);
         Ok(complete_order(&client, &url, &site.names, &open.key.0, validation, publish, sleep)
             .await?)
     }
@@ -368,11 +368,11 @@ impl<B: AcmeStore> Renewer<B> {
         if let Some(seq) = last {
             self.store.wait_applied(seq, PROPAGATION_TIMEOUT).await;
             if is_alpn {
-                self.store.sleep(FRONT_DOOR_DELAY).await;
+                self.store.delay(FRONT_DOOR_DELAY).await;
             } else if let Some(dns) = self.ca.dns.as_ref().filter(|_| is_dns) {
                 // Front doors poll any replica, so the leader cannot tell when they have the TXT
                 // record.
-                self.store.sleep(dns.propagation_delay.get()).await;
+                self.store.delay(dns.propagation_delay.get()).await;
             }
         }
         Ok(())
@@ -582,7 +582,7 @@ impl<B: AcmeStore> Renewer<B> {
     ) -> Result<u64, StepError> {
         for _ in 0..MAX_STORE_RETRIES {
             match self.put_order(name, order, revision).await {
-                Err(halt) if halt.is_transient() => self.store.sleep(FOLLOWER_SLEEP).await,
+                Err(halt) if halt.is_transient() => self.store.delay(FOLLOWER_SLEEP).await,
                 result => return result,
             }
         }

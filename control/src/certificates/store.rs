@@ -48,7 +48,7 @@ pub(crate) trait AcmeStore: Send + Sync + 'static {
     fn wait_applied(&self, seq: u64, timeout: Duration) -> WaitFuture<'_>;
     /// The time since 1970.
     fn now(&self) -> Seconds;
-    fn sleep(&self, duration: Duration) -> WaitFuture<'_>;
+    fn delay(&self, duration: Duration) -> WaitFuture<'_>;
 }
 
 impl AcmeStore for Arc<Context> {
@@ -113,7 +113,7 @@ impl AcmeStore for Arc<Context> {
         sys::wall().as_secs()
     }
 
-    fn sleep(&self, duration: Duration) -> WaitFuture<'_> {
+    fn delay(&self, duration: Duration) -> WaitFuture<'_> {
         Box::pin(tokio::time::sleep(duration))
     }
 }

@@ -132,7 +132,7 @@ impl AcmeStore for Arc<Memory> {
     fn wait_applied(&self, seq: u64, patience: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             if self.waits {
-                self.sleep(patience / 2).await;
+                self.delay(patience / 2).await;
                 self.applied.fetch_max(seq, Ordering::Relaxed);
             }
         })
@@ -142,7 +142,7 @@ impl AcmeStore for Arc<Memory> {
         Memory::now(self)
     }
 
-    fn sleep(&self, span: Duration) -> WaitFuture<'_> {
+    fn delay(&self, span: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             tokio::task::yield_now().await; // what is ready comes first
             let span = u64::try_from(span.as_millis()).unwrap();

@@ -4,6 +4,7 @@
 //! Each test is a claim about two threads; loom runs all their interleavings.
 
 #![expect(unused, unreachable_pub, reason = "the edge uses what is not used here")]
+#![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
 #[path = "../src/purge/epochs.rs"]
 mod epochs;
