@@ -104,7 +104,7 @@ fn reads_padding_priorities_continuations_and_trailers() {
         frame(HEADERS, WHOLE, 1, b"\0\x01x\x01y"),
     ];
     let mut session = connected();
-    let want = ["request 1 Follows(None)", "data 1 3 false", r#"trailers 1 {"x": "y"}"#];
+    let want = ["request 1 Expected(None)", "data 1 3 false", r#"trailers 1 {"x": "y"}"#];
     assert_eq!(events(&mut session, &frames.concat()), want);
     assert_eq!(sent(&mut session), []);
 }
@@ -232,7 +232,7 @@ fn a_client_that_only_cancels_loses_its_connection() {
     let all: Vec<u8> = (1..).step_by(2).take(5 * MAX_WASTED as usize).flat_map(cancelled).collect();
     let said = events(&mut session, &all);
     let taken = said.iter().filter(|event| event.starts_with("request")).count();
-    assert_eq!((taken, said.last().unwrap().as_str()), (1_004, "Calm"));
+    assert_eq!((taken, said.last().unwrap().as_str()), (1_004, "EnhanceYourCalm"));
     assert_eq!(
         sent(&mut session),
         [away(2_007, Code::NoError), away(2_007, Code::EnhanceYourCalm)]
@@ -252,8 +252,14 @@ fn content_waits_for_both_windows() {
     };
     assert_eq!((all(&mut session), session.has_send_window()), (10, true));
     let less = [setting(frame::INITIAL_WINDOW_SIZE, 0), update(1, 15)].concat();
-    assert_eq!((events(&mut session, &less), all(&mut session)), (vec!["Room(1)".into()], 5));
-    assert_eq!(events(&mut session, &setting(frame::INITIAL_WINDOW_SIZE, 1 << 20)), ["RoomForAll"]);
+    assert_eq!(
+        (events(&mut session, &less), all(&mut session)),
+        (vec!["WindowUpdate(1)".into()], 5)
+    );
+    assert_eq!(
+        events(&mut session, &setting(frame::INITIAL_WINDOW_SIZE, 1 << 20)),
+        ["WindowUpdateAll"]
+    );
     assert_eq!((all(&mut session), session.has_send_window()), (65_535 - 15, false));
     assert!(sent(&mut session).iter().all(|frame| frame.3.len() <= frame::MAX_SENT));
     session.send_data(1, &[], true);

@@ -164,7 +164,7 @@ fn a_narrow_breaker_closes_and_is_forgotten() {
         world.call(broken, CallResult::Success, true);
     }
     assert_eq!(world.phase(), BreakerPhase::Closed);
-    assert!(format!("{:?}", world.breakers).contains("narrow: []"));
+    assert!(format!("{:?}", world.breakers).contains("scoped: []"));
 }
 
 /// Plays calls of which only those fail that have something in common, and says who else is refused.
