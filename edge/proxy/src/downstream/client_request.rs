@@ -75,7 +75,7 @@ pub(crate) struct ClientRequest {
     /// The client-facing URL, if it differs from `target`.
     pub(crate) client_targets: Option<Arc<ClientTargets>>,
     /// The cache key component for headers that a function has set or changed. See
-    /// [`RequestState::said`].
+    /// [`RequestState::function_key`].
     pub(crate) function_key: Option<Arc<str>>,
     /// Set if a function sent the request.
     pub(crate) subrequest: Option<Arc<FunctionSubrequest>>,
