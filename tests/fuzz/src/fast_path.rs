@@ -1,5 +1,8 @@
 //! The parser in `edge/proxy/src/request/fast_path.rs`, copied by the build script.
 
+#[path = "../../../edge/http/src/header_pool.rs"]
+mod header_pool;
+
 use std::cell::RefCell;
 use std::mem::MaybeUninit;
 
@@ -9,7 +12,7 @@ use http::{Method, Request, Uri};
 use httparse::Status;
 use meridian_config::edge::Accept;
 
-use crate::header_pool::take_map;
+use self::header_pool::take_map;
 
 pub(crate) enum ClientBody {
     None,
