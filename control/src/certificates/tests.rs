@@ -129,10 +129,10 @@ impl AcmeStore for Arc<Memory> {
         Box::pin(async { self.agrees.load(Ordering::Relaxed) })
     }
 
-    fn wait_applied(&self, seq: u64, patience: Duration) -> WaitFuture<'_> {
+    fn wait_applied(&self, seq: u64, timeout: Duration) -> WaitFuture<'_> {
         Box::pin(async move {
             if self.waits {
-                self.delay(patience / 2).await;
+                self.delay(timeout / 2).await;
                 self.applied.fetch_max(seq, Ordering::Relaxed);
             }
         })

@@ -188,8 +188,8 @@ mod tests {
         let mut read = String::new();
         while !read.contains(text) {
             let frame = timeout(Duration::from_secs(30), stream.body_mut().frame()).await;
-            let piece = frame.expect("it is told").unwrap().unwrap().into_data().unwrap();
-            read += std::str::from_utf8(&piece).unwrap();
+            let chunk = frame.expect("an event arrives").unwrap().unwrap().into_data().unwrap();
+            read += std::str::from_utf8(&chunk).unwrap();
         }
     }
 

@@ -109,13 +109,13 @@ pub(crate) async fn readd_wiped_members(
     client: Arc<PeerClient>,
     stop: CancellationToken,
 ) {
-    let patience = client.limits.snapshot_timeout.get(); // long enough to transfer a snapshot
+    let limit = client.limits.snapshot_timeout.get(); // long enough to transfer a snapshot
     let checking = async {
         loop {
             tokio::time::sleep(sys::jittered(CHECK_INTERVAL)).await;
             for name in find_wiped_members(&raft, &client).await {
                 let replace = MemberChange::Replace(name.clone());
-                let changed = timeout(patience, apply_change(&raft, &client, &replace)).await;
+                let changed = timeout(limit, apply_change(&raft, &client, &replace)).await;
                 match changed {
                     Ok(Ok(())) => tracing::info!(
                         target: "event", replica = %name, "replica re-added after losing its disk"
@@ -124,7 +124,7 @@ pub(crate) async fn readd_wiped_members(
                         tracing::warn!(replica = %name, %error, "could not re-add a replica that lost its disk; retrying");
                     }
                     Err(_elapsed) => {
-                        tracing::warn!(replica = %name, ?patience, "replica that lost its disk is still receiving the log");
+                        tracing::warn!(replica = %name, patience = ?limit, "replica that lost its disk is still receiving the log");
                     }
                 }
             }
