@@ -12,6 +12,8 @@ from commands import MERIDIAN, attempt, run
 
 IMAGE = "localhost/meridian-deployments"
 ECHO = Path(__file__).with_name("echo.py").read_text()
+# The image of a static build lacks the loader that this machine's programs need.
+SYSTEM = [f"{path}:{path}:ro" for path in ["/usr", "/lib", "/lib64"] if Path(path).exists()]
 COMPOSE = ["docker", "compose"] if attempt("docker", "compose", "version").returncode == 0 else ["docker-compose"]
 
 
@@ -29,7 +31,7 @@ def describe_host_program(command, volumes=(), **settings):
     """A Compose service that runs a program of this machine."""
     return {
         "image": IMAGE, "entrypoint": command, "user": "0", "healthcheck": {"disable": True}, "stop_signal": "SIGKILL",
-        "volumes": ["/usr:/usr:ro", "/lib:/lib:ro", *volumes], **settings,
+        "volumes": [*SYSTEM, *volumes], **settings,
     }
 
 
