@@ -25,6 +25,13 @@ origin:
   resources:
     requests: {cpu: 250m, memory: 128Mi}
     limits: {memory: 512Mi}
+  podAnnotations: {}
+  env: []
+  priorityClassName: ""
+  nodeSelector: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  tolerations: []
 
 # Site files by name: --set-file sites.blog=blog.toml. Changes apply without a restart.
 sites: {}
@@ -32,6 +39,7 @@ sites: {}
 # Clients of unknown location go to the first region. Each region may have:
 #   replicas       the number of edges. Default: edge.replicas
 #   nodeSelector   default: {topology.kubernetes.io/region: NAME}; {} allows any node
+#   storageClass   default: edge.storageClass
 #   service        {type, annotations}: a Service for this region alone, for GeoDNS or a global load balancer
 #   url            where clients reach that Service; only for front.mode: redirect
 regions:
@@ -45,13 +53,21 @@ tls:
   # Then redirects HTTP requests for the site "default". Site files have their own key, `https`.
   redirect: true
 
-# In edge, front and control, `config` is TOML with keys and tables that the chart's file lacks.
-# `volumes` and `volumeMounts` supply the files that it or a site refers to.
+# In edge, front and control, `config` is TOML that is merged into the chart's file, key by key.
+# `volumes` and `volumeMounts` supply the files that it or a site refers to, and `env` its ${VARIABLES}.
+#
+# In every role, the values from `podAnnotations` to `tolerations` are as in a pod. `topologySpreadConstraints` replaces
+# the default, which prefers different zones and nodes. An entry needs only `topologyKey`: the defaults are maxSkew 1,
+# ScheduleAnyway and a selector for the role's pods.
 edge:
   replicas: 2
   # Keep the memory limit 512Mi above it, for bodies in flight and compression.
   memoryCache: 256MiB
   diskCacheGiB: 10
+  # A persistent volume for each edge, such as 15Gi, so that a rollout keeps the cache. At least diskCacheGiB + 3.
+  # If empty, the cache is on the node, and the pod requests diskCacheGiB + 2 of ephemeral-storage.
+  storage: ""
+  storageClass: ""
   # Where the origins of `meridian site put` may be. The sites above are not restricted.
   originNetworks: [public]
   resources:
@@ -60,6 +76,11 @@ edge:
   config: ""
   volumes: []
   volumeMounts: []
+  podAnnotations: {}
+  env: []
+  priorityClassName: ""
+  affinity: {}
+  topologySpreadConstraints: []
   tolerations: []
 
 front:
@@ -73,6 +94,12 @@ front:
   config: ""
   volumes: []
   volumeMounts: []
+  podAnnotations: {}
+  env: []
+  priorityClassName: ""
+  nodeSelector: {}
+  affinity: {}
+  topologySpreadConstraints: []
   tolerations: []
 
 # Three replicas.
@@ -88,6 +115,12 @@ control:
   config: ""
   volumes: []
   volumeMounts: []
+  podAnnotations: {}
+  env: []
+  priorityClassName: ""
+  nodeSelector: {}
+  affinity: {}
+  topologySpreadConstraints: []
   tolerations: []
 
 console:
@@ -95,6 +128,35 @@ console:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 256Mi}
+  podAnnotations: {}
+  env: []
+  priorityClassName: ""
+  nodeSelector: {}
+  affinity: {}
+  topologySpreadConstraints: []
+  tolerations: []
+
+# An Ingress for the Service `front`, whose type can then be ClusterIP.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # Default: origin.hosts. List the hosts of `sites` too.
+  hosts: []
+  # As in an Ingress: [{hosts: [shop.example], secretName: shop-tls}].
+  tls: []
+  # Required: the networks that the controller connects from. Front doors trust their X-Forwarded-* headers.
+  trustedProxies: []
+
+# For the Prometheus Operator. `labels` are those that your Prometheus selects, such as {release: prometheus}.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 15s
+# The alerts of deploy/monitoring/alerts.yml.
+prometheusRule:
+  enabled: false
+  labels: {}
 
 networkPolicy:
   enabled: true

@@ -15,4 +15,4 @@ scrape_configs:
       - {source_labels: [__meta_kubernetes_pod_container_port_name], regex: admin|api, action: keep}
       - {source_labels: [__meta_kubernetes_pod_name], target_label: instance}
       - {source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_component], target_label: role}
-      - {source_labels: [__meta_kubernetes_pod_label_topology_kubernetes_io_region], target_label: region}
+      - {source_labels: [__meta_kubernetes_pod_label_meridian_region], target_label: region}

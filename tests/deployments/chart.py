@@ -3,10 +3,11 @@
 import json
 import re
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from commands import MERIDIAN, attempt, expect_failure, run
-from manifests import APPLICATION, RELEASED, TEMPLATE, render, resolve_environment
+import tomllib
+import yaml
+from commands import expect_failure, run
+from manifests import APPLICATION, EXTENDED, RELEASED, TEMPLATE, render, run_check
 
 REJECTED = [
     ({}, "set origin.url"),
@@ -20,6 +21,13 @@ REJECTED = [
     (APPLICATION | {"sites": {"default": ""}}, "conflicts"),
     (APPLICATION | {"sites": {"blog": "o\0r\0"}}, "UTF-8"),
     (APPLICATION | {"sites": {"blog": 'certificate = "acme"'}}, "tls.secrets"),
+    (APPLICATION | {"edge": {"config": "[cache"}}, "edge.config: toml"),
+    (APPLICATION | {"edge": {"config": 'disk.capacity = "1TiB"'}}, "edge.diskCacheGiB"),
+    (APPLICATION | {"edge": {"storage": "12Gi"}}, "at least 13Gi"),
+    (APPLICATION | {"edge": {"storageClass": "fast"}}, "needs edge.storage"),
+    (APPLICATION | {"edge": {"env": [{"name": "REGION", "value": "iad"}]}}, "remove REGION"),
+    (APPLICATION | {"ingress": {"enabled": True}}, "ingress.trustedProxies"),
+    (RELEASED | {"ingress": {"enabled": True}}, "ingress.hosts"),
 ]
 # A workload of the chart, or NAMESPACE/ for another pod.
 ALLOWED = """control>control:7080 control>edge-fra:9080 edge-fra>control:8080 front>control:8080 front>edge-fra:8080
@@ -34,11 +42,7 @@ def run_check_job(objects):
     [container] = objects["Job", "meridian-check"]["spec"]["template"]["spec"]["containers"]
     files = objects["ConfigMap", "meridian-check"]["data"]
     assert files == objects["ConfigMap", "meridian"]["data"]
-    with TemporaryDirectory() as folder:
-        for name, text in files.items():
-            Path(folder, name).write_text(text)
-        arguments = [word.replace("/etc/meridian", folder) for word in container["args"]]
-        return attempt(MERIDIAN, *arguments, env=resolve_environment(container, "check", "192.0.2.1", {}))
+    return run_check(container, files)
 
 
 def matches(selector, labels):
@@ -52,8 +56,7 @@ def is_allowed(objects, flow):
     source, target, port = re.split("[>:]", flow)
 
     def find_labels(pod):
-        workload = objects.get(("Deployment", pod)) or objects.get(("StatefulSet", pod))
-        return {} if pod.endswith("/") else workload["spec"]["template"]["metadata"]["labels"]
+        return {} if pod.endswith("/") else find_pod(objects, pod)["metadata"]["labels"]
 
     def selects(peer, pod):
         namespace = pod[:-1] if pod.endswith("/") else "meridian"
@@ -73,11 +76,86 @@ def is_allowed(objects, flow):
     return permits(source, "Egress", "to", target) and permits(target, "Ingress", "from", source)
 
 
+def check_merge(objects):
+    files = objects["ConfigMap", "meridian"]["data"]
+    edge = tomllib.loads(files["edge.toml"].replace("${CORES}", "7"))
+    assert (edge["cores"], edge["require_read_token"], edge["region"]) == (7, False, "${REGION}"), edge
+    assert edge["cache"] == {"capacity": "256MiB", "max_body": "1MiB", "last_resort": 0}, edge
+    assert edge["shield"] == {"secret_file": "/run/secrets/node-secret", "catch_up": "${CATCH_UP:-50ms}"}, edge
+    assert edge["tls"] == {"listen": "0.0.0.0:8443", "public_port": 443, "min_version": "1.3"}, edge
+    assert [token["name"] for token in edge["token"]] == ["auditor", "operator", "reader"], edge
+    assert tomllib.loads(files["front.toml"])["limits"] == {"lame_duck": "${LAME_DUCK}"}
+    assert tomllib.loads(files["control.toml"])["health"]["edge_expiry"] == "10m"
+
+
+def find_pod(objects, name):
+    return (objects.get(("Deployment", name)) or objects["StatefulSet", name])["spec"]["template"]
+
+
+def find_requests(objects, name):
+    return find_pod(objects, name)["spec"]["containers"][0]["resources"]["requests"]
+
+
+def check_disks(application, extended):
+    assert find_requests(application, "edge-fra") == {"cpu": "500m", "memory": "512Mi", "ephemeral-storage": "12Gi"}
+    assert "ephemeral-storage" not in find_requests(application, "front") | find_requests(extended, "edge-fra")
+    assert "data" not in [volume["name"] for volume in find_pod(extended, "edge-fra")["spec"]["volumes"]]
+    for kind, wanted in [("requests", "1Gi"), ("limits", None)]:
+        objects = render(APPLICATION | {"edge": {"resources": {kind: {"ephemeral-storage": "1Gi"}}}})
+        assert find_requests(objects, "edge-fra").get("ephemeral-storage") == wanted, kind
+
+
+def check_pod_settings():
+    def describe(role):
+        return {
+            "priorityClassName": role, "tolerations": [{"key": role}], "affinity": {"nodeAffinity": {role: 1}},
+            "podAnnotations": {"role": role}, "env": [{"name": "ROLE", "value": role}],
+            "topologySpreadConstraints": [{"topologyKey": role, "maxSkew": 2}],
+        } | ({"storage": "1Ti", "storageClass": "slow"} if role == "edge" else {"nodeSelector": {"pool": role}})
+
+    values = {role: RELEASED.get(role, {}) | describe(role) for role in "edge front control origin console".split()}
+    regions = [{"name": "fra", "url": "http://fra", "storageClass": "fast"}, {"name": "iad", "url": "http://iad"}]
+    objects = render(values | {"regions": regions})
+    for role, given in values.items():
+        pod = find_pod(objects, role.replace("edge", "edge-fra"))
+        for key in given.keys() & {"priorityClassName", "tolerations", "affinity", "nodeSelector"}:
+            assert pod["spec"][key] == given[key], (role, key)
+        assert pod["metadata"]["annotations"].keys() == {"role", "checksum/config"}, pod
+        assert pod["spec"]["containers"][0]["env"][-1:] == given["env"], pod
+        assert pod["spec"]["topologySpreadConstraints"] == [{
+            "topologyKey": role, "maxSkew": 2, "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": pod["metadata"]["labels"]},
+        }], pod
+    for region, wanted in [("fra", "fast"), ("iad", "slow")]:
+        [claim] = objects["StatefulSet", f"edge-{region}"]["spec"]["volumeClaimTemplates"]
+        assert (claim["spec"]["storageClassName"], claim["spec"]["resources"]["requests"]) == (
+            wanted, {"storage": "1Ti"}), claim
+
+
+def check_optional_objects(application, extended):
+    assert not {"Ingress", "ServiceMonitor", "PrometheusRule"} & {kind for kind, _ in application}
+    ingress = extended["Ingress", "front"]["spec"]
+    assert (ingress["ingressClassName"], ingress["tls"]) == ("traefik", EXTENDED["ingress"]["tls"]), ingress
+    [rule] = ingress["rules"]
+    backend = rule["http"]["paths"][0]["backend"]["service"]
+    ports = [port["name"] for port in extended["Service", backend["name"]]["spec"]["ports"]]
+    assert rule["host"] == "shop.example" and backend["port"]["name"] in ports, rule
+    front = tomllib.loads(extended["ConfigMap", "meridian"]["data"]["front.toml"])
+    assert (front["trusted_proxies"], front["proxy_protocol"]) == (EXTENDED["ingress"]["trustedProxies"], "off")
+    alerts = yaml.safe_load(Path("deploy/monitoring/alerts.yml").read_text())
+    assert extended["PrometheusRule", "meridian"]["spec"] == alerts
+    for kind in ["ServiceMonitor", "PrometheusRule"]:
+        assert extended[kind, "meridian"]["metadata"]["labels"] == {"release": "prometheus"}
+    # The API server overwrites these labels of a pod. `api_server` shows the effect, but only before a release.
+    for name in ["edge-fra", "front", "control", "console"]:
+        assert "topology.kubernetes.io" not in str(find_pod(application, name)["metadata"]["labels"]), name
+
+
 version = re.search(r'(?m)^version = "(.*)"', Path("Cargo.toml").read_text())[1]
 assert f"\nversion: {version}\n" in Path("deploy/helm/Chart.yaml").read_text(), "update the version in Chart.yaml"
-for values in [APPLICATION, RELEASED]:
+application, released, extended = map(render, [APPLICATION, RELEASED, EXTENDED])
+for values, objects in [(APPLICATION, application), (RELEASED, released), (EXTENDED, extended)]:
     run("helm", "lint", "--strict", "deploy/helm", "--values", "-", input=json.dumps(values))
-    objects = render(values)
     result = run_check_job(objects)
     assert result.returncode == 0 and "warning" not in result.stdout + result.stderr, result
     for spec in (one["spec"] for (kind, _), one in objects.items() if kind == "Service"):
@@ -88,10 +166,17 @@ for values, message in REJECTED:
     expect_failure(message, *TEMPLATE, input=json.dumps(values))
 print(f"the chart passes helm lint and meridian check, and rejects {len(REJECTED) + 1} mistakes")
 
-objects = render(APPLICATION)
+check_merge(extended)
+check_disks(application, extended)
+check_pod_settings()
+check_optional_objects(application, extended)
+print("the chart merges `config`, and renders volumes, pod settings, the Ingress and the alerts")
+
 for flow in ALLOWED.split() + DENIED.split():
-    assert is_allowed(objects, flow) == (flow in ALLOWED.split()), flow
-objects = render(RELEASED | {"networkPolicy": {"prometheus": []}})
+    assert is_allowed(application, flow) == is_allowed(extended, flow) == (flow in ALLOWED.split()), flow
+shielded = {"config": '[shield]\nnodes = ["iad"]\n[peers]\niad = "edge-iad:80"'}
+objects = render(RELEASED | {"networkPolicy": {"prometheus": []}, "edge": shielded})
+assert is_allowed(objects, "edge-fra>edge-fra:8080") and not is_allowed(released, "edge-fra>edge-fra:8080")
 assert is_allowed(objects, "edge-fra>origin:8080") and not is_allowed(objects, "monitoring/>control:8080")
 rules = render({"origin": {"url": "https://192.0.2.7/shop"}})["NetworkPolicy", "edge-fra"]["spec"]["egress"]
 assert {"to": [{"ipBlock": {"cidr": "192.0.2.7/32"}}], "ports": [{"port": 443}]} in rules, rules

@@ -1,9 +1,11 @@
 """Renders the chart with the values that the suites share."""
 
 import json
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import yaml
-from commands import run
+from commands import MERIDIAN, attempt, run
 
 TEMPLATE = ["helm", "template", "meridian", "deploy/helm", "--kube-version", "1.31.0", "--values", "-"]
 ORIGIN = "http://web.shop.svc:8000"
@@ -24,11 +26,36 @@ RELEASED = {
     "control": {"wideArea": False},
     "regions": [{"name": "fra", "url": "http://fra.cdn.example"}],
 }
+EDGE_CONFIG = """cores = ${CORES}
+require_read_token = false
+[cache]
+max_body = "1MiB"
+last_resort = 0.0
+[shield]
+catch_up = "${CATCH_UP:-50ms}"
+[tls]
+min_version = "1.3"
+[[token]]
+name = "auditor"
+scopes = ["read"]
+file = "/run/secrets/edge-token"
+"""
+# Every optional object, and a `config` that changes the chart's tables.
+EXTENDED = APPLICATION | {
+    "edge": {"storage": "13Gi", "config": EDGE_CONFIG, "env": [{"name": "CORES", "value": "1"}]},
+    "front": {"replicas": 1, "config": '[limits]\nlame_duck = "${LAME_DUCK}"',
+              "env": [{"name": "CORES", "value": "2"}, {"name": "LAME_DUCK", "value": "3s"}]},
+    "control": {"config": '[health]\nedge_expiry = "10m"'},
+    "ingress": {"enabled": True, "className": "traefik", "trustedProxies": ["172.29.51.1/32"],
+                "annotations": {"team": "shop"}, "tls": [{"hosts": ["shop.example"], "secretName": "shop-tls"}]},
+    "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
+    "prometheusRule": {"enabled": True, "labels": {"release": "prometheus"}},
+}
 
 
 def render(values):
     """The objects by kind and name."""
-    objects = filter(None, yaml.safe_load_all(run(*TEMPLATE, input=json.dumps(values))))
+    objects = filter(None, yaml.load_all(run(*TEMPLATE, input=json.dumps(values)), yaml.CSafeLoader))
     return {(one["kind"], one["metadata"]["name"]): one for one in objects}
 
 
@@ -45,3 +72,12 @@ def resolve_environment(container, name, address, secrets):
                     value = value.replace(f"$({earlier})", replacement)
         environment[variable["name"]] = value
     return environment
+
+
+def run_check(container, files):
+    """Runs the container of the check Job."""
+    with TemporaryDirectory() as folder:
+        for name, text in files.items():
+            Path(folder, name).write_text(text)
+        arguments = [word.replace("/etc/meridian", folder) for word in container["args"]]
+        return attempt(MERIDIAN, *arguments, env=resolve_environment(container, "check", "192.0.2.1", {}))

@@ -6,7 +6,7 @@ from base64 import b64decode
 import yaml
 from commands import attempt, copy_scripts, create_certificate, run, wait_until
 from containers import IMAGE, build_image, check_console, describe_echo, fetch, open_project
-from manifests import APPLICATION, RELEASED, render, resolve_environment
+from manifests import APPLICATION, EXTENDED, RELEASED, render, resolve_environment
 
 SUBNET = "172.29.51"
 
@@ -28,6 +28,8 @@ def mount_volumes(folder, name, pod, secrets):
                     secret = secrets[source["name"]]
                     write_files(folder / name, {item["path"]: secret[item["key"]] for item in source["items"]})
                 yield f"{folder / name}:{mount['mountPath']}:ro"
+            case None:  # a claim
+                yield f"{name}:{mount['mountPath']}"
             case _:
                 yield mount["mountPath"]
 
@@ -54,7 +56,8 @@ def start_pods(compose, folder, objects, secrets):
             for probe in (value["httpGet"] for key, value in container.items() if key.endswith("Probe")):
                 probes.append(f"http://{address}:{ports[probe['port']]}{probe['path']}")
     networks = {"default": {"ipam": {"config": [{"subnet": f"{SUBNET}.0/24"}]}}}
-    (folder / "compose.yaml").write_text(json.dumps({"services": services, "networks": networks}))
+    volumes = {name: {} for name in services}
+    (folder / "compose.yaml").write_text(json.dumps({"services": services, "networks": networks, "volumes": volumes}))
     run(*compose, "up", "--detach")
     for url in probes:
         wait_until(url, lambda url=url: fetch(url).status == 200)
@@ -100,8 +103,24 @@ def check_released(_compose, _folder, addresses):
     print("the pods redirect to a region, and serve the built-in origin")
 
 
+def check_extended(compose, _folder, addresses):
+    def visit(*options):
+        return fetch(f"http://{addresses['front-1']}:8080/?meridian-from=syd", "-H", "Host: shop.example", *options)
+
+    # As from an Ingress controller that ends TLS.
+    forwarded = ["-H", "X-Forwarded-Proto: https", "-H", "X-Forwarded-For: 203.0.113.9"]
+    assert visit().headers["location"].startswith("https://shop.example/")
+    page = wait_until("a hit", lambda: "edge-syd-1; hit" in (one := visit(*forwarded)).cache.replace('"', "") and one)
+    assert json.loads(page.body)["x-forwarded-for"].startswith("203.0.113.9"), page
+    run(*compose, "up", "--detach", "--force-recreate", "edge-syd-1")
+    wait_until("the new pod", lambda: fetch(f"http://{addresses['edge-syd-1']}:9080/readyz").status == 200)
+    again = wait_until("a response from it", lambda: "edge-syd-1" in (one := visit(*forwarded)).cache and one)
+    assert "detail=disk" in again.cache and again.body == page.body, again
+    print("the pods trust an Ingress controller, and a replaced edge keeps its disk cache")
+
+
 build_image()
-for values, check in [(APPLICATION, check_application), (RELEASED, check_released)]:
+for values, check in [(APPLICATION, check_application), (RELEASED, check_released), (EXTENDED, check_extended)]:
     with copy_scripts() as folder, open_project("-p", "meridian-pods", "--file", folder / "compose.yaml") as compose:
         data = yaml.safe_load(run(folder / "prepare", "--kubernetes"))["data"]
         chain, key = create_certificate(folder, "shop.example")

@@ -1,9 +1,9 @@
-{{/* The files in /etc/meridian. A role's `config` comes between keys and tables, so that it can add both. */}}
+{{/* The files in /etc/meridian. "meridian.config" merges a role's `config` into its file. */}}
 
 {{- define "meridian.files" -}}
 {{- $files := dict "cluster.json" (include "meridian.console.config" .) }}
 {{- range list "control" "edge" "front" (ternary "origin" "" .Values.origin.builtin) | compact }}
-{{- $_ := set $files (print . ".toml") (include (print "meridian." . ".config") $) }}
+{{- $_ := set $files (print . ".toml") (include "meridian.config" (dict "root" $ "role" .)) }}
 {{- end }}
 {{- if or .Values.origin.url .Values.origin.builtin }}
 {{- $_ := set $files "site-default.toml" (include "meridian.defaultSite" .) }}
@@ -73,7 +73,7 @@ listen = "0.0.0.0:8080"
 data = "/data/control"
 require_read_token = true
 replicas = ["control-1", "control-2", "control-3"]
-{{ .Values.control.config }}
+
 [peers]
 {{ include "meridian.peers" 8080 }}
 
@@ -123,7 +123,7 @@ admin_url = "http://${POD_IP}:9080"
 require_read_token = true
 watch = true
 include = ["site-*.toml"]
-{{ .Values.edge.config }}
+
 [cache]
 capacity = {{ toJson .Values.edge.memoryCache }}
 
@@ -173,7 +173,12 @@ admin = "0.0.0.0:9080"
 require_read_token = true
 replicas = ["control-1", "control-2", "control-3"]
 default_from = {{ toJson (first .Values.regions).name }}
-{{ .Values.front.config }}
+{{- if (.Values.ingress).enabled }}
+trusted_proxies = {{ toJson .Values.ingress.trustedProxies }}
+# Otherwise a client could send a PROXY header through the Ingress controller.
+proxy_protocol = "off"
+{{- end }}
+
 [peers]
 {{ include "meridian.peers" 8080 }}
 

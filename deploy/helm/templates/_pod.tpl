@@ -1,8 +1,9 @@
 {{/* Parts that the workloads share. Selectors cannot change in an upgrade, so they have no release labels. */}}
 
+{{/* Not topology.kubernetes.io/region: the API server overwrites that label of a pod with its node's. */}}
 {{- define "meridian.labels" -}}
 {app.kubernetes.io/name: meridian, app.kubernetes.io/component: {{ .role }}
-{{- with .region }}, topology.kubernetes.io/region: {{ quote .name }}{{ end }}}
+{{- with .region }}, meridian/region: {{ quote .name }}{{ end }}}
 {{- end }}
 
 {{/* A pod template. Takes root, role and values; an edge also takes region. */}}
@@ -14,29 +15,37 @@
     "edge" "edge-token admin-token read-token node-secret ca.pem edge.pem edge.key"
     "front" "admin-token read-token node-secret ca.pem front.pem front.key"
     "origin" "token ca.pem origin.pem origin.key"
-    "console" "token admin-token console-key") .role -}}
+    "console" "token admin-token console-key") .role }}
+{{- $config := include "meridian.console.config" .root }}
+{{- if ne .role "console" }}
+{{- $config = include "meridian.config" . }}
+{{- end }}
+{{- $resources := .values.resources | default dict | deepCopy }}
+{{- $hasEmptyDir := and (eq .role "edge") (not .values.storage) }}
+{{- $emptyDirSize := printf "%dGi" (add $all.edge.diskCacheGiB 2) }}
+{{- /* Without a request, the scheduler ignores the cache, and a full node evicts its pods. A limit implies a request. */}}
+{{- if and $hasEmptyDir (not (hasKey ($resources.limits | default dict) "ephemeral-storage")) }}
+{{- $_ := set $resources "requests" (merge ($resources.requests | default dict) (dict "ephemeral-storage" $emptyDirSize)) }}
+{{- end -}}
 metadata:
   labels: {{ include "meridian.labels" . }}
-  annotations:
-    checksum/config: {{ include (print "meridian." .role ".config") .root | sha256sum | quote }}
+  annotations: {{ merge (dict "checksum/config" (sha256sum $config)) (.values.podAnnotations | default dict) | toJson }}
 spec:
   {{- include "meridian.podSettings" . | nindent 2 }}
   terminationGracePeriodSeconds: {{ ternary 50 15 $servesClients }}
-  topologySpreadConstraints:
-    {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
-    - maxSkew: 1
-      topologyKey: {{ . }}
-      whenUnsatisfiable: ScheduleAnyway
-      labelSelector: {matchLabels: {{ include "meridian.labels" $ }}}
-    {{- end }}
+  {{- include "meridian.placement" . | nindent 2 }}
   containers:
     - {{- include "meridian.containerSettings" . | nindent 6 }}
+      resources: {{ toJson $resources }}
       {{- if eq .role "console" }}
       args: [console, --dir=/etc/meridian, "--listen=0.0.0.0:8080", --key-file=/run/secrets/console-key]
       env: # for `kubectl exec`
         - {name: MERIDIAN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: token}}}
         - {name: MERIDIAN_ADMIN_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: admin-token}}}
         - {name: MERIDIAN_READ_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote $all.secret }}, key: read-token}}}
+        {{- range .values.env }}
+        - {{ toJson . }}
+        {{- end }}
       ports: [{name: http, containerPort: 8080}]
       readinessProbe: {httpGet: {path: /, port: http}}
       {{- else }}
@@ -74,8 +83,8 @@ spec:
                 - {key: tls.crt, path: {{ print "tls/" . ".pem" | quote }}}
                 - {key: tls.key, path: {{ print "tls/" . ".key" | quote }}}
           {{- end }}
-    {{- if eq .role "edge" }}
-    - {name: data, emptyDir: {sizeLimit: {{ add .values.diskCacheGiB 2 }}Gi}}
+    {{- if $hasEmptyDir }}
+    - {name: data, emptyDir: {sizeLimit: {{ $emptyDirSize }}}}
     {{- end }}
     {{- range .values.volumes }}
     - {{ toJson . }}
@@ -85,22 +94,47 @@ spec:
 {{- define "meridian.podSettings" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch # otherwise each start makes private files readable for the group
+  seccompProfile: {type: RuntimeDefault}
 {{- with .root.Values.imagePullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- with .values.tolerations }}
 tolerations: {{ toJson . }}
 {{- end }}
+{{- with .values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "meridian.placement" -}}
+{{- $spread := list (dict "topologyKey" "topology.kubernetes.io/zone") (dict "topologyKey" "kubernetes.io/hostname") -}}
+topologySpreadConstraints:
+  {{- range .values.topologySpreadConstraints | default $spread }}
+  {{- $constraint := merge (deepCopy .) (dict "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway") }}
+  {{- if not (hasKey . "labelSelector") }}
+  {{- $_ := set $constraint "labelSelector" (dict "matchLabels" (include "meridian.labels" $ | fromYaml)) }}
+  {{- end }}
+  - {{ toJson $constraint }}
+  {{- end }}
 {{- with .region }}
 nodeSelector: {{ hasKey . "nodeSelector" | ternary .nodeSelector (dict "topology.kubernetes.io/region" .name) | toJson }}
+{{- end }}
+{{- with .values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .values.affinity }}
+affinity: {{ toJson . }}
 {{- end }}
 {{- end }}
 
 {{- define "meridian.containerSettings" -}}
 name: {{ .role }}
 image: {{ quote .root.Values.image }}
-resources: {{ toJson .values.resources }}
 securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
 
@@ -112,6 +146,9 @@ env:
   - {name: NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   {{- with .region }}
   {{- include "meridian.edgeEnvironment" . | nindent 2 }}
+  {{- end }}
+  {{- range .values.env }}
+  - {{ toJson . }}
   {{- end }}
 ports:
   {{- if eq .role "control" }}

@@ -34,7 +34,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: {{ quote .values.storage }}}}
-        {{- with .values.storageClass }}
+        {{- with (.region).storageClass | default .values.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
 {{- end }}

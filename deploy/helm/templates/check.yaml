@@ -28,9 +28,18 @@ spec:
       restartPolicy: Never
       containers:
         - {{- include "meridian.containerSettings" $check | nindent 10 }}
+          resources: {{ toJson .Values.edge.resources }}
           args: [check, --skip-files, /etc/meridian/control.toml, /etc/meridian/edge.toml, /etc/meridian/front.toml]
           env:
             {{- include "meridian.edgeEnvironment" (first .Values.regions) | nindent 12 }}
+            {{- /* One process checks the files against each other, so it needs the variables of all three. */}}
+            {{- $names := list "POD_IP" "REGION" "URL" }}
+            {{- range concat (.Values.edge.env | default list) (.Values.front.env | default list) (.Values.control.env | default list) }}
+            {{- if not (has .name $names) }}
+            - {{ toJson . }}
+            {{- end }}
+            {{- $names = append $names .name }}
+            {{- end }}
           volumeMounts:
             - {name: config, mountPath: /etc/meridian, readOnly: true}
             {{- range .Values.edge.volumeMounts }}

@@ -71,6 +71,7 @@ spec:
     - to: {{ include "meridian.rolePeers" "control edge" }}
       ports: [{port: 8080}]
 
+{{- $hasShields := regexMatch `(?m)^\s*nodes = \["` (include "meridian.config" (dict "root" . "role" "edge")) }}
 {{- range .Values.regions }}
 {{- include "meridian.policy" (dict "role" "edge" "region" . "prometheus" $prometheus) }}
     - ports: [{port: 8080}, {port: 8443}]
@@ -80,7 +81,7 @@ spec:
     - from: {{ include "meridian.rolePeers" "control console" }}
       ports: [{port: 9080}]
   egress:
-    - to: {{ include "meridian.rolePeers" "control origin" }}
+    - to: {{ include "meridian.rolePeers" (ternary "control origin edge" "control origin" $hasShields) }}
       ports: [{port: 8080}]
     {{- range $origins }}
     - {{ toJson . }}

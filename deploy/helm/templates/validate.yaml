@@ -29,5 +29,43 @@
 {{- else if and (eq $.Values.front.mode "proxy") .url }}
 {{- fail (printf "regions: the url of %s needs front.mode: redirect" .name) }}
 {{- end }}
+{{- if and .storageClass (not $.Values.edge.storage) }}
+{{- fail (printf "regions: the storageClass of %s needs edge.storage" .name) }}
+{{- end }}
 {{- $names = append $names .name }}
+{{- end }}
+
+{{- with .Values.edge.storage }}
+{{- $minGiB := add $.Values.edge.diskCacheGiB 3 }}
+{{- if lt (regexFind `\d+` . | atoi | mul (hasSuffix "Ti" . | ternary 1024 1)) $minGiB }}
+{{- fail (printf "edge.storage must be at least %dGi: edge.diskCacheGiB, and 3Gi for free space and the file system" $minGiB) }}
+{{- end }}
+{{- else }}
+{{- if .Values.edge.storageClass }}
+{{- fail "edge.storageClass needs edge.storage" }}
+{{- end }}
+{{- end }}
+
+{{- range $role := list "edge" "front" "control" "origin" "console" }}
+{{- range (get $.Values $role).env }}
+{{- if regexMatch `^(NAME|MERIDIAN_(CONFIG|TOKEN|ADMIN_TOKEN|READ_TOKEN))$` .name | or (and (eq $role "edge") (has .name (list "POD_IP" "REGION" "URL"))) }}
+{{- fail (printf "%s.env: remove %s; the chart sets it" $role .name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- if (.Values.ingress).enabled }}
+{{- if not (or .Values.ingress.hosts $origin.hosts) }}
+{{- fail "set ingress.hosts or origin.hosts" }}
+{{- else if not .Values.ingress.trustedProxies }}
+{{- fail "set ingress.trustedProxies to the network of the Ingress controller, or front doors see neither the address nor the scheme of a client" }}
+{{- end }}
+{{- end }}
+
+{{- /* Helm would change the Services and policies first, which cuts off the old pods, and then fail on the selector. */}}
+{{- range .Values.regions }}
+{{- $labels := lookup "apps/v1" "Deployment" $.Release.Namespace (print "edge-" .name) | dig "spec" "selector" "matchLabels" dict }}
+{{- if hasKey $labels "topology.kubernetes.io/region" }}
+{{- fail (printf "the Deployment edge-%s has an old selector, which cannot change: see \"Upgrade from chart 0.3.0\" in `meridian help start/kubernetes`" .name) }}
+{{- end }}
 {{- end }}
