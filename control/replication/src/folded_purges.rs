@@ -4,6 +4,8 @@
 //! - A reader that has everything up to some entry gets every selector purged after it, or learns
 //!   that the list is incomplete: never too little.
 //! - The number of selectors never exceeds the limit.
+//! - A tag that was purged in one site stays limited to that site.
+//! - Earlier releases can read the rows, and then purge such a tag in all sites: see [`RowKey`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,13 +20,36 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct PurgeTarget {
     pub(crate) selector: Selector,
     pub(crate) soft: bool,
+    /// The site that a tag is limited to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) site: Option<String>,
+}
+
+/// The key of a target's row, as JSON.
+///
+/// Earlier releases ignore `site`, and use the last of the rows that then look the same. That must
+/// be the newest one, so the key of a tag starts with its entry number. Rows that such a release
+/// adds have no number, and sort after all that have one.
+#[derive(Serialize)]
+pub(crate) struct RowKey<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<String>,
+    #[serde(flatten)]
+    target: &'a PurgeTarget,
+}
+
+impl PurgeTarget {
+    pub(crate) fn to_row_key(&self, seq: u64) -> RowKey<'_> {
+        let at = matches!(self.selector, Selector::Tag(_)).then(|| format!("{seq:020}"));
+        RowKey { at, target: self }
+    }
 }
 
 /// A change to store on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FoldEdit {
     Put(Arc<PurgeTarget>, u64),
-    Remove(Arc<PurgeTarget>),
+    Remove(Arc<PurgeTarget>, u64),
 }
 
 /// Purges that were compacted out of the log, reduced to the newest entry number of each selector.
@@ -59,17 +84,24 @@ impl FoldedPurges {
         for selector in &operation.selectors {
             if !operation.soft && *selector == Selector::All {
                 // A reader that misses this purge drops everything, so earlier ones add nothing.
-                for (_, target) in std::mem::take(&mut self.by_seq) {
+                for (seq, target) in std::mem::take(&mut self.by_seq) {
                     self.newest.remove(&target);
-                    edits.push(FoldEdit::Remove(target));
+                    edits.push(FoldEdit::Remove(target, seq));
                 }
             }
-            if !operation.soft {
+            let site = operation.site.clone().filter(|_| matches!(selector, Selector::Tag(_)));
+            let target = PurgeTarget { selector: selector.clone(), soft: operation.soft, site };
+            if !target.soft {
                 // A hard purge includes a soft one.
-                let soft_target = PurgeTarget { selector: selector.clone(), soft: true };
-                self.remove(&soft_target, &mut edits);
+                self.remove(&PurgeTarget { soft: true, ..target.clone() }, &mut edits);
             }
-            let target = PurgeTarget { selector: selector.clone(), soft: operation.soft };
+            if target.site.is_some() {
+                // The older row for all sites may lack its number, and would then sort last.
+                let unlimited = PurgeTarget { site: None, ..target.clone() };
+                if let Some(before) = self.newest.get(&unlimited).copied() {
+                    self.put(Arc::new(unlimited), before, &mut edits);
+                }
+            }
             self.put(Arc::new(target), seq, &mut edits);
         }
         while self.newest.len() > max {
@@ -89,7 +121,8 @@ impl FoldedPurges {
         for (_, target) in &other.by_seq {
             let selectors = vec![target.selector.clone()];
             let soft = target.soft;
-            let operation = Operation { id: String::new(), selectors, soft, site: None, at_ms: 0 };
+            let site = target.site.clone();
+            let operation = Operation { id: String::new(), selectors, soft, site, at_ms: 0 };
             edits.extend(self.fold(&operation, seq, max));
         }
         edits
@@ -102,9 +135,8 @@ impl FoldedPurges {
     }
 
     fn put(&mut self, target: Arc<PurgeTarget>, seq: u64, edits: &mut Vec<FoldEdit>) {
-        if let Some(before) = self.newest.insert(Arc::clone(&target), seq) {
-            self.by_seq.remove(&(before, Arc::clone(&target)));
-        }
+        self.remove(&target, edits);
+        self.newest.insert(Arc::clone(&target), seq);
         self.by_seq.insert((seq, Arc::clone(&target)));
         edits.push(FoldEdit::Put(target, seq));
     }
@@ -112,7 +144,7 @@ impl FoldedPurges {
     fn remove(&mut self, target: &PurgeTarget, edits: &mut Vec<FoldEdit>) {
         if let Some((target, seq)) = self.newest.remove_entry(target) {
             self.by_seq.remove(&(seq, Arc::clone(&target)));
-            edits.push(FoldEdit::Remove(target));
+            edits.push(FoldEdit::Remove(target, seq));
         }
     }
 
@@ -121,6 +153,7 @@ impl FoldedPurges {
         let item = |target: &PurgeTarget| SnapItem {
             selectors: vec![target.selector.clone()],
             soft: target.soft,
+            site: target.site.clone(),
         };
         let newer = self.by_seq.iter().filter(|(at, _)| *at > seq);
         (seq >= self.floor).then(|| newer.map(|(_, target)| item(target)).collect())
@@ -129,12 +162,52 @@ impl FoldedPurges {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use meridian_control_wire::frame::SnapItem;
     use meridian_control_wire::operation::Operation;
     use meridian_control_wire::selector::Selector;
     use proptest::prelude::{any, proptest};
 
-    use super::{FoldedPurges, PurgeTarget};
+    use super::{FoldEdit, FoldedPurges, PurgeTarget};
+
+    /// The table on disk, in the order of its keys.
+    #[derive(Default)]
+    struct Rows(BTreeMap<Vec<u8>, u64>);
+
+    impl Rows {
+        fn apply(&mut self, edits: Vec<FoldEdit>) {
+            for edit in edits {
+                match edit {
+                    FoldEdit::Put(target, seq) => {
+                        self.0.insert(to_json(&target.to_row_key(seq)), seq);
+                    }
+                    FoldEdit::Remove(target, seq) => {
+                        self.0.remove(&to_json(&target.to_row_key(seq)));
+                        self.0.remove(&to_json(&*target));
+                    }
+                }
+            }
+        }
+
+        /// Earlier releases do not know sites.
+        fn load(&self, floor: u64, knows_sites: bool) -> FoldedPurges {
+            let rows = self.0.iter().map(|(key, seq)| {
+                let mut target: PurgeTarget = serde_json::from_slice(key).unwrap();
+                target.site.take_if(|_| !knows_sites);
+                (target, *seq)
+            });
+            FoldedPurges::from_rows(rows, floor)
+        }
+    }
+
+    fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
+        serde_json::to_vec(value).unwrap()
+    }
+
+    fn in_site(site: &str, tag: u8) -> Operation {
+        Operation { site: Some(site.to_owned()), ..operation(tag, false) }
+    }
 
     fn operation(tag: u8, soft: bool) -> Operation {
         let selector =
@@ -147,7 +220,8 @@ mod tests {
         operation.selectors.iter().all(|selector| {
             items.iter().any(|item| {
                 let same = item.selectors.contains(selector) || item.selectors == [Selector::All];
-                same && (!item.soft || operation.soft)
+                let has_site = item.site.is_none() || item.site == operation.site;
+                same && has_site && (!item.soft || operation.soft)
             })
         })
     }
@@ -155,35 +229,60 @@ mod tests {
     proptest! {
         #[test]
         fn readers_get_every_missed_purge(
-            log in proptest::collection::vec((0..12_u8, any::<bool>()), 1..60),
+            log in proptest::collection::vec((0..12_u8, any::<bool>(), 0..3_u8), 1..60),
             most in 1..10_usize,
             known in 0..60_u64,
         ) {
             let mut folded = FoldedPurges::default();
-            let mut disk: Vec<(PurgeTarget, u64)> = Vec::new();
-            let log: Vec<Operation> = log.into_iter().map(|(tag, soft)| operation(tag, soft)).collect();
+            let mut disk = Rows::default();
+            let log: Vec<Operation> = log.into_iter().map(|(tag, soft, site)| {
+                let site = (tag > 0 && site > 0).then(|| format!("s{site}"));
+                Operation { site, ..operation(tag, soft) }
+            }).collect();
             for (seq, operation) in (1..).zip(&log) {
-                for edit in folded.fold(operation, seq, most) {
-                    match edit {
-                        super::FoldEdit::Put(target, seq) => {
-                            disk.retain(|(other, _)| *other != *target);
-                            disk.push(((*target).clone(), seq));
-                        }
-                        super::FoldEdit::Remove(target) => disk.retain(|(other, _)| *other != *target),
-                    }
-                }
+                disk.apply(folded.fold(operation, seq, most));
                 assert!(folded.newest.len() <= most && folded.by_seq.len() == folded.newest.len());
             }
             // The edits describe exactly the state in memory.
-            assert_eq!(FoldedPurges::from_rows(disk, folded.floor()), folded);
-            if let Some(items) = folded.purged_after(known) {
-                for (seq, operation) in (1..).zip(&log) {
-                    assert!(seq <= known || covers(&items, operation), "{seq}: {operation:?}");
+            assert_eq!(disk.load(folded.floor(), true), folded);
+            for knows_sites in [true, false] {
+                if let Some(items) = disk.load(folded.floor(), knows_sites).purged_after(known) {
+                    for (seq, operation) in (1..).zip(&log) {
+                        assert!(seq <= known || covers(&items, operation), "{seq}: {operation:?}");
+                    }
+                } else {
+                    assert!(known < folded.floor());
                 }
-            } else {
-                assert!(known < folded.floor());
             }
         }
+    }
+
+    #[test]
+    fn tags_stay_limited_to_their_sites() {
+        let mut folded = FoldedPurges::default();
+        folded.fold(&in_site("blog", 1), 1, 10);
+        folded.fold(&in_site("shop", 1), 2, 10);
+        let mut joined = FoldedPurges::default();
+        joined.join(&folded, 5, 10);
+        for folded in [folded, joined] {
+            let sites = folded.purged_after(0).unwrap().into_iter().map(|item| item.site.unwrap());
+            assert_eq!(sites.collect::<Vec<_>>(), ["blog", "shop"]);
+        }
+    }
+
+    #[test]
+    fn rows_survive_an_upgrade_and_a_rollback() {
+        let earlier_key = br#"{"selector":{"tag":"t1"},"soft":false}"#.to_vec();
+        let has_tag_after = |disk: &Rows, knows_sites, seq| {
+            covers(&disk.load(0, knows_sites).purged_after(seq).unwrap(), &operation(1, false))
+        };
+        let mut disk = Rows([(earlier_key.clone(), 1)].into());
+        let mut folded = disk.load(0, true);
+        disk.apply(folded.fold(&in_site("shop", 1), 2, 10));
+        assert!(has_tag_after(&disk, true, 0) && !has_tag_after(&disk, true, 1));
+        assert!(has_tag_after(&disk, false, 1), "the earlier release purges all sites");
+        disk.0.insert(earlier_key, 3);
+        assert!(has_tag_after(&disk, false, 2) && has_tag_after(&disk, true, 2));
     }
 
     #[test]
@@ -191,7 +290,8 @@ mod tests {
         let mut folded = FoldedPurges::default();
         folded.fold(&operation(1, false), 1, 10);
         folded.fold(&operation(2, false), 2, 10);
-        let tag = |n: u8| SnapItem { selectors: operation(n, false).selectors, soft: false };
+        let tag =
+            |n| SnapItem { selectors: operation(n, false).selectors, soft: false, site: None };
         assert_eq!(folded.purged_after(1), Some(vec![tag(2)]));
         folded.fold(&operation(1, false), 3, 10); // again: only the newest entry counts
         assert_eq!(folded.purged_after(2), Some(vec![tag(1)]));

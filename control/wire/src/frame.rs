@@ -107,6 +107,9 @@ pub struct SnapItem {
     /// A soft purge.
     #[serde(default)]
     pub soft: bool,
+    /// The name of the site that its tags are limited to. Older edges ignore it, and purge more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 /// Why a stream ends.

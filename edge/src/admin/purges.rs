@@ -41,7 +41,10 @@ impl Admin {
             Err(denial) => return auth_error_response(&method, &denial),
         };
         let mut unmatched = spec.selectors.clone();
-        unmatched.retain(|selector| !has_site(&self.edge.sites.load(), selector));
+        let sites = self.edge.sites.load_full();
+        if spec.site.as_ref().is_none_or(|name| sites.by_name(name).is_some()) {
+            unmatched.retain(|selector| !has_site(&sites, selector));
+        }
         match self.edge.purge_locally(&spec) {
             Ok(receipt) => {
                 self.edge.journal.sync_local_purge().await;

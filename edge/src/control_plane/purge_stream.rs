@@ -375,7 +375,8 @@ impl ChangeStream {
                 }
             }
             Frame::SnapItem(item) => {
-                edge.purger.purge(&edge.sites.load(), &item.selectors, item.soft);
+                let site = item.site.as_deref();
+                edge.purger.purge(&edge.sites.load(), site, &item.selectors, item.soft);
             }
             Frame::SnapEnd { cursor } => {
                 let received_keys = std::mem::take(&mut progress.received_keys);

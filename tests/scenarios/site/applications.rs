@@ -81,13 +81,13 @@ async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
         run(&cluster, &["purge", "--tag", "home", "--site", "shop"]).await;
         check([true, true, false]).await;
         assert!(run(&cluster, &["purge", "history"]).await.contains("tag:home of site shop"));
-        // A mistyped name must not leave the page.
-        for words in
-            [&["purge", "--tag", "home"][..], &["purge", "--tag", "home", "--site", "shpo"]]
-        {
-            run(&cluster, words).await;
-            check([false; 3]).await;
-        }
+        // A mistyped name must neither purge other sites nor look like a success.
+        let dir = cluster.dir().to_str().unwrap();
+        let ended = Process::run(&["purge", "--tag", "home", "--site", "shpo", "--dir", dir]).await;
+        assert!(!ended.status.success() && ended.stderr.contains("no site shpo"), "{ended:?}");
+        check([true; 3]).await;
+        run(&cluster, &["purge", "--tag", "home"]).await;
+        check([false; 3]).await;
         run(&cluster, &["purge", "--url", "/blog/.*"]).await;
         check([false, true, false]).await;
         assert!(origin.all_requests().iter().all(|seen| seen.method == Method::GET));

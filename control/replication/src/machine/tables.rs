@@ -420,9 +420,12 @@ impl<'t> WriteTables<'t> {
         for edit in edits {
             match edit {
                 FoldEdit::Put(target, seq) => {
-                    drop(folded.insert(to_json(&**target).as_slice(), seq)?)
+                    drop(folded.insert(to_json(&target.to_row_key(*seq)).as_slice(), seq)?)
                 }
-                FoldEdit::Remove(target) => drop(folded.remove(to_json(&**target).as_slice())?),
+                FoldEdit::Remove(target, seq) => {
+                    folded.remove(to_json(&target.to_row_key(*seq)).as_slice())?;
+                    folded.remove(to_json(&**target).as_slice())?; // the key in earlier releases
+                }
             }
         }
         Ok(())

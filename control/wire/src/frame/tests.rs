@@ -28,7 +28,7 @@ fn golden() -> Vec<(Frame, &'static str)> {
         low_water: Position::from_seq(17),
         heartbeat_ms: 250,
     };
-    let item = SnapItem { selectors: vec![Selector::All], soft: true };
+    let item = SnapItem { selectors: vec![Selector::All], soft: true, site: None };
     let alternatives = vec!["control-2".parse().unwrap()];
     let bye = Bye { reason: ByeReason::Slow, retry_after_ms: 50, alternatives };
     let set = |value| Frame::Config { cursor: cursor("c4"), key: "site/shop".into(), value };

@@ -24,7 +24,8 @@ use meridian_control_wire::purge::{
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::wait::PurgeWait;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
 use crate::client::Client;
@@ -91,7 +92,33 @@ fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
     write_result(&outcome, Format::from_flag(args.target.json), |outcome| {
         format_outcome(&request, outcome)
     })?;
+    // A mistyped name purges nothing, which must not look like a success.
+    if let Some(site) = &request.site {
+        let check = async { timeout(RESPONSE_TIMEOUT, is_unknown_site(&target, site)).await };
+        if runtime.block_on(check) == Ok(true) {
+            let message = format!("nothing was purged: the cluster has no site {site}");
+            return Err(CommandError::Failed(message));
+        }
+    }
     check_outcome(&outcome, &args.timeout.to_string())
+}
+
+/// Whether the control plane and all edges, whose files may define sites too, deny having `site`.
+async fn is_unknown_site(target: &Target, site: &str) -> bool {
+    let is_absent = async |client: &Client, path: &str| {
+        client.get::<Value>(&format!("{path}{site}")).await.is_err_and(|error| error.is_not_found())
+    };
+    if !is_absent(&target.control, "/v1/config/site/").await {
+        return false;
+    }
+    let Ok(edges) = target.edges().await else { return false };
+    for edge in &edges {
+        let Ok(client) = target.edge_reader(edge) else { return false };
+        if !is_absent(&client, "/v1/sites/").await {
+            return false;
+        }
+    }
+    true
 }
 
 /// Sends the purge until it is accepted, and waits for the edges in `wait`.
@@ -234,6 +261,7 @@ impl PendingPurge<'_> {
         let body = Bytes::from(body);
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut is_uncertain = false;
+        let mut no_quorum = None;
         loop {
             let server_wait = self.time_left().clamp(Duration::from_millis(1), MAX_SERVER_WAIT);
             let target =
@@ -246,8 +274,12 @@ impl PendingPurge<'_> {
             is_uncertain |= error.may_have_applied();
             let backoff = backoff.next_delay();
             if !error.is_retryable() || self.time_left() < backoff {
+                // The last attempt may have too little time to learn the cause.
+                let is_timeout = matches!(error, ClientError::Timeout { .. });
+                let error = no_quorum.filter(|_| is_timeout).unwrap_or(error);
                 return Err(if is_uncertain { self.unknown_outcome(&error) } else { error.into() });
             }
+            no_quorum = error.is_no_quorum().then_some(error);
             sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
         }
     }

@@ -123,7 +123,7 @@ impl Purger {
             return;
         }
         let Operation { selectors, soft, site, .. } = operation;
-        let epoch = self.purge_within(sites, site.as_deref(), selectors, *soft);
+        let epoch = self.purge(sites, site.as_deref(), selectors, *soft);
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         let id: Arc<str> = operation.id.as_str().into();
         recent.ids.insert(Arc::clone(&id));
@@ -138,24 +138,18 @@ impl Purger {
     /// Applies a purge that only this edge receives, and returns its epoch.
     pub fn apply_local(&self, sites: &Sites, spec: &PurgeSpec) -> u64 {
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
-        self.purge_within(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
+        self.purge(sites, spec.site.as_deref(), &spec.selectors, spec.soft)
     }
 
-    /// Applies the selectors of a snapshot, and returns the purge's epoch.
-    pub fn purge(&self, sites: &Sites, selectors: &[WireSelector], soft: bool) -> u64 {
-        self.purge_within(sites, None, selectors, soft)
-    }
-
-    /// Applies the selectors, with tag selectors restricted to `site`, and returns the epoch. An
-    /// unknown site name may be a typo, so it restricts nothing.
-    fn purge_within(
+    /// Applies the selectors, with tags limited to `site`, and returns the epoch. The edge need not
+    /// have that site: it may be about to get it, or have its responses on disk.
+    pub fn purge(
         &self,
         sites: &Sites,
         site: Option<&str>,
         selectors: &[WireSelector],
         soft: bool,
     ) -> u64 {
-        let site = site.filter(|name| sites.by_name(name).is_some());
         let translated = selectors.iter().filter_map(|selector| match (selector, site) {
             (WireSelector::Tag(tag), Some(site)) => {
                 Some(KeySelector::SiteTag(site.to_owned(), tag.clone()))

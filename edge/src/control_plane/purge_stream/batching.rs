@@ -130,7 +130,7 @@ impl ChangeStream {
         let selectors: Vec<Selector> =
             operation.selectors.iter().filter(has_site).cloned().collect();
         if !selectors.is_empty() {
-            self.edge.purger.purge(&sites, &selectors, operation.soft);
+            self.edge.purger.purge(&sites, operation.site.as_deref(), &selectors, operation.soft);
         }
     }
 

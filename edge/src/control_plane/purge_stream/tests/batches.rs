@@ -133,6 +133,29 @@ async fn a_purge_overtakes_changes_but_is_acknowledged_after_them() {
 }
 
 #[test]
+fn a_tag_of_one_site_is_never_purged_in_others() {
+    let limited =
+        |site: &str| json!({"id": "p", "selectors": [{"tag": "t"}], "site": site, "at_ms": 0});
+    let op = |site| Frame::Op {
+        cursor: cursor(3),
+        operation: serde_json::from_value(limited(site)).unwrap(),
+    };
+    let item = Frame::SnapItem(serde_json::from_value(limited("a")).unwrap());
+    let begin = Frame::SnapBegin { cursor: cursor(3), purge_all: false };
+    for (case, site, frames) in [
+        ("behind a change", "a", vec![put(2, "b", "b"), op("a")]),
+        ("behind its own site", "b", vec![put(2, "b", "b"), op("b")]),
+        ("unknown site", "c", vec![op("c")]),
+        ("snapshot", "a", vec![begin, item]),
+    ] {
+        let stream = start_with_site();
+        stream.hear(frames);
+        assert!(stream.find_purge(Selector::SiteTag { site, tag: "t" }) > 0, "{case}");
+        assert_eq!(stream.find_purge(Selector::Tag("t")), 0, "{case}");
+    }
+}
+
+#[test]
 fn a_later_change_does_not_redirect_a_purge() {
     let stream = start_with_site();
     let frames = [put(2, "b", "b"), purge(3, &json!({"host": "A:80"})), put(4, "a", "moved")];
