@@ -34,6 +34,10 @@ pub struct Functions {
     /// Maximum size of a body that a function reads or writes in one piece. It must not exceed a
     /// quarter of `memory`. Streams, and bodies that it only passes through, have no limit.
     pub body: ByteSize,
+    /// The max share of `cache.capacity` for the Cache API entries of one site. Beyond it, the
+    /// site's oldest entries are evicted. With 0, `cache.put()` caches nothing.
+    /// Range: 0 to 1.
+    pub cache_share: Ratio,
     /// Maximum number of lines that a function may log per request. Further ones are only counted.
     /// Range: 1 to 10000.
     pub log_lines: NonZeroU32,
@@ -72,6 +76,7 @@ impl Default for Functions {
             memory: ByteSize::mib(128), // same as on other platforms
             share: Ratio::new(0.5),     // leaves the other half to the edge
             body: ByteSize::mib(1),
+            cache_share: Ratio::new(0.1), // 25 of the largest bodies in the default cache
             log_lines: NonZeroU32::new(100).unwrap_or(NonZeroU32::MIN),
             start: HumanDuration::secs(5), // several times what the largest code needs
             max_waiting: NonZeroU32::new(256).unwrap_or(NonZeroU32::MIN),

@@ -12,6 +12,7 @@
 //! - Weight is real memory: heads, bodies copied to their exact size, key and overhead.
 //! - A full store evicts or does not admit; it never fails a request. Pinned responses then move to
 //!   [`crate::store::pins`].
+//! - The Cache API entries of a site stay within their [`quota`].
 
 pub mod body;
 pub mod body_copy;
@@ -34,6 +35,7 @@ pub(crate) mod lower_tier;
 pub mod memory;
 pub mod not_stored;
 mod pins;
+mod quota;
 #[cfg(test)]
 mod seen_as_laws;
 mod table;
@@ -65,6 +67,7 @@ use crate::store::key::CacheKey;
 use crate::store::key_history::KeyHistory;
 use crate::store::lower_tier::{CopyState, LowerTier};
 use crate::store::pins::Pins;
+use crate::store::quota::Quotas;
 use crate::store::table::{Table, TableEvent, TableUpdate, TableValue};
 use crate::store::ticket::Tickets;
 
@@ -139,6 +142,7 @@ impl VariantSet {
 pub struct Store {
     slots: Table<VariantSet>,
     pins: Pins<VariantSet>,
+    quotas: Quotas,
     max_variants: usize,
     epochs: Arc<Epochs>,
     tickets: Arc<Tickets>,
@@ -162,7 +166,19 @@ impl Store {
         let replaced = AtomicU64::new(0);
         let history = KeyHistory::new(0);
         let tickets = Arc::default();
-        Self { slots, pins, max_variants, epochs, tickets, lower_tier, min_uses, replaced, history }
+        let quotas = Quotas::default();
+        Self {
+            slots,
+            pins,
+            quotas,
+            max_variants,
+            epochs,
+            tickets,
+            lower_tier,
+            min_uses,
+            replaced,
+            history,
+        }
     }
 
     /// Enables the key history, which records for `count` keys why they left the cache.
@@ -421,6 +437,15 @@ impl Store {
             }
             Some(_) | None => TableUpdate::Keep,
         });
+        self.enforce_quota(bodies.key.as_str(), 0);
+    }
+
+    /// Evicts the oldest Cache API entries of the site of `key`, until `needed` more bytes fit its
+    /// quota. Does nothing for other keys.
+    fn enforce_quota(&self, key: &str, needed: u64) {
+        while let Some(oldest) = self.quotas.pop_excess(key, needed) {
+            self.invalidate(oldest.as_str());
+        }
     }
 
     /// Removes all variants under `key` (RFC 9111 §4.4).

@@ -86,6 +86,26 @@ impl Store {
         self.commit_with(ticket, entry, request, |_| MergeAction::Replace)
     }
 
+    /// Commits an entry of the Cache API. Those of one site may use `share` of the capacity.
+    /// `false`: this one alone needs more.
+    pub fn commit_in_quota(
+        &self,
+        ticket: &Ticket,
+        entry: NewEntry,
+        request: &HeaderMap,
+        share: f64,
+    ) -> bool {
+        let weight = u64::from(entry.weight());
+        if weight > self.quotas.set_limit(self.slots.capacity(), share) {
+            return false;
+        }
+        // First, or a full store would make room at the cost of other sites.
+        self.enforce_quota(entry.key(), weight);
+        let stored = self.commit(ticket, entry, request);
+        self.enforce_quota(stored.key(), 0); // other cores may have used the same room
+        true
+    }
+
     /// Commits a response, and lets `merge` decide about the cached variant, unless that is purged
     /// or withdrawn.
     pub fn commit_with(

@@ -31,6 +31,12 @@ const SUBKEY_SEPARATOR: u8 = b'\n';
 /// Marks a function's custom key as replacing the query ([`widen_to_path`]).
 pub const REPLACES_QUERY: char = '#';
 
+/// Precedes the part that a function adds to a key.
+const FUNCTION_LABEL: &str = ";function=";
+
+/// Starts that part for an entry of the Cache API.
+pub const CACHE_API_PREFIX: &str = "cache-";
+
 /// A cache key. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct CacheKey(Arc<str>);
@@ -70,6 +76,15 @@ pub fn resource(key: &str) -> Resource<'_> {
 /// Whether `key` was made by [`CacheKey::subkey`].
 pub fn is_subkey(key: &str) -> bool {
     memchr(SUBKEY_SEPARATOR, key.as_bytes()).is_some()
+}
+
+/// The site of `key`, if it is the key of a Cache API entry.
+pub(crate) fn find_cache_api_site(key: &str) -> Option<&str> {
+    let (site, rest) = split_at_space(key);
+    let (scheme, _rest) = split_at_space(rest);
+    let label_start = scheme.bytes().rposition(|byte| byte == b';')?;
+    let part = scheme.get(label_start..)?.strip_prefix(FUNCTION_LABEL)?;
+    part.starts_with(CACHE_API_PREFIX).then_some(site)
 }
 
 /// The client scheme of a key.
@@ -184,7 +199,7 @@ pub fn add_function_key(key: &mut String, suffix: &str) {
     if suffix.contains(REPLACES_QUERY) {
         *key = widen_to_path(key);
     }
-    add_to_scheme(key, ";function=", suffix);
+    add_to_scheme(key, FUNCTION_LABEL, suffix);
 }
 
 /// The key without its host, and with a placeholder query that no request can have. A purge of any

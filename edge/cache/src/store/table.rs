@@ -331,6 +331,10 @@ impl<V: TableValue> Table<V> {
         self.balance.weight()
     }
 
+    pub(crate) fn capacity(&self) -> u64 {
+        self.balance.capacity()
+    }
+
     /// Weight that can be added without an eviction.
     pub(crate) fn free_capacity(&self) -> u64 {
         self.balance.capacity().saturating_sub(self.balance.weight())

@@ -101,6 +101,34 @@ fn found(store: &Store, plan: &str, now: Now) -> String {
 }
 
 #[test]
+fn cache_api_entries_evict_only_those_of_their_site() {
+    let epochs = Epochs::new(LIMITS, 1);
+    let config = CacheConfig::with_capacity("1MiB".parse().unwrap());
+    let store = Store::new(&config, 0, epochs);
+    let request = HeaderMap::new();
+    let fresh =
+        HeaderMap::from_iter([(http::header::CACHE_CONTROL, "max-age=60".parse().unwrap())]);
+    let key = |site: &str, n: usize| format!("{site} http;function=cache-{n}  /k");
+    let put = |site, n, size| {
+        let key = CacheKey::from(key(site, n).as_str());
+        let head = judge_page(&request, &fresh, SystemClock.now());
+        let body = StoredBody::One(vec![0; size].into());
+        let mark = PurgeMark::new(0, Vec::new().into());
+        let entry = NewEntry::new(&key, head, &HeaderMap::new(), body, mark);
+        store.commit_in_quota(&store.issue_ticket(&key), entry, &request, 0.1)
+    };
+    let list = |site| (0..100).filter(|n| store.contains(&key(site, *n))).collect::<Vec<_>>();
+    assert!(put("quiet", 0, 30_000));
+    assert!((0..98).all(|n| put("busy", n, 30_000)));
+    assert_eq!((list("quiet"), list("busy")), (vec![0], vec![95, 96, 97]));
+    store.invalidate(&key("busy", 96));
+    assert!(put("busy", 98, 30_000));
+    assert_eq!(list("busy"), [95, 97, 98], "a deleted entry frees its room");
+    assert!(!put("busy", 99, 110_000));
+    assert_eq!(list("busy"), [95, 97, 98], "a refused entry evicts nothing");
+}
+
+#[test]
 fn a_response_without_vary_replaces_only_the_selected_one() {
     let ((store, epochs), now) = (store(), SystemClock.now());
     let varies = |plan| match store.lookup("s http  /k", &fields(plan), now) {

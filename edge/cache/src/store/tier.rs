@@ -9,6 +9,8 @@ use crate::store::{CacheObject, Store, VariantSet};
 
 impl Store {
     pub(super) fn on_event(&self, event: TableEvent, slot: &VariantSet, uses: u8) {
+        let weigh = || (event == TableEvent::Inserted).then(|| slot.weight());
+        self.quotas.record(slot.key_str(), weigh);
         if event == TableEvent::Evicted {
             self.pins.on_evicted(slot.key_str(), slot, VariantSet::weight);
         }

@@ -19,6 +19,8 @@ pub struct EdgeFunctions {
     pub workers: Workers,
     /// Max bytes buffered for a body (`functions.body`).
     pub(crate) max_body: usize,
+    /// `functions.cache_share`.
+    pub(crate) cache_share: f64,
 }
 
 fn to_usize(number: NonZeroU32) -> usize {
@@ -53,7 +55,8 @@ impl EdgeFunctions {
         let workers = options.workers.clone();
         let runtimes = (0..cores).map(new_runtime).collect();
         let max_body = config.body.to_usize();
-        Self { runtimes, loader: new_runtime(cores), code_store, workers, max_body }
+        let cache_share = config.cache_share.get();
+        Self { runtimes, loader: new_runtime(cores), code_store, workers, max_body, cache_share }
     }
 
     /// The runtime of `core`.

@@ -14,7 +14,7 @@ use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_cache::store::key::{CACHE_API_PREFIX, CacheKey};
 use meridian_edge_function::call::{FunctionBody, FunctionResponse};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::Lookup;
@@ -72,7 +72,8 @@ impl CacheSlot<'_> {
         // Include the full URL, as the site may omit the host or query parameters from its keys.
         let entry = format!("{:?} {:?} {url}", self.name, client.admitted_to);
         let guards = site.rules.names(client.guards).map(|(name, _)| name);
-        let part = format!("cache-{}", hash_parts([entry.as_str()].into_iter().chain(guards)));
+        let hash = hash_parts([entry.as_str()].into_iter().chain(guards));
+        let part = format!("{CACHE_API_PREFIX}{hash}");
         let input = KeyInput {
             host: Some(self.host),
             client_targets: client.client_targets,
@@ -166,8 +167,9 @@ impl CacheSlot<'_> {
             self.client.headers,
         )?;
         let body = StoredBody::from_chunks(&[bytes], &edge.memory_files, &edge.memory).await;
-        edge.store.commit(&ticket, build_entry(site, &key, head, &surrogate, body, mark), &request);
-        Ok(())
+        let entry = build_entry(site, &key, head, &surrogate, body, mark);
+        let fits = edge.store.commit_in_quota(&ticket, entry, &request, edge.functions.cache_share);
+        fits.then_some(()).ok_or("it exceeds functions.cache_share of cache.capacity")
     }
 
     /// `cache.delete()`: removes the client's entry and the public one, which a protected page may have changed.
