@@ -1,10 +1,11 @@
 //! An edge with a disk restarts, in every possible order of events.
 //!
 //! The system: one URL, one edge, one control plane, and a disk that forgets what was not synced. The property: what
-//! was purged before the edge knew all purges again, in any life, is never answered from the store.
+//! was purged before the edge knew all purges again, in any life, is never answered from the store. The
+//! one exception is an edge that reaches neither the control plane nor the origin, and marks its answer.
 //!
-//! Absent on purpose: soft purges, several edges, time, and `control_loss`. [`crate::handover`] has processes that
-//! overlap.
+//! Absent on purpose: soft purges, several edges, time, and the stricter values of `control_loss`.
+//! [`crate::handover`] has processes that overlap.
 
 use crate::search::{Found, Step, Verdict, search};
 
@@ -27,8 +28,19 @@ enum Remembers {
     StartsAndOwnPurges,
 }
 
+/// What an edge that reaches no replica after its start does with an old response.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Alone {
+    Revalidates,
+    /// Its last contact before the stop is recent enough for `max_control_lag`.
+    TrustsLastContact,
+    /// It revalidates, but covers a failure of the origin without a mark.
+    HidesFailure,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Design {
+    alone: Alone,
     /// Old responses are hidden until the stream has reached the present once in this life.
     waits: bool,
     /// Stamps beyond the end of the journal count as its end.
@@ -45,6 +57,7 @@ struct Design {
 }
 
 const RIGHT: Design = Design {
+    alone: Alone::Revalidates,
     waits: true,
     limits_stamps: true,
     has_one_journal: true,
@@ -226,7 +239,7 @@ impl World {
             let answer = self.with(|next| next.is_wrong |= stored.version < next.floor);
             steps.push(("memory answers", answer));
         } else if let Some(stored) = self.disk.stored.filter(is_usable)
-            && (self.is_current || !design.waits)
+            && (self.is_current || !design.waits || design.alone == Alone::TrustsLastContact)
         {
             let answer = |next: &mut Self| {
                 next.is_wrong |= stored.version < next.floor;
@@ -234,7 +247,24 @@ impl World {
                 next.memory = Some(stored);
             };
             steps.push(("the disk answers", self.with(answer)));
+        } else if let Some(stored) = self.disk.stored.filter(is_usable) {
+            self.revalidate(design, stored, steps);
         }
+    }
+
+    /// The edge has given up waiting for a replica. If the origin has another version, that is a
+    /// fetch like any other.
+    fn revalidate(&self, design: Design, stored: Stored, steps: &mut Vec<Step<Self>>) {
+        if stored.version == self.version {
+            let confirm = |next: &mut Self| {
+                next.is_wrong |= stored.version < next.floor;
+                next.memory = Some(Stored { stamp: next.epoch, ..stored });
+            };
+            steps.push(("the origin confirms what the disk has", self.with(confirm)));
+        }
+        let is_marked = design.alone != Alone::HidesFailure;
+        let cover = self.with(|next| next.is_wrong |= !is_marked && stored.version < next.floor);
+        steps.push(("the origin fails, and the disk answers", cover));
     }
 
     fn housekeeping(&self, design: Design, steps: &mut Vec<Step<Self>>) {
@@ -311,6 +341,8 @@ fn purged_responses_never_return_after_a_restart() {
 fn detects_designs_that_bring_purged_responses_back() {
     let rows = [
         ("answers before it has caught up", Design { waits: false, ..RIGHT }, 5),
+        ("trusts its last contact", Design { alone: Alone::TrustsLastContact, ..RIGHT }, 5),
+        ("does not mark what it cannot confirm", Design { alone: Alone::HidesFailure, ..RIGHT }, 5),
         ("believes stamps beyond the journal", Design { limits_stamps: false, ..RIGHT }, 9),
         ("keeps its position elsewhere", Design { has_one_journal: false, ..RIGHT }, 7),
         ("does not sync its own purges", Design { syncs_own: false, ..RIGHT }, 6),

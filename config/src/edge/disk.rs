@@ -53,11 +53,12 @@ pub struct Disk {
     #[serde(default = "default_readers")]
     pub readers: NonZeroU16,
     /// After a restart, how long a request for a previously cached response waits for the edge to
-    /// learn which purges it has missed. Then `site.control_loss` decides.
+    /// learn which purges it has missed. If no replica responds, the edge then revalidates the
+    /// response, and `site.control_loss` decides only if the origin fails too.
     ///
     /// After a reboot of the machine, the control replicas may be starting too. If this key is not
-    /// set, the edge then fetches from the origin once the timeout has passed, and
-    /// `site.control_loss` decides only after 30s.
+    /// set, the edge then fetches from the origin once the timeout has passed, and uses its
+    /// disk only after 30s.
     /// Range: 0s to 1m.
     /// Default: `"1s"`.
     #[serde(default, alias = "patience")]

@@ -520,8 +520,8 @@ impl Disk {
     }
 }
 
-/// Whether records from before the restart may be used: the missed purges are known, or
-/// `control_loss` of the route decides later. Waits briefly for the purges.
+/// Whether records from before the restart may be used: the missed purges are known, or the
+/// records are revalidated later. Waits briefly for the purges.
 async fn wait_until_usable(validity: &DiskValidity, now: Instant) -> bool {
     let usability = match validity.usability(now) {
         DiskUsability::WaitUntil(until) => validity.wait_for_sync(until).await,

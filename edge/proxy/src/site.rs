@@ -47,6 +47,7 @@ use meridian_edge_base::message::destination::normalize_path;
 use meridian_edge_base::message::header_edits::{HeaderAction, HeaderEdit};
 use meridian_edge_cache::purge::control_lag::{ControlLag, LagLimit, LagPolicy};
 use meridian_edge_cache::purge::epochs::Stamp;
+use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::encoder::CompressionSettings as Coding;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::policy::{NegativeTtls, Policy};
@@ -304,6 +305,13 @@ impl Site {
         let control = self.control.as_ref()?;
         let policy = control.policy_for(&self.rules, matched);
         (!control.lag.is_within(policy, now)).then(|| control.lag.loss_action(policy))
+    }
+
+    /// Whether `stored` is from before a restart, and neither the origin nor the control plane has
+    /// confirmed it since. If so, [`Self::control_loss`] is in effect for all routes.
+    pub(crate) fn is_unconfirmed(&self, stored: &CacheObject) -> bool {
+        let control = self.control.as_ref();
+        control.is_some_and(|control| control.lag.is_unconfirmed(stored.mark().stamp()))
     }
 
     /// The max age of the purge state for requests that match these rules.

@@ -5,9 +5,7 @@
 //! current configuration accepts are applied again, as if a replica had sent them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use meridian_edge_cache::purge::control_lag::SyncPoint;
 use meridian_edge_proxy::state::Edge;
 use tracing::info;
 
@@ -15,6 +13,11 @@ use crate::control_plane::site_updates::SiteRegistry;
 
 /// Restores the state of `edge` before it serves. `registry` has its sites.
 pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
+    let has_control = edge.ready_after.is_some();
+    if has_control && edge.journal.has_history() {
+        let synced_at = edge.journal.resume_state().and_then(|resumed| resumed.synced_at);
+        edge.lag.record_restart(edge.epochs.current(), synced_at);
+    }
     registry.begin_resuming();
     if let Some(resumed) = edge.journal.resume_state() {
         for (key, value) in &resumed.registers {
@@ -31,10 +34,6 @@ pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
         edge.cursors.announce(&resumed.cursor, applied);
         edge.cursors.mark_applied(&resumed.cursor, applied);
         edge.staleness().on_delivered(&resumed.cursor);
-        if let Some(synced_at) = resumed.synced_at {
-            // No replica has granted this process a lease.
-            edge.lag.record_sync(SyncPoint { at: synced_at, lease: Some(Duration::ZERO) });
-        }
         info!(registers = keys.len(), "resuming the change stream from before the restart");
     }
     registry.end_resuming(edge);

@@ -21,19 +21,18 @@ async fn net(cluster: &Cluster, words: &[&str]) {
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
 }
 
-/// What a restarted edge without contact answers for a page whose purge it cannot know.
+/// A restarted edge without contact asks the origin for a page whose purge it cannot know.
 #[tokio::test]
-async fn an_edge_that_is_cut_off_does_as_control_loss_says() {
+async fn an_edge_that_is_cut_off_serves_nothing_purged() {
     let mut world = World::start(&["--regions", "fra", "--replicas", "1"]).await;
     for path in ["/known", "/missed"] {
         world.offer(path, Conditions::Decide, &[]);
     }
     let mut edge = world.cluster.edge("fra");
     for loss in ["serve_stale", "revalidate", "fail_closed"] {
-        let keys = json!({"control_loss": loss, "max_control_lag": "3s"});
+        let keys = json!({"control_loss": loss, "max_control_lag": "1h"});
         world.configure(&edge, keys).await;
         world.keep(&edge, &["/known", "/missed"]).await;
-        let old = get(&edge, "/missed").await.text().to_owned();
         world.control.purge_everywhere(&json!({"url": "/known"})).await;
         let new = world.change();
         net(&world.cluster, &["cut", "fra-1", "control"]).await;
@@ -44,15 +43,7 @@ async fn an_edge_that_is_cut_off_does_as_control_loss_says() {
 
         assert_eq!(get(&edge, "/known").await.text(), new, "{loss}");
         let missed = get(&edge, "/missed").await;
-        if loss == "serve_stale" {
-            assert_eq!(missed.text(), old, "{}", missed.cache_status());
-        } else {
-            // Within `max_control_lag` the old content may be used.
-            eventually(format!("{loss} counts"), WAIT_TIMEOUT, async || {
-                (get(&edge, "/missed").await.text() == new).then_some(())
-            })
-            .await;
-        }
+        assert_eq!(missed.text(), new, "{loss}: {}", missed.cache_status());
 
         net(&world.cluster, &["heal"]).await;
         world.control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;

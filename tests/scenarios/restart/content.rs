@@ -106,6 +106,8 @@ async fn old_content_answers_without_the_control_plane() {
     let killed = world.cluster.kill("fra-1");
     let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
+    let confirmed = get(&back, "/page").await;
+    assert!(confirmed.cache_status().contains("fwd-status=304"), "{confirmed:?}");
     let old = get(&back, "/page").await;
     assert!(is_hit(&old) && old.text() == "version 0", "{old:?}");
     assert_eq!(get(&back, "/purged").await.text(), new);

@@ -9,6 +9,8 @@
 //!   applied.
 //! - A `fail_closed` route stops using stored responses before the leader that granted the lease
 //!   considers it expired.
+//! - No route is within its limit before the first sync of this process: an edge that has stopped
+//!   is not registered, so purges do not wait for it.
 //! - A check costs two loads and a comparison, and only for edges with a control plane.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -41,6 +43,10 @@ pub struct ControlLag {
     lease: AtomicU64,
     /// Another process of this edge now follows the purge stream and acknowledges purges.
     is_replaced: AtomicBool,
+    /// The last sync of the previous process, like `synced_at`. It is only reported.
+    inherited_sync: AtomicU64,
+    /// Responses with a lower stamp are unconfirmed; 0 after the first sync.
+    first_stamp: AtomicU64,
 }
 
 /// A route's max lag, and its behaviour when the lag exceeds it.
@@ -85,7 +91,22 @@ impl ControlLag {
             synced_at: AtomicU64::new(0),
             lease: AtomicU64::new(NO_LEASE),
             is_replaced: AtomicBool::new(false),
+            inherited_sync: AtomicU64::new(0),
+            first_stamp: AtomicU64::new(0),
         }
+    }
+
+    /// Records that the disk has responses of an earlier process, with stamps below `first_stamp`.
+    /// `synced_at` is the last sync of that process.
+    pub fn record_restart(&self, first_stamp: u64, synced_at: Option<Instant>) {
+        self.first_stamp.store(first_stamp, Ordering::Release);
+        self.inherited_sync.store(synced_at.map_or(0, |at| self.encode(at)), Ordering::Release);
+    }
+
+    /// Whether a response with this stamp is from before the restart, and the edge has not caught
+    /// up since. A purge that was reported as effective may then have removed it.
+    pub fn is_unconfirmed(&self, stamp: u64) -> bool {
+        stamp < self.first_stamp.load(Ordering::Acquire)
     }
 
     /// From now on, purges reach another process of this edge, not this one. [`Self::record_sync`]
@@ -98,6 +119,7 @@ impl ControlLag {
     /// Discards the last sync, because purges may be missing however recent the contact was.
     /// `control_loss` applies until the next [`Self::record_sync`].
     pub fn reset(&self) {
+        self.inherited_sync.store(0, Ordering::Release);
         self.synced_at.store(0, Ordering::Release);
     }
 
@@ -117,13 +139,21 @@ impl ControlLag {
     pub fn record_sync(&self, sync: SyncPoint) {
         let lease = sync.lease.map_or(NO_LEASE, |lease| LagLimit::new(lease).0);
         self.lease.store(lease, Ordering::Relaxed);
-        let since = nanos(sync.at.saturating_duration_since(self.started_at));
-        self.synced_at.store(since.saturating_add(1), Ordering::Release);
+        self.synced_at.store(self.encode(sync.at), Ordering::Release);
+        self.first_stamp.store(0, Ordering::Release);
     }
 
-    /// The measured time since the last sync.
+    fn encode(&self, at: Instant) -> u64 {
+        nanos(at.saturating_duration_since(self.started_at)).saturating_add(1)
+    }
+
+    /// The measured time since the last sync of this process.
     fn measure(&self, now: Instant) -> Option<u64> {
-        let synced_at = self.synced_at.load(Ordering::Acquire).checked_sub(1)?;
+        self.measure_since(&self.synced_at, now)
+    }
+
+    fn measure_since(&self, sync: &AtomicU64, now: Instant) -> Option<u64> {
+        let synced_at = sync.load(Ordering::Acquire).checked_sub(1)?;
         Some(nanos(now.saturating_duration_since(self.started_at)).saturating_sub(synced_at))
     }
 
@@ -140,7 +170,8 @@ impl ControlLag {
     /// Every purge acknowledged longer ago than this has been applied; `None` before the first
     /// sync.
     pub fn upper_bound(&self, now: Instant) -> Option<Duration> {
-        let measured = Duration::from_nanos(self.measure(now)?);
+        let measured = self.measure(now).or_else(|| self.measure_since(&self.inherited_sync, now));
+        let measured = Duration::from_nanos(measured?);
         Some(measured + measured / (DRIFT_DIVISOR - 1) + Duration::from_nanos(1))
     }
 
@@ -216,6 +247,23 @@ mod tests {
         let [stale, revalidate, closed] = losses.map(|loss| lag.loss_action(plan(loss)));
         assert_eq!((stale, revalidate), (ControlLoss::Revalidate, ControlLoss::Revalidate));
         assert_eq!(closed, ControlLoss::FailClosed);
+    }
+
+    #[test]
+    fn a_restarted_edge_lags_until_its_own_first_sync() {
+        let zero = start();
+        let lag = ControlLag::new(zero);
+        let plan = LagPolicy { loss: ControlLoss::ServeStale, limit: LagLimit::new(ms(10_000)) };
+        lag.record_restart(7, Some(zero));
+        let now = zero + ms(1_500);
+        assert!(!lag.is_within(plan, now), "however short the downtime was");
+        assert_eq!(lag.format_detail(now), "control-lag=2s");
+        assert!(lag.is_unconfirmed(6) && !lag.is_unconfirmed(7));
+        lag.record_sync(SyncPoint { at: now, lease: None });
+        assert!(lag.is_within(plan, now) && !lag.is_unconfirmed(6));
+        lag.reset();
+        assert!(!lag.is_unconfirmed(6), "it has the purges from before the restart");
+        assert_eq!(lag.upper_bound(now), None);
     }
 
     #[test]

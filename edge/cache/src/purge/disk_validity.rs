@@ -1,14 +1,15 @@
 //! Whether the edge may use responses that an earlier process stored on disk.
 //!
 //! Purges may have been issued while the edge was down. Until it has received them, old responses
-//! are hidden, and not even revalidated: a hard purge forbids that, too.
+//! are hidden, and not even revalidated: a hard purge forbids that, too. Only an edge that cannot
+//! expect these purges lets the origin decide.
 //!
 //! | state | begins when | an old response is |
 //! | --- | --- | --- |
 //! | loading | the process starts and reads the disk index | used as in the next row, once it is found |
 //! | behind | missed purges have not been received yet | hidden |
 //! | current | a replica has responded, and the stream has reached the position that it reported | used |
-//! | alone | `disk.purge_sync_timeout` is over, and no replica responds or may be starting | used according to `control_loss` |
+//! | alone | `disk.purge_sync_timeout` is over, and no replica responds or may be starting | revalidated first: see [`crate::purge::control_lag::ControlLag::is_unconfirmed`] |
 //! | off | there is no purge journal | discarded |
 //!
 //! # Invariants
@@ -31,7 +32,7 @@ pub enum DiskUsability {
     Usable,
     /// Not yet: wait for the purges until this deadline.
     WaitUntil(Instant),
-    /// Purges may be missing: `control_loss` of the route decides.
+    /// Purges may be missing: it is read, but must be revalidated.
     Lagging,
     /// Send an unconditional request to an origin.
     Unusable,

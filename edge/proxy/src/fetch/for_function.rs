@@ -8,9 +8,11 @@ use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::purge::selector::Resource;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::key::widen_to_path;
+use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::request_head::Purpose;
 use crate::fetch::storing::list_surrogate_headers;
+use crate::functions::cache_sources::STALE;
 use crate::state::request_context::RequestContext;
 
 /// Records the cause of an error for the function's log.
@@ -40,6 +42,9 @@ pub(super) fn tag_response<B>(
         }
     }
     let Some(sources) = client.cache_sources() else { return };
+    if ShieldFill::from_response(response).is_some_and(|fill| !fill.may_be_stored()) {
+        sources.forbid_puts(STALE);
+    }
     if !purpose.is_shared() && client.has_override() {
         sources.forbid_puts("a fetch had a header that overrides its URL or method");
     }

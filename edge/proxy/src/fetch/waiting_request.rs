@@ -262,6 +262,11 @@ impl Waiter<'_> {
         {
             return None;
         }
+        if let Some(sources) = self.context.client.cache_sources()
+            && self.context.site.is_unconfirmed(stored)
+        {
+            sources.forbid_puts(STALE); // the 304 came from a shield that could not confirm it either
+        }
         let now = self.context.core.now();
         let status = CacheStatus {
             fwd_status: Some(StatusCode::NOT_MODIFIED),
@@ -445,7 +450,10 @@ impl Waiter<'_> {
                 &status,
             )));
         }
-        if detail == Some(BREAKER_OPEN) {
+        let is_breaker_open = detail == Some(BREAKER_OPEN);
+        let lag = site.is_unconfirmed(stored).then(|| site.describe_lag(now.mono)).flatten();
+        let detail = lag.as_deref().or(detail);
+        if is_breaker_open {
             // No request was forwarded.
             let status = site.cache_status(&core.edge.name, Some(self.key.as_str()));
             let status = CacheStatus { hit: true, ttl, detail, ..status };

@@ -38,6 +38,7 @@ use crate::downstream::client_request::ClientRequest;
 use crate::fetch::fallback::find_fallback;
 use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::{Waiter, with_deadline};
+use crate::functions::cache_sources::STALE;
 use crate::range::slice_body::SliceStream;
 use crate::range::slice_fetch::fetch_head;
 use crate::range::slice_source::{Slice, SliceSource, choose_first_window};
@@ -267,6 +268,9 @@ impl SharedFetch for HeadFetch<'_> {
                 }
             }
         };
+        if let Some(sources) = context.client.cache_sources() {
+            sources.forbid_puts(STALE);
+        }
         let fetched = HeadFetchInfo { reason: forward.reason, status: None, is_leader };
         self.request.respond(fallback.stored(), Some(fetched)).await.map(RangeOutcome::done)
     }
@@ -377,15 +381,17 @@ impl<'a> SlicedRequest<'a> {
         let is_hit = is_probably_cached && !matches!(first, Some(Slice::Arriving(_)));
         let now = core.now();
         let ttl = head.ttl(now);
+        let lag =
+            site.control_loss(client.matched, now.mono).and_then(|_| site.describe_lag(now.mono));
         let status = CacheStatus {
             hit: is_hit,
             fwd: (!is_hit).then_some(reason),
             fwd_status: fetched.and_then(|fetched| fetched.status),
             collapsed: fetched.is_some_and(|fetched| !fetched.is_leader),
-            detail: match &first {
+            detail: lag.as_deref().or(match &first {
                 Some(Slice::Stored(body)) if is_hit => body.source(),
                 _ => None,
-            },
+            }),
             ttl: Some(ttl),
             stored: !is_hit && ttl > 0,
             ..site.cache_status(&core.edge.name, Some(self.key.as_str()))

@@ -4,7 +4,8 @@
 //!
 //! `revalidate`: each request validates the stored response. It may share a running fetch that
 //! started within the route's `max_control_lag`, since that can only miss purges that are newer
-//! than its start. `fail_closed`: nothing stored is used, and nothing is shared.
+//! than its start. `fail_closed`: nothing stored is used, and nothing is shared. With `serve_stale`,
+//! a response from before a restart is treated as with `revalidate`, until it is confirmed.
 
 use std::time::{Duration, Instant};
 
@@ -44,10 +45,12 @@ impl ControlLagPolicy {
         forward: &Forward<CacheObject>,
         now: Instant,
     ) -> Self {
-        if !must_revalidate(site, client.matched, now) {
+        let stored = forward.validate.as_ref().or(forward.stale.as_ref());
+        let is_unconfirmed = stored.is_some_and(|stored| site.is_unconfirmed(stored));
+        if !is_unconfirmed && !must_revalidate(site, client.matched, now) {
             return Self { lag: None, max_shared_age: Duration::MAX };
         }
-        if forward.validate.is_some() || forward.stale.is_some() {
+        if stored.is_some() {
             core.count_lag_action(site, LagAction::Revalidated);
         }
         Self { lag: site.describe_lag(now), max_shared_age: site.max_control_lag(client.matched) }

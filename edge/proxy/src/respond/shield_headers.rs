@@ -4,6 +4,7 @@
 //! The shield has checked a served response against every purge that the child requires: the
 //! request has waited for these purges, or has bypassed the cache. So a current response is as good
 //! as a new fetch. Only a response that a soft purge has outdated keeps its own, older stamp.
+//! One that the shield could not confirm after its restart has no known stamp.
 //!
 //! # Invariants
 //! - Only other edges of this CDN get these headers.
@@ -18,6 +19,9 @@ use meridian_edge_upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LIFETIME};
 
 use crate::respond::is_range_error;
 use crate::state::Core;
+
+/// A cursor that no edge knows, so the child neither caches the response nor renews the stamp of its own.
+const UNKNOWN_CURSOR: HeaderValue = HeaderValue::from_static("unconfirmed");
 
 /// Adds the shield headers to a response that is forwarded from an origin.
 pub(crate) fn add_for_origin<B>(child: Option<&ChildEdge>, response: &mut Response<B>) {
@@ -37,7 +41,9 @@ pub(crate) fn add_for_cached<B>(
     let Some(child) = child else { return };
     let status = response.status();
     let headers = response.headers_mut();
-    if core.edge.store.purge_state(key, stored) == PurgeState::Current {
+    if core.edge.lag.is_unconfirmed(stored.mark().stamp()) {
+        headers.insert(FILL_CURSOR, UNKNOWN_CURSOR);
+    } else if core.edge.store.purge_state(key, stored) == PurgeState::Current {
         child.confirm_cursor(headers);
     } else {
         add_older_stamp(core, stored.mark().stamp(), headers);

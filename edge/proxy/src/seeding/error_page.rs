@@ -119,8 +119,9 @@ impl PageRequest {
             // After a restart the origin may be down, and the page may only be on disk.
             disk_read::read_variants(core, site, client.matched, key).await;
         }
-        let fetched =
-            !self.lookup(key).is_some_and(|page| may_serve_fresh(page.head(), core.now()));
+        let fetched = !self.lookup(key).is_some_and(|page| {
+            may_serve_fresh(page.head(), core.now()) && !site.is_unconfirmed(&page)
+        });
         if fetched {
             self.fetch_page().await?;
         }

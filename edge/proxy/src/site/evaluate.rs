@@ -174,8 +174,13 @@ pub fn decide_cache(
 ) -> Decision<CacheObject> {
     let loss = site.control_loss(matched, now.mono);
     if loss != Some(ControlLoss::FailClosed) && !site.rules.bypasses(matched) {
+        let is_unconfirmed =
+            || matches!(&found, Lookup::Found(stored) if site.is_unconfirmed(stored));
         return match loss {
             Some(ControlLoss::Revalidate) => {
+                decide_with_validation(request, found, &site.policy, now)
+            }
+            Some(ControlLoss::ServeStale) if is_unconfirmed() => {
                 decide_with_validation(request, found, &site.policy, now)
             }
             Some(ControlLoss::ServeStale | ControlLoss::FailClosed) | None => {

@@ -35,6 +35,8 @@ impl Fallback {
         let loss = site.control_loss(matched, now.mono);
         if stored.is_withdrawn()
             || loss == Some(ControlLoss::FailClosed)
+            // A slow origin has not failed, and may be about to replace a purged response.
+            || failure == FallbackCause::Slow && site.is_unconfirmed(stored)
             || store.purge_state(stored.key(), stored) == PurgeState::Purged
         {
             return None;
