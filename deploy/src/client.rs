@@ -72,8 +72,9 @@ pub(crate) struct Client {
     /// Listeners to try next, in this order.
     fallbacks: Vec<BaseAddress>,
     token: Option<String>,
-    /// A token that is sent only after a 401, so that nodes which need none never see it.
-    challenge_token: Option<String>,
+    /// Tokens that are sent in turn, each only after a 401, so that nodes which need none never see
+    /// them.
+    challenge_tokens: Vec<String>,
     /// The role that the node's certificate must have, if its URL is `https`.
     role: NodeRole,
     /// The TLS connector for an `https` server that is not a cluster node.
@@ -116,7 +117,7 @@ impl Client {
             base: parse_base(url)?,
             fallbacks: Vec::new(),
             token,
-            challenge_token: None,
+            challenge_tokens: Vec::new(),
             role: NodeRole::Control,
             site_tls: None,
             ca: None,
@@ -127,7 +128,16 @@ impl Client {
 
     /// Like `new`, for an edge.
     pub(crate) fn for_edge(url: &str, token: Option<String>) -> Result<Self, ClientError> {
-        Ok(Self { role: NodeRole::Edge, ..Self::new(url, token)? })
+        Self::for_role(NodeRole::Edge, url, token)
+    }
+
+    /// Like `new`, for a node of any role.
+    pub(crate) fn for_role(
+        role: NodeRole,
+        url: &str,
+        token: Option<String>,
+    ) -> Result<Self, ClientError> {
+        Ok(Self::new(url, token)?.with_role(role))
     }
 
     /// A client for a web server that is not a cluster node. With `https`, its certificate is
@@ -159,10 +169,17 @@ impl Client {
         Ok(self)
     }
 
-    /// Sets a token with which a request is repeated if the node responds with 401.
+    /// Adds a token with which a request is repeated if the node responds with 401.
     #[must_use]
-    pub(crate) fn with_challenge_token(self, token: Option<String>) -> Self {
-        Self { challenge_token: token, ..self }
+    pub(crate) fn with_challenge_token(mut self, token: Option<String>) -> Self {
+        self.challenge_tokens.extend(token);
+        self
+    }
+
+    /// Sets the role of the node. By default, it is a replica.
+    #[must_use]
+    pub(crate) fn with_role(self, role: NodeRole) -> Self {
+        Self { role, ..self }
     }
 
     /// Sets the cluster CA for an `https` URL.
@@ -352,7 +369,8 @@ impl Client {
     }
 
     /// Tries the listeners in order until a call succeeds. Stops at an error after which the
-    /// request may have taken effect.
+    /// request may have taken effect. If all fail, the error is that of a running replica, and a
+    /// missing quorum if one has reported that.
     async fn fetch(&self, call: Call<'_>) -> Result<Response<Bytes>, ClientError> {
         let mut result = self.fetch_from_base(&call).await;
         for fallback in &self.fallbacks {
@@ -360,7 +378,12 @@ impl Client {
                 break;
             }
             let client = Self { base: fallback.clone(), ..self.clone() };
-            result = client.fetch_from_base(&call).await;
+            let lacks_quorum = result.as_ref().is_err_and(ClientError::is_no_quorum);
+            match client.fetch_from_base(&call).await {
+                Err(ClientError::Unreachable { .. }) => {}
+                Err(error) if lacks_quorum && error.allows_failover(&call.method) => {}
+                next => result = next,
+            }
         }
         result
     }
@@ -372,7 +395,8 @@ impl Client {
             return Ok(response);
         }
         let ErrorBody { code, detail, violations } = ErrorBody::parse(response.body());
-        Err(ClientError::Rejected { url: self.url(call.target), status, code, detail, violations })
+        let url = self.url(call.target);
+        Err(ClientError::Rejected { url, role: self.role, status, code, detail, violations })
     }
 
     /// Sends an arbitrary request with these headers and `Host`. Error statuses are returned as
@@ -394,13 +418,14 @@ impl Client {
 
     async fn send_with_token(&self, call: &Call<'_>) -> Result<Response<Bytes>, ClientError> {
         let request = self.build_request(call, self.token.as_deref())?;
-        let response = self.send(call.target, request).await?;
-        match self.challenge_token.as_deref() {
-            Some(token) if response.status() == StatusCode::UNAUTHORIZED => {
-                self.send(call.target, self.build_request(call, Some(token))?).await
+        let mut response = self.send(call.target, request).await?;
+        for token in &self.challenge_tokens {
+            if response.status() != StatusCode::UNAUTHORIZED {
+                break;
             }
-            _ => Ok(response),
+            response = self.send(call.target, self.build_request(call, Some(token))?).await?;
         }
+        Ok(response)
     }
 
     async fn send(

@@ -112,12 +112,12 @@ pub(crate) enum ClusterError {
          another with --dir or --control", dir.display()
     )]
     NotRunning { dir: PathBuf },
-    /// Several clusters run, but none in the default directory.
+    /// Clusters run only in other directories, and the command may not choose among them.
     #[error(
-        "no cluster runs in this folder, but several elsewhere; choose one: {}",
+        "no cluster runs in this folder; to use one that runs elsewhere, add {}",
         format_dir_options(dirs)
     )]
-    Ambiguous { dirs: Vec<PathBuf> },
+    Elsewhere { dirs: Vec<PathBuf> },
     #[error("cannot read {}", file.display())]
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{} is not a valid description of a cluster", file.display())]
@@ -146,7 +146,7 @@ fn format_dir_options(dirs: &[PathBuf]) -> String {
 impl ClusterError {
     /// Whether the command line caused the error.
     pub(crate) fn is_usage(&self) -> bool {
-        matches!(self, Self::ControlUrl { .. } | Self::Ambiguous { .. })
+        matches!(self, Self::ControlUrl { .. } | Self::Elsewhere { .. })
     }
 }
 

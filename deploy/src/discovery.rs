@@ -1,9 +1,11 @@
-//! Finds the clusters that run on this machine, for commands that are run in other directories.
+//! Decides which directory a command uses, and finds the clusters that run on this machine.
 //!
 //! Each `up` keeps the lock file in its directory open, so the list of open files reveals these
 //! directories.
 //!
 //! # Invariants
+//! - `--dir`, `MERIDIAN_DIR` and a cluster in the current directory are final.
+//! - Only a command that reads may use a cluster from elsewhere.
 //! - Only clusters of the same user are found, and none that a console's lab has started for an
 //!   experiment.
 
@@ -14,36 +16,45 @@ use meridian_console::cluster::LAB_DIR_PREFIX;
 use meridian_control_node::sys::platform::list_open_files;
 
 use crate::cli::target::DEFAULT_DIR;
-use crate::cluster::{self, Cluster, ClusterError};
+use crate::cluster::{self, ClusterError};
 use crate::output::print_notice;
 
 /// Name of the file that an `up` keeps open and locked.
 pub(crate) const LOCK_FILE: &str = "up.lock";
 
-/// Returns `dir`. If that is the default directory and has no cluster, returns the directory of the
-/// only cluster that runs elsewhere.
-pub(crate) fn find_dir(dir: &Path) -> Result<PathBuf, ClusterError> {
-    if dir != Path::new(DEFAULT_DIR) || dir.join(cluster::FILE).exists() {
+/// The default directory of `meridian init`.
+const REPLICA_DIR: &str = "meridian-control";
+
+/// Where a command looks for a cluster if the user has chosen none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Search {
+    /// Only in the current directory: for commands that change something.
+    Here,
+    /// Also among the clusters that run on this machine: for commands that only read.
+    Machine,
+}
+
+/// The directory that the user has chosen: `dir`, which is the value of `--dir` or `MERIDIAN_DIR`,
+/// or else that of a cluster in the current directory.
+pub(crate) fn find_chosen_dir(dir: Option<&Path>) -> Option<&Path> {
+    let local = || Some(Path::new(DEFAULT_DIR)).filter(|dir| dir.join(cluster::FILE).exists());
+    let replica = || Some(Path::new(REPLICA_DIR)).filter(|dir| dir.is_dir());
+    dir.or_else(local).or_else(replica)
+}
+
+/// The directory of the cluster for a command. `dir` is the value of `--dir` or `MERIDIAN_DIR`.
+pub(crate) fn find_dir(dir: Option<&Path>, search: Search) -> Result<PathBuf, ClusterError> {
+    if let Some(dir) = find_chosen_dir(dir) {
         return Ok(dir.to_owned());
     }
-    match Vec::from_iter(cluster_dirs(&list_open_files())).as_slice() {
-        [] => Ok(dir.to_owned()), // reading it fails later, with a helpful message
-        [only] => {
+    match (Vec::from_iter(cluster_dirs(&list_open_files())).as_slice(), search) {
+        ([], _) => Ok(DEFAULT_DIR.into()), // reading it fails later, with a helpful message
+        ([only], Search::Machine) => {
             print_notice(&format!("using the cluster in {}", only.display()));
             Ok(only.clone())
         }
-        several => Err(ClusterError::Ambiguous { dirs: several.to_vec() }),
+        (dirs, _) => Err(ClusterError::Elsewhere { dirs: dirs.to_vec() }),
     }
-}
-
-/// Whether a cluster of this user runs on this machine.
-pub(crate) fn has_cluster() -> bool {
-    !cluster_dirs(&list_open_files()).is_empty()
-}
-
-/// The cluster in `dir`, or the only one that runs elsewhere.
-pub(crate) fn find_cluster(dir: &Path) -> Result<Cluster, ClusterError> {
-    Cluster::read(&find_dir(dir)?)
 }
 
 /// The directories of ready clusters whose lock files are among these open files.

@@ -2,16 +2,16 @@
 //! replica.
 
 pub(crate) mod single_edge;
+pub(crate) mod tokens;
 
-use std::env;
 use std::path::{Path, PathBuf};
 
 use meridian_config::control::Control;
 use meridian_config::load::load;
+use meridian_config::shared::Scope;
 use meridian_config::units::{NodeName, Region};
 use meridian_control::joins::directory::NodeDirectory;
 use meridian_control_client::client::ClusterCa;
-use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::Edges;
 use meridian_control_wire::join::JoinRole;
 
@@ -19,19 +19,10 @@ use crate::cli::target::{DEFAULT_DIR, TargetArgs};
 use crate::client::base_address::BaseAddress;
 use crate::client::error::ClientError;
 use crate::client::{Client, TARGET_CA};
-use crate::cluster::{self, Cluster, ClusterError};
-use crate::discovery;
+use crate::cluster::{Cluster, ClusterError};
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
-
-/// The environment variable with the token for `--control`.
-pub(crate) const TOKEN_VARIABLE: &str = "MERIDIAN_TOKEN";
-
-/// The environment variable with a token of scope `read`. Unlike `TOKEN_VARIABLE`, it is safe to
-/// send to edges.
-pub(crate) const READ_TOKEN_VARIABLE: &str = "MERIDIAN_READ_TOKEN";
-
-/// The environment variable with the token for the admin listeners of edges, for `--control`.
-pub(crate) const ADMIN_TOKEN_VARIABLE: &str = "MERIDIAN_ADMIN_TOKEN";
+use crate::target::tokens::Tokens;
 
 #[derive(Debug)]
 pub(crate) struct Target {
@@ -45,8 +36,7 @@ pub(crate) struct Target {
     pub(crate) control_url: String,
     /// The token for replicas and origins.
     pub(crate) token: Option<String>,
-    /// The directory of a replica from `meridian init` or `meridian join`.
-    replica: Option<NodeDirectory>,
+    pub(crate) tokens: Tokens,
 }
 
 /// The addresses of an edge.
@@ -59,32 +49,44 @@ pub(crate) struct EdgeAddress {
 }
 
 impl Target {
-    /// Finds the cluster for `args`.
+    /// The cluster that `args` name, or else the one in the current directory.
     pub(crate) fn find(args: &TargetArgs) -> Result<Self, CommandError> {
+        Self::search(args, Search::Here)
+    }
+
+    /// Like [`Self::find`], but falls back to the only cluster that runs elsewhere on this machine.
+    /// Only for commands that change nothing.
+    pub(crate) fn discover(args: &TargetArgs) -> Result<Self, CommandError> {
+        Self::search(args, Search::Machine)
+    }
+
+    pub(crate) fn search(args: &TargetArgs, search: Search) -> Result<Self, CommandError> {
         if let Some(url) = &args.control {
-            let base = BaseAddress::parse(url)
-                .map_err(|rule| ClusterError::ControlUrl { url: url.clone(), rule })?;
-            let local_token = || {
-                Cluster::read(&args.dir).ok().and_then(|cluster| token_for_replica(&cluster, &base))
-            };
-            let token = env::var(TOKEN_VARIABLE).ok().or_else(local_token);
-            let token = token.or_else(|| env::var(READ_TOKEN_VARIABLE).ok());
-            let control = Client::new(url, token.clone())?;
-            let dir = args.dir.clone();
-            return Ok(Self {
-                cluster: None,
-                dir,
-                control,
-                control_url: url.clone(),
-                token,
-                replica: None,
-            });
+            return Self::from_url(url, args.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR)));
         }
-        if let Some(dir) = find_replica(&args.dir) {
-            return Self::from_replica(dir);
+        let dir = discovery::find_dir(args.dir.as_deref(), search)?;
+        if is_replica_dir(&dir) {
+            return Self::from_replica(&dir);
         }
-        let dir = discovery::find_dir(&args.dir)?;
         Self::from_cluster(Cluster::read(&dir)?, dir)
+    }
+
+    /// The cluster of the replica at `url`. Without a token in the environment, it uses those in
+    /// `dir`, but only if `url` is a replica of that cluster.
+    fn from_url(url: &str, dir: &Path) -> Result<Self, CommandError> {
+        let control_url = url.to_owned();
+        let base = BaseAddress::parse(url)
+            .map_err(|rule| ClusterError::ControlUrl { url: url.to_owned(), rule })?;
+        let mut tokens = Tokens::from_env();
+        if !tokens.has_control_token()
+            && let Ok(cluster) = Cluster::read(dir)
+            && has_replica(&cluster, &base)
+        {
+            tokens = Tokens::from_file(&cluster.token_file);
+        }
+        let token = tokens.select_for_replica();
+        let control = Client::new(url, token.clone())?;
+        Ok(Self { cluster: None, dir: dir.to_owned(), control, control_url, token, tokens })
     }
 
     /// The cluster of the replica in `dir`, which is tried first.
@@ -100,13 +102,14 @@ impl Target {
             return Err(ClusterError::NoControl { dir }.into());
         };
         let control_url = format!("https://{address}");
-        let token = read_secret(&directory.secret("token")).ok();
+        let tokens = Tokens::from_file(&directory.secret("token"));
+        let token = tokens.select_for_replica();
         let mut control = Client::new(&control_url, token.clone())?;
         let replicas = directory.read_replicas().map_err(|error| failed(&error))?;
         for other in replicas.values().filter(|other| *other != address) {
             control = control.with_fallback(&format!("https://{other}"))?;
         }
-        Ok(Self { cluster: None, dir, control, control_url, token, replica: Some(directory) })
+        Ok(Self { cluster: None, dir, control, control_url, token, tokens })
     }
 
     /// The cluster that runs in `dir`.
@@ -116,41 +119,22 @@ impl Target {
         };
         let url = first.url.clone();
         // Reads may work without the token; a replica rejects everything else.
-        let token = cluster_token(&cluster);
+        let tokens = Tokens::from_file(&cluster.token_file);
+        let token = tokens.select_for_replica();
         let control = Client::new(&url, token.clone())?;
         let control =
             others.iter().try_fold(control, |control, other| control.with_fallback(&other.url))?;
-        Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, replica: None })
+        Ok(Self { cluster: Some(cluster), dir, control, control_url: url, token, tokens })
     }
 
-    /// The token for the admin listeners of edges. In containers they have their own token, in a
-    /// file next to the other one (`deploy/prepare`).
-    pub(crate) fn edge_token(&self) -> Option<String> {
-        if let Some(replica) = &self.replica {
-            return read_secret(&replica.secret("admin-token")).ok();
-        }
-        let token = match &self.cluster {
-            Some(cluster) => read_secret(&cluster.token_file.with_file_name("admin-token")).ok(),
-            None => env::var(ADMIN_TOKEN_VARIABLE).ok(),
-        };
-        token.or_else(|| self.token.clone())
-    }
-
-    /// Like [`Self::edge_token`], for optional checks. With `--control`, edge addresses are
-    /// self-reported, so this never returns the operator's token.
-    pub(crate) fn find_admin_token(&self) -> Option<String> {
-        if self.cluster.is_some() || self.replica.is_some() {
-            return self.edge_token();
-        }
-        env::var(ADMIN_TOKEN_VARIABLE).ok().or_else(|| self.read_token())
-    }
-
-    /// The token for edges with `require_read_token`. Without a `cluster.json`, edge addresses are
-    /// self-reported, so edges do not get the operator's token.
+    /// The token for edges with `require_read_token`.
     pub(crate) fn read_token(&self) -> Option<String> {
-        let from_cluster = || self.cluster.as_ref().and_then(|_| self.edge_token());
-        let from_replica = || read_secret(&self.replica.as_ref()?.secret("read-token")).ok();
-        env::var(READ_TOKEN_VARIABLE).ok().or_else(from_cluster).or_else(from_replica)
+        self.tokens.select_for_edge(Scope::Read)
+    }
+
+    /// A client for the admin listener of an edge, for requests that need more than `read`.
+    pub(crate) fn edge_operator(&self, edge: &EdgeAddress) -> Result<Client, ClientError> {
+        Client::for_edge(&edge.admin, self.tokens.select_for_edge(Scope::Operate))
     }
 
     /// A client for reads at the admin listener of an edge.
@@ -202,25 +186,14 @@ impl Target {
     }
 }
 
-/// Returns `dir` if it is the directory of a replica. Without `--dir` and without a local CDN, also
-/// tries the default directory of `meridian init`.
-pub(crate) fn find_replica(dir: &Path) -> Option<&Path> {
-    let is_default = dir == Path::new(DEFAULT_DIR) && !dir.join(cluster::FILE).exists();
-    let mut candidates =
-        [dir].into_iter().chain(is_default.then_some(Path::new("meridian-control")));
-    candidates.find(|dir| NodeDirectory::new(dir).secret("join-key").exists())
+/// Whether `meridian init` or `meridian join` has set up a replica in `dir`.
+pub(crate) fn is_replica_dir(dir: &Path) -> bool {
+    NodeDirectory::new(dir).secret("join-key").exists()
 }
 
-fn cluster_token(cluster: &Cluster) -> Option<String> {
-    read_secret(&cluster.token_file).ok()
-}
-
-/// The token of `cluster`, if `url` is one of its replicas. It must not be sent to any other
-/// listener.
-fn token_for_replica(cluster: &Cluster, url: &BaseAddress) -> Option<String> {
+fn has_replica(cluster: &Cluster, url: &BaseAddress) -> bool {
     let address = |base: &BaseAddress| base.address().replace("localhost:", "127.0.0.1:");
-    let replicas =
+    let mut replicas =
         cluster.controls.iter().filter_map(|replica| BaseAddress::parse(&replica.url).ok());
-    let mut matching = replicas.filter(|replica| address(replica) == address(url));
-    matching.next().and_then(|_replica| cluster_token(cluster))
+    replicas.any(|replica| address(&replica) == address(url))
 }

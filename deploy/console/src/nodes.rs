@@ -196,16 +196,7 @@ impl Nodes {
             return response.map_err(|error| unreachable_error(&node.name, &error));
         }
         let cluster = self.cluster();
-        let mut token = token_for(&cluster, node.role, request.method());
-        if node.role == Role::Edge && token.is_none() {
-            // Clusters set up by earlier releases use one token for all nodes, also to change
-            // breakers. A retry is safe: a request that got a 401 had no effect.
-            let response = self.send_without_token(node, request.clone(), timeout).await?;
-            if response.status() != StatusCode::UNAUTHORIZED {
-                return Ok(response);
-            }
-            token = cluster.token.as_deref();
-        }
+        let token = token_for(&cluster, node.role, request.method());
         if let Some(token) = token.and_then(format_bearer) {
             request.headers_mut().insert(AUTHORIZATION, token);
         }

@@ -7,8 +7,6 @@ use std::str::FromStr;
 use clap::Args;
 use meridian_config::units::Host;
 
-use crate::cli::target::DEFAULT_DIR;
-
 /// `meridian console`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -23,10 +21,9 @@ pub(crate) struct ConsoleArgs {
     /// in the printed link
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     pub(crate) listen: SocketAddr,
-    /// Directory of the local CDN or of a replica [default: .meridian, meridian-control, or the
-    /// only CDN running]
-    #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
-    pub(crate) dir: PathBuf,
+    /// Directory of the local CDN or of a replica [default: .meridian or meridian-control]
+    #[arg(long, env = "MERIDIAN_DIR")]
+    pub(crate) dir: Option<PathBuf>,
     /// URL of a control replica; repeat for each replica
     #[arg(long, value_name = "URL")]
     pub(crate) control: Vec<String>,

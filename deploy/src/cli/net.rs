@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use meridian_config::units::{ByteSize, HumanDuration};
 
-use crate::cli::target::DEFAULT_DIR;
-
 /// `meridian net`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -28,9 +26,9 @@ Examples:
 pub(crate) struct NetArgs {
     #[command(subcommand)]
     pub(crate) action: Option<NetAction>,
-    /// Directory of the local CDN [default: .meridian, or the only one running]
-    #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true, global = true)]
-    pub(crate) dir: PathBuf,
+    /// Directory of the local CDN [default: .meridian]
+    #[arg(long, env = "MERIDIAN_DIR", global = true)]
+    pub(crate) dir: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,

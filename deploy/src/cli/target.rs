@@ -10,9 +10,9 @@ pub(crate) const DEFAULT_DIR: &str = ".meridian";
 /// The cluster and the output format.
 #[derive(Debug, Args)]
 pub(crate) struct TargetArgs {
-    /// Directory of the local CDN [default: .meridian, or the only one running]
-    #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
-    pub(crate) dir: PathBuf,
+    /// Directory of the local CDN or of a replica [default: .meridian or meridian-control]
+    #[arg(long, env = "MERIDIAN_DIR")]
+    pub(crate) dir: Option<PathBuf>,
     /// Use this control replica instead, with the API token in MERIDIAN_TOKEN
     #[arg(long, value_name = "URL")]
     pub(crate) control: Option<String>,

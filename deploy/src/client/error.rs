@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
+use meridian_control_tls::node_role::NodeRole;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,9 +45,10 @@ pub(crate) enum ClientError {
     InvalidBody { url: String, reason: String },
     /// The response has an error status.
     #[error("{url} answered {status}: {}{}{}",
-        with_code(detail, code.as_deref()), auth_hint(*status), format_violations(violations))]
+        with_code(detail, code.as_deref()), auth_hint(*status, *role), format_violations(violations))]
     Rejected {
         url: String,
+        role: NodeRole,
         status: StatusCode,
         /// The `code` of the body, if that is a problem document (RFC 9457).
         code: Option<String>,
@@ -80,7 +82,7 @@ impl ClientError {
     }
 
     /// Whether the replica has no quorum.
-    pub(super) fn is_no_quorum(&self) -> bool {
+    pub(crate) fn is_no_quorum(&self) -> bool {
         matches!(self, Self::Rejected { code: Some(code), .. } if code == "no_quorum")
     }
 
@@ -99,7 +101,7 @@ impl ClientError {
     pub(crate) fn may_have_applied(&self) -> bool {
         match self {
             Self::Timeout { .. } | Self::Protocol { .. } | Self::InvalidBody { .. } => true,
-            Self::Rejected { status, .. } => status.is_server_error(),
+            Self::Rejected { status, .. } => status.is_server_error() && !self.is_no_quorum(),
             Self::Url { .. } | Self::Unreachable { .. } | Self::Tls { .. } => false,
         }
     }
@@ -115,11 +117,15 @@ fn with_code(detail: &str, code: Option<&str>) -> String {
 }
 
 /// A hint for a missing or wrong token; empty for other statuses.
-fn auth_hint(status: StatusCode) -> &'static str {
-    if status == StatusCode::UNAUTHORIZED {
-        "; put a token of this cluster into the environment variable MERIDIAN_TOKEN"
-    } else {
-        ""
+fn auth_hint(status: StatusCode, role: NodeRole) -> &'static str {
+    match (status, role) {
+        (StatusCode::UNAUTHORIZED, NodeRole::Edge) => {
+            "; set MERIDIAN_ADMIN_TOKEN to a token of the edge that differs from MERIDIAN_TOKEN"
+        }
+        (StatusCode::UNAUTHORIZED, _) => {
+            "; put a token of this cluster into the environment variable MERIDIAN_TOKEN"
+        }
+        _ => "",
     }
 }
 

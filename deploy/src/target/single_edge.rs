@@ -1,28 +1,31 @@
 //! One edge as the target of `status`, `explain` and `purge`, for setups without a control plane.
 //!
 //! # Invariants
-//! - A cluster takes precedence, unless the arguments name an edge.
+//! - A cluster in the chosen or current directory takes precedence, unless the arguments name an
+//!   edge. One that runs elsewhere does not.
 //! - A token is sent only to a listener that has responded like the admin listener of an edge, and
 //!   only after a 401. An edge's client listener would forward the token to the origin.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
 use http::StatusCode;
 use meridian_config::edge::Edge;
+use meridian_config::identity::Identity;
 use meridian_config::load::{AnyRole, load_any};
-use meridian_config::shared::{Scope, Token};
+use meridian_config::shared::Scope;
 use meridian_control_client::client::ClusterCa;
-use meridian_control_node::tokens::read_secret;
+use meridian_control_tls::node_role::NodeRole;
 
-use crate::cli::target::{DEFAULT_DIR, TargetArgs};
+use crate::cli::target::TargetArgs;
 use crate::client::Client;
 use crate::client::error::ClientError;
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::service_manager::local_url;
-use crate::target::{READ_TOKEN_VARIABLE, TOKEN_VARIABLE};
+use crate::target::tokens::{Tokens, read_accepted_token};
 use crate::{cluster, discovery};
 
 /// The configuration file in a directory, as the systemd unit and the containers name it.
@@ -43,6 +46,8 @@ pub(crate) struct SingleEdge {
     /// Its configuration, if the arguments name a valid file.
     pub(crate) config: Option<Box<Edge>>,
     client: Client,
+    /// The user has named it with `--control`, in place of a replica.
+    is_control: bool,
 }
 
 impl SingleEdge {
@@ -57,9 +62,11 @@ impl SingleEdge {
                 let Ok(edge) = Self::at(url) else { return Ok(None) };
                 let is_edge =
                     is_admin_listener(&edge.client.clone().with_timeout(DETECT_TIMEOUT)).await;
-                Ok(is_edge.unwrap_or(false).then_some(edge))
+                Ok(is_edge.unwrap_or(false).then_some(Self { is_control: true, ..edge }))
             }
-            (None, None) => find_file(&args.dir).map(|file| Self::read(&file)).transpose(),
+            (None, None) => {
+                find_file(args.dir.as_deref()).map(|file| Self::read(&file)).transpose()
+            }
         }
     }
 
@@ -81,7 +88,12 @@ impl SingleEdge {
     fn at(url: &str) -> Result<Self, CommandError> {
         let client = Client::for_edge(url, None);
         let client = client.map_err(|error| CommandError::Usage(error.to_string()))?;
-        Ok(Self { admin: url.trim_end_matches('/').to_owned(), config: None, client })
+        Ok(Self {
+            admin: url.trim_end_matches('/').to_owned(),
+            config: None,
+            client,
+            is_control: false,
+        })
     }
 
     fn read(file: &Path) -> Result<Self, CommandError> {
@@ -104,18 +116,9 @@ impl SingleEdge {
                 return Self::at(&admin);
             }
         };
-        let ip = config.admin.ip();
-        let is_local = ip.is_unspecified() || ip.to_canonical().is_loopback();
-        let edge = match config.identity.as_ref().filter(|_| !is_local) {
-            Some(identity) => {
-                let trusted = ClusterCa::read(&identity.authority);
-                let trusted = trusted.map_err(|error| CommandError::Failed(error.to_string()))?;
-                let edge = Self::at(&format!("https://{}", config.admin))?;
-                Self { client: edge.client.with_ca(trusted), ..edge }
-            }
-            None => Self::at(&local_url(config.admin))?,
-        };
-        Ok(Self { config: Some(config), ..edge })
+        let (admin, client) = locate_listener(config.admin, config.identity.as_ref())?;
+        let client = client.with_role(NodeRole::Edge);
+        Ok(Self { admin, config: Some(config), client, is_control: false })
     }
 
     /// Checks that the listener is an edge's admin listener, and returns a client with a token for
@@ -134,12 +137,13 @@ impl SingleEdge {
     /// A token for `scope`: from the environment, or else from a `[[token]]` of the edge whose file
     /// this user can read.
     fn find_token(&self, scope: Scope) -> Option<String> {
-        let reader = env::var(READ_TOKEN_VARIABLE).ok().filter(|_| scope == Scope::Read);
-        reader.or_else(|| env::var(TOKEN_VARIABLE).ok()).or_else(|| {
-            let tokens = self.config.iter().flat_map(|config| &config.token);
-            let mut tokens = tokens.filter(|token: &&Token| token.scopes.contains(&scope));
-            tokens.find_map(|token| read_secret(&token.file).ok())
-        })
+        let is_standalone = match &self.config {
+            Some(config) => config.control.is_none(),
+            // The edge's own word cannot be trusted. Only one without a cluster accepts purges.
+            None => self.is_control || scope == Scope::Purge,
+        };
+        let from_file = || read_accepted_token(&self.config.as_ref()?.token, scope);
+        Tokens::for_named_edge(is_standalone).select_for_edge(scope).or_else(from_file)
     }
 
     /// Fails if `name`, which the edge has reported, differs from the name in the configuration
@@ -173,24 +177,38 @@ impl SingleEdge {
     }
 }
 
+/// The URL of a listener in a node's file, and a client for it. With `identity`, it uses TLS beyond
+/// loopback, where a strict node refuses tokens in clear text even from its own machine.
+pub(crate) fn locate_listener(
+    listener: SocketAddr,
+    identity: Option<&Identity>,
+) -> Result<(String, Client), CommandError> {
+    let is_local = listener.ip().is_unspecified() || listener.ip().to_canonical().is_loopback();
+    let Some(identity) = identity.filter(|_| !is_local) else {
+        let url = local_url(listener);
+        return Ok((url.clone(), Client::new(&url, None)?));
+    };
+    let trusted = ClusterCa::read(&identity.authority);
+    let trusted = trusted.map_err(|error| CommandError::Failed(error.to_string()))?;
+    let url = format!("https://{listener}");
+    Ok((url.clone(), Client::new(&url, None)?.with_ca(trusted)))
+}
+
 /// Whether `client` points to the admin listener of an edge. Only that has `/v1/sweeps`, and it
 /// answers a `GET` with 405 without requiring a token.
-async fn is_admin_listener(client: &Client) -> Result<bool, ClientError> {
+pub(crate) async fn is_admin_listener(client: &Client) -> Result<bool, ClientError> {
     let (status, detail) = client.probe("/v1/sweeps").await?;
     Ok(status == StatusCode::METHOD_NOT_ALLOWED && detail.starts_with("/v1/sweeps allows"))
 }
 
 /// The configuration file of an edge that `--dir` selects, if it selects no cluster.
-fn find_file(dir: &Path) -> Option<PathBuf> {
-    if dir.is_file() {
-        return Some(dir.to_owned());
-    }
-    if dir != Path::new(DEFAULT_DIR) {
-        let file = dir.join(FILE);
+fn find_file(dir: Option<&Path>) -> Option<PathBuf> {
+    if let Some(dir) = discovery::find_chosen_dir(dir) {
+        let file = if dir.is_file() { dir.to_owned() } else { dir.join(FILE) };
         return (file.is_file() && !dir.join(cluster::FILE).exists()).then_some(file);
     }
     let file = env::var_os(CONFIG_VARIABLE).map_or_else(|| PathBuf::from(FILE), PathBuf::from);
-    if !file.is_file() || dir.join(cluster::FILE).exists() || discovery::has_cluster() {
+    if !file.is_file() {
         return None;
     }
     let is_edge = match load_any(&file) {
@@ -235,11 +253,11 @@ mod tests {
     #[test]
     fn a_cluster_takes_precedence_over_a_file_in_its_directory() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(find_file(dir.path()), None);
+        assert_eq!(find_file(Some(dir.path())), None);
         fs::write(dir.path().join("edge.toml"), "").unwrap();
-        assert_eq!(find_file(dir.path()), Some(dir.path().join("edge.toml")));
+        assert_eq!(find_file(Some(dir.path())), Some(dir.path().join("edge.toml")));
         fs::write(dir.path().join("cluster.json"), "").unwrap();
-        assert_eq!(find_file(dir.path()), None);
+        assert_eq!(find_file(Some(dir.path())), None);
     }
 
     #[test]

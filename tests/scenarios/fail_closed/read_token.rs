@@ -21,6 +21,8 @@ async fn start(replicas: &str, has_certificates: bool) -> (Cluster, String) {
         fs::write(&file, secret).unwrap();
         (scope, file.to_str().unwrap().to_owned())
     });
+    // Edges never get the operator's token, so commands and the console need this one.
+    fs::write(cluster.dir().join("read-token"), READER).unwrap();
     let require = |node: &mut toml::Table| {
         node.insert("require_read_token".to_owned(), true.into());
         for (scope, file) in &files {

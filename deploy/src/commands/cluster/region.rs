@@ -21,6 +21,7 @@ use crate::cli::{RegionAction, RegionArgs};
 use crate::commands::content::seed::retry::with_retries;
 use crate::commands::node::run::runtime;
 use crate::commands::start::up::admin_socket::{RegionChange, send_request};
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::target::{EdgeAddress, Target};
@@ -50,7 +51,8 @@ struct ChangeResult {
 
 /// Changes the region in the control plane, and in a running `up` if edges start or stop.
 pub(crate) fn run_region(args: &RegionArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let search = if args.action.is_none() { Search::Machine } else { Search::Here };
+    let target = Target::search(&args.target, search)?;
     let format = Format::from_flag(args.target.json);
     let apply = |intent, effect: &str| {
         let response = runtime(1)?.block_on(set_intent(&target, args, intent))?;
@@ -182,8 +184,8 @@ async fn wait_healthy(target: &Target, names: &[String]) -> Result<(), CommandEr
             return Ok(());
         }
         if Instant::now() > deadline {
-            let text = "the edges run, but the control plane does not receive their heartbeats; \
-                        the region stays drained";
+            let text = "the region was not added: the control plane did not receive the \
+                        heartbeats of its edges";
             return Err(CommandError::Failed(text.to_owned()));
         }
         sleep(POLL_INTERVAL).await;

@@ -1,23 +1,26 @@
 //! `meridian reload`: makes a running node reload its configuration file.
 
-use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meridian_config::load::{AnyRole, load_any};
+use meridian_config::shared::Scope;
+use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::reload::ReloadReceipt;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::reload::ReloadArgs;
 use crate::client::Client;
-use crate::cluster::Cluster;
+use crate::client::error::ClientError;
+use crate::cluster::{self, Cluster};
 use crate::commands::node::run::runtime;
-use crate::discovery;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
-use crate::service_manager::local_url;
-use crate::target::{TOKEN_VARIABLE, Target};
+use crate::target::Target;
+use crate::target::single_edge::{is_admin_listener, locate_listener};
+use crate::target::tokens::{Tokens, read_accepted_token};
 
 /// Timeout of a reload: loading large GeoIP tables takes seconds.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,8 +28,7 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node to send the request to.
 pub(super) struct NodeTarget {
     pub(super) name: String,
-    pub(super) url: String,
-    pub(super) token: Option<String>,
+    pub(super) client: Client,
 }
 
 /// The response of one node.
@@ -38,15 +40,15 @@ struct ReloadResult {
 }
 
 pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
-    let nodes = match &args.node {
-        Some(node) => vec![resolve_node(node)?],
-        None => cluster_nodes(&args.dir)?,
-    };
     let reloaded = runtime(1)?.block_on(async {
+        let nodes = match &args.node {
+            Some(node) => vec![resolve_node(node).await?],
+            None => list_nodes(discovery::find_dir(args.dir.as_deref(), Search::Here)?).await?,
+        };
         let mut reloaded = Vec::new();
-        for NodeTarget { name, url, token } in nodes {
-            let client = Client::new(&url, token)?.with_timeout(RELOAD_TIMEOUT);
-            let receipt = client.post("/v1/reload", &json!({})).await?;
+        for NodeTarget { name, client } in nodes {
+            let receipt =
+                client.with_timeout(RELOAD_TIMEOUT).post("/v1/reload", &json!({})).await?;
             reloaded.push(ReloadResult { node: name, receipt });
         }
         Ok::<_, CommandError>(reloaded)
@@ -56,38 +58,99 @@ pub(crate) fn run_reload(args: &ReloadArgs) -> Result<(), CommandError> {
     })
 }
 
-/// The node with this configuration file, or at this address.
-pub(super) fn resolve_node(node: &str) -> Result<NodeTarget, CommandError> {
-    let token = env::var(TOKEN_VARIABLE).ok();
-    let is_address = node.contains("://") || node.contains(':') && !Path::new(node).exists();
-    if is_address {
-        let url = if node.contains("://") { node.to_owned() } else { format!("http://{node}") };
-        return Ok(NodeTarget { name: node.to_owned(), url, token });
-    }
-    // Validates the file here, so that errors are reported even if the node is not running.
-    let (name, listener) = match load_any(Path::new(node))? {
-        AnyRole::Edge(edge) => (edge.name, edge.admin),
-        AnyRole::Origin(origin) => (origin.name, origin.admin),
-        AnyRole::Control(control) => (control.name, control.listen),
-        AnyRole::Front(front) => (front.name, front.admin),
+/// The node with this configuration file or directory, or at this address.
+pub(super) async fn resolve_node(node: &str) -> Result<NodeTarget, CommandError> {
+    let Some(url) = parse_address(node) else {
+        let path = Path::new(node);
+        return read_node(find_node_file(path).as_deref().unwrap_or(path));
     };
-    Ok(NodeTarget { name: name.to_string(), url: local_url(listener), token })
+    let (client, role) = detect_role(Client::new(&url, None)?).await?;
+    Ok(NodeTarget { name: node.to_owned(), client: add_env_tokens(client, role, false) })
 }
 
-/// The replicas, origins and edges of the `up` in this directory.
-fn cluster_nodes(dir: &Path) -> Result<Vec<NodeTarget>, CommandError> {
-    let dir = discovery::find_dir(dir)?;
+/// The URL for `node`, unless it is a path.
+fn parse_address(node: &str) -> Option<String> {
+    if node.contains("://") {
+        return Some(node.to_owned());
+    }
+    (node.contains(':') && !Path::new(node).exists()).then(|| format!("http://{node}"))
+}
+
+/// The configuration file in the directory of a single node.
+fn find_node_file(dir: &Path) -> Option<PathBuf> {
+    let files =
+        ["control.toml", "edge.toml", "front.toml", "origin.toml"].map(|name| dir.join(name));
+    let mut files = files.into_iter().filter(|file| file.is_file());
+    files.next().filter(|_| files.next().is_none())
+}
+
+/// Validates the file here, so that errors are reported even if the node is not running.
+fn read_node(file: &Path) -> Result<NodeTarget, CommandError> {
+    let config = load_any(file)?;
+    let is_standalone = matches!(&config, AnyRole::Edge(edge) if edge.control.is_none());
+    let (role, name, listener, identity, accepted) = match config {
+        AnyRole::Edge(node) => (NodeRole::Edge, node.name, node.admin, node.identity, node.token),
+        AnyRole::Origin(node) => {
+            (NodeRole::Origin, node.name, node.admin, node.identity, node.token)
+        }
+        AnyRole::Control(node) => {
+            (NodeRole::Control, node.name, node.listen, node.identity, node.token)
+        }
+        AnyRole::Front(node) => (NodeRole::Front, node.name, node.admin, node.identity, node.token),
+    };
+    // An identity that is not strict may be new in the file, and unknown to the running node.
+    let (_url, client) = locate_listener(listener, identity.filter(|it| it.strict).as_ref())?;
+    let client = client.with_challenge_token(read_accepted_token(&accepted, Scope::Operate));
+    Ok(NodeTarget { name: name.to_string(), client: add_env_tokens(client, role, is_standalone) })
+}
+
+/// The role of the node behind `client`. Without TLS, only edges can be told from replicas.
+async fn detect_role(client: Client) -> Result<(Client, NodeRole), ClientError> {
+    if !client.is_https() {
+        let is_edge = is_admin_listener(&client).await?;
+        return Ok((client, if is_edge { NodeRole::Edge } else { NodeRole::Control }));
+    }
+    // The handshake succeeds only for the role in the node's certificate.
+    for role in [NodeRole::Edge, NodeRole::Front, NodeRole::Origin] {
+        match client.clone().with_role(role).probe("/healthz").await {
+            Ok(_) => return Ok((client, role)),
+            Err(ClientError::Unreachable { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((client, NodeRole::Control))
+}
+
+/// Lets `client` answer a 401 with the tokens in the environment that a node of `role` may get.
+fn add_env_tokens(client: Client, role: NodeRole, is_standalone: bool) -> Client {
+    let tokens = Tokens::for_named_edge(is_standalone);
+    let client =
+        client.with_role(role).with_challenge_token(tokens.select_for_edge(Scope::Operate));
+    match role {
+        NodeRole::Edge => client,
+        _ => client.with_challenge_token(tokens.select_for_replica()),
+    }
+}
+
+/// The replicas, origins and edges of the cluster in `dir`, or else the node whose directory it is.
+async fn list_nodes(dir: PathBuf) -> Result<Vec<NodeTarget>, CommandError> {
+    if let Some(file) = find_node_file(&dir).filter(|_| !dir.join(cluster::FILE).exists()) {
+        return Ok(vec![read_node(&file)?]);
+    }
     let cluster = Cluster::read(&dir)?;
     let target = Target::from_cluster(cluster.clone(), dir)?;
     let replicas = cluster.controls.into_iter().map(|entry| (entry.name, entry.url));
     let origins = cluster.origins.into_iter().filter_map(|entry| Some((entry.name, entry.admin?)));
-    let edges = cluster.edges.into_iter().map(|entry| (entry.name, entry.admin));
-    let nodes = replicas.chain(origins).chain(edges).map(|(name, url)| NodeTarget {
-        name: name.to_string(),
-        url,
-        token: target.token.clone(),
-    });
-    Ok(nodes.collect())
+    let mut nodes = Vec::new();
+    for (name, url) in replicas.chain(origins) {
+        let client = Client::new(&url, target.token.clone())?;
+        nodes.push(NodeTarget { name: name.to_string(), client });
+    }
+    for edge in target.edges().await? {
+        nodes
+            .push(NodeTarget { name: edge.name.to_string(), client: target.edge_operator(&edge)? });
+    }
+    Ok(nodes)
 }
 
 fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
@@ -107,19 +170,19 @@ fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
 mod tests {
     use meridian_control_wire::reload::ReloadReceipt;
 
-    use super::{ReloadResult, format_result, resolve_node};
+    use super::{ReloadResult, format_result, parse_address, resolve_node};
 
-    #[test]
-    fn tells_addresses_from_files() {
+    #[tokio::test]
+    async fn tells_addresses_from_files() {
         let rows = [
             ("127.0.0.1:9081", "http://127.0.0.1:9081"),
             ("localhost:9081", "http://localhost:9081"),
             ("https://fra-1:9081", "https://fra-1:9081"),
         ];
         for (node, url) in rows {
-            assert_eq!(resolve_node(node).unwrap().url, url);
+            assert_eq!(parse_address(node).unwrap(), url);
         }
-        let missing = resolve_node("no-such-edge.toml").err().unwrap().to_string();
+        let missing = resolve_node("no-such-edge.toml").await.err().unwrap().to_string();
         assert!(missing.starts_with("no-such-edge.toml: "), "{missing}");
     }
 

@@ -7,7 +7,6 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::upgrade::UpgradeArgs;
-use crate::client::Client;
 use crate::commands::cluster::reload::{NodeTarget, resolve_node};
 use crate::commands::node::run::runtime;
 use crate::error::CommandError;
@@ -26,13 +25,10 @@ struct UpgradeResult {
 }
 
 pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
-    let NodeTarget { name, url, token } = resolve_node(&args.node)?;
-    let response = runtime(1)?.block_on(async {
-        Client::new(&url, token)?
-            .with_timeout(UPGRADE_TIMEOUT)
-            .post("/v1/upgrade", &json!({}))
-            .await
-    });
+    let runtime = runtime(1)?;
+    let NodeTarget { name, client } = runtime.block_on(resolve_node(&args.node))?;
+    let response =
+        runtime.block_on(client.with_timeout(UPGRADE_TIMEOUT).post("/v1/upgrade", &json!({})));
     let receipt = match response {
         Err(error) if error.is_not_found() => {
             let reason = "a control replica or an earlier version cannot be replaced while it runs";

@@ -19,7 +19,6 @@ use serde::Serialize;
 
 use crate::cli::access::{PasswordArgs, SignArgs};
 use crate::cli::target::TargetArgs;
-use crate::client::Client;
 use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
 use crate::output::{Format, print_notice, write_result, write_text};
@@ -109,12 +108,11 @@ fn sign_at_edge(
     args: &TargetArgs,
     request: &SignatureRequest,
 ) -> Result<SignatureView, CommandError> {
-    let target = Target::find(args)?;
+    let target = Target::discover(args)?;
     runtime(1)?.block_on(async {
         let mut last_error = CommandError::Failed("the cluster has no edge".to_owned());
         for edge in target.edges().await? {
-            let client =
-                Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            let client = target.edge_operator(&edge)?.with_timeout(EDGE_TIMEOUT);
             match client.post("/v1/signatures", request).await {
                 Ok(signature) => return Ok(signature),
                 Err(error) if error.is_not_found() => {

@@ -79,7 +79,7 @@ fn deploy_function(args: &FunctionDeployArgs) -> Result<(), CommandError> {
 }
 
 fn list_versions(args: &FunctionListArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let stats = runtime(1)?.block_on(async {
         let site = SiteFunction::fetch(&target, &args.site).await?;
         let versions = Versions::read(&target.control, &args.site).await?;

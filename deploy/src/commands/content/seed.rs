@@ -28,6 +28,7 @@ use crate::commands::content::seed::orders::{
     cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
 };
 use crate::commands::node::run::runtime;
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -39,7 +40,9 @@ const MAX_LISTED: usize = 10;
 
 /// Starts, shows, lists or cancels seeds.
 pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let is_read = args.list || args.show.is_some() && args.cancel.is_none() && args.push.is_none();
+    let target =
+        Target::search(&args.target, if is_read { Search::Machine } else { Search::Here })?;
     let format = Format::from_flag(args.target.json);
     runtime(1)?.block_on(async {
         let control = &target.control;

@@ -26,7 +26,7 @@ use crate::commands::local::browse::links::{find_site_address, start_rehearsal};
 use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::commands::node::console;
 use crate::commands::node::run::runtime;
-use crate::discovery;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_text};
 
@@ -40,7 +40,7 @@ pub(crate) fn run_open(args: &OpenArgs) -> Result<(), CommandError> {
     if args.single.edge.is_some() || args.target.control.is_some() || args.target.json {
         return Err(CommandError::Usage("--edge, --control and --json need --outage".to_owned()));
     }
-    let dir = discovery::find_dir(&args.target.dir)?;
+    let dir = discovery::find_dir(args.target.dir.as_deref(), Search::Machine)?;
     let cluster = Cluster::read(&dir)?;
     let address = if args.console {
         let text = "`up` runs no console for this cluster: `meridian console` starts one";

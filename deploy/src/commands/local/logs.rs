@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::cli::LogsArgs;
-use crate::discovery;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
 
@@ -21,8 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the last lines of one node or of all, even if the cluster has stopped.
 pub(crate) fn print_logs(args: &LogsArgs) -> Result<(), CommandError> {
-    let local = args.dir.join(LOG_DIR);
-    let dir = if local.exists() { local } else { discovery::find_dir(&args.dir)?.join(LOG_DIR) };
+    let dir = discovery::find_dir(Some(&args.dir), Search::Machine)?.join(LOG_DIR);
     let files = list_log_files(&dir);
     let names = Vec::from_iter(files.iter().map(|(name, _)| name.clone())).join(", ");
     if files.is_empty() {

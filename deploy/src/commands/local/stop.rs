@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::DirArgs;
-use crate::discovery;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::write_text;
 
@@ -19,8 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Drains and stops all nodes, and returns when they have exited.
 pub(crate) fn stop(args: &DirArgs) -> Result<(), CommandError> {
-    // If the directory exists but its cluster has stopped, do not stop another cluster instead.
-    let dir = if args.dir.exists() { args.dir.clone() } else { discovery::find_dir(&args.dir)? };
+    let dir = discovery::find_dir(Some(&args.dir), Search::Here)?;
     let lock = dir.join(discovery::LOCK_FILE);
     let is_running = || File::open(&lock).is_ok_and(|file| is_locked(&file));
     let Some(pid) = find_up(&dir) else {

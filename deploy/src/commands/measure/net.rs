@@ -15,9 +15,10 @@ use serde_json::json;
 use crate::cli::net::{Ends, NetAction, NetArgs, WaysArg};
 use crate::client::Client;
 use crate::client::error::ClientError;
+use crate::cluster::Cluster;
 use crate::commands::measure::net::freeze::{list_frozen, signal_nodes};
 use crate::commands::node::run::runtime;
-use crate::discovery;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{Format, write_result};
 use crate::table::Table;
@@ -38,9 +39,11 @@ struct Report {
 
 /// Shows or changes links and processes.
 pub(crate) fn run_net(args: &NetArgs) -> Result<(), CommandError> {
-    let dir = discovery::find_dir(&args.dir)?;
-    let cluster = discovery::find_cluster(&dir)?;
     let action = args.action.as_ref().unwrap_or(&NetAction::Show { all: false });
+    let search =
+        if matches!(action, NetAction::Show { .. }) { Search::Machine } else { Search::Here };
+    let dir = discovery::find_dir(args.dir.as_deref(), search)?;
+    let cluster = Cluster::read(&dir)?;
     let signal = |selector: &str, signal, state: &str| {
         let names = signal_nodes(&dir, &cluster, selector, signal)?;
         write_result(&json!({ state: names }), Format::from_flag(args.json), |_| {

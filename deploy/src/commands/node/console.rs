@@ -1,12 +1,11 @@
 //! `meridian console`: the web console of a cluster, as a process of its own.
 
-use std::env;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meridian_config::hex;
-use meridian_config::shared::Log;
+use meridian_config::shared::{Log, Scope};
 use meridian_console::cluster::{Cluster as Shown, DescribeCluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::{Settings, bind};
@@ -15,17 +14,18 @@ use meridian_control_node::tokens::read_secret;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::console::ConsoleArgs;
+use crate::cli::target::DEFAULT_DIR;
 use crate::client::base_address::BaseAddress;
 use crate::client::load_cluster_ca;
 use crate::cluster::{Cluster, ClusterError};
 use crate::commands::node::run::{Signals, check_addr_free, on_stdin_closed, runtime};
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
 use crate::reachable::reachable_addr;
-use crate::target::{
-    ADMIN_TOKEN_VARIABLE, READ_TOKEN_VARIABLE, TOKEN_VARIABLE, Target, find_replica,
-};
-use crate::{discovery, telemetry};
+use crate::target::tokens::Tokens;
+use crate::target::{Target, is_replica_dir};
+use crate::telemetry;
 
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
 const KEY_BYTES: usize = 16;
@@ -56,7 +56,7 @@ pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
         describe,
         web_dir: args.web.clone(),
         describe_at: Arc::new(describe_local),
-        recovery_file: args.supervised.then(|| args.dir.join("data/console.json")), // `up` restarts the console
+        recovery_file: args.supervised.then(|| supervisor_dir(args).join("data/console.json")), // `up` restarts the console
         load: load_command(args),
         // The nodes of `up` use plain HTTP with the console, so a CA variable meant for other
         // clusters must not prevent its start.
@@ -116,28 +116,41 @@ pub(crate) fn new_key() -> String {
 /// Returns the callback that describes the cluster to the console.
 fn cluster_source(args: &ConsoleArgs) -> Result<DescribeCluster, CommandError> {
     if args.supervised {
-        let dir = args.dir.clone(); // `cluster.json` appears once all nodes are ready
+        let dir = supervisor_dir(args).to_owned(); // `cluster.json` appears once all nodes are ready
         return Ok(Arc::new(move || describe_local(&dir)));
     }
-    running_source(&args.dir, &args.control)
+    find_source(args.dir.as_deref(), &args.control, Search::Here) // the console changes clusters
+}
+
+/// The directory of the `up` that has started this console.
+fn supervisor_dir(args: &ConsoleArgs) -> &Path {
+    args.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
+}
+
+/// Like [`find_source`], for a command that only reads.
+pub(crate) fn running_source<'a>(
+    dir: impl Into<Option<&'a PathBuf>>,
+    controls: &[String],
+) -> Result<DescribeCluster, CommandError> {
+    find_source(dir.into().map(PathBuf::as_path), controls, Search::Machine)
 }
 
 /// Returns the callback that describes a running cluster: the one in the directory `dir`, or behind
 /// `controls`.
-pub(crate) fn running_source(
-    dir: &Path,
+fn find_source(
+    dir: Option<&Path>,
     controls: &[String],
+    search: Search,
 ) -> Result<DescribeCluster, CommandError> {
     if !controls.is_empty() {
-        let cluster = describe_replicas(controls)?;
+        let cluster = describe_replicas(controls, &Tokens::from_env())?;
         return Ok(Arc::new(move || Some(cluster.clone())));
     }
-    if let Some(dir) = find_replica(dir) {
-        let dir = dir.to_owned();
+    let dir = discovery::find_dir(dir, search)?;
+    if is_replica_dir(&dir) {
         describe_replica(&dir)?;
         return Ok(Arc::new(move || describe_replica(&dir).ok()));
     }
-    let dir = discovery::find_dir(dir)?;
     Cluster::read(&dir)?;
     Ok(Arc::new(move || describe_local(&dir)))
 }
@@ -145,16 +158,28 @@ pub(crate) fn running_source(
 /// The command with which the console runs a load test: this binary, for the same cluster.
 fn load_command(args: &ConsoleArgs) -> LoadCommand {
     let program = meridian_control_node::sys::platform::find_program();
-    let (option, cluster): (_, OsString) = match args.control.first() {
-        Some(url) => ("--control", url.into()),
-        None => ("--dir", args.dir.clone().into()),
-    };
-    LoadCommand { program, arguments: vec![option.into(), cluster] }
+    let arguments: Vec<OsString> =
+        match (args.control.first(), discovery::find_chosen_dir(args.dir.as_deref())) {
+            (Some(url), _) => vec!["--control".into(), url.into()],
+            (None, Some(dir)) => vec!["--dir".into(), dir.into()],
+            (None, None) => Vec::new(),
+        };
+    LoadCommand { program, arguments }
+}
+
+/// A cluster with only its tokens.
+fn describe_tokens(tokens: &Tokens) -> Shown {
+    Shown {
+        token: tokens.select_for_replica(),
+        edge_token: tokens.select_for_edge(Scope::Operate),
+        read_token: tokens.select_for_edge(Scope::Read),
+        ..Shown::default()
+    }
 }
 
 /// Describes a cluster by the URLs of its control replicas. The console discovers the edges through
 /// them.
-fn describe_replicas(urls: &[String]) -> Result<Shown, CommandError> {
+fn describe_replicas(urls: &[String], tokens: &Tokens) -> Result<Shown, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
         BaseAddress::parse(url)
@@ -168,10 +193,7 @@ fn describe_replicas(urls: &[String]) -> Result<Shown, CommandError> {
             url,
         });
     }
-    let read_token = env::var(READ_TOKEN_VARIABLE).ok();
-    let token = env::var(TOKEN_VARIABLE).ok().or_else(|| read_token.clone());
-    let edge_token = env::var(ADMIN_TOKEN_VARIABLE).ok();
-    Ok(Shown { nodes, edge_token, token, read_token, ..Shown::default() })
+    Ok(Shown { nodes, ..describe_tokens(tokens) })
 }
 
 /// The cluster of the replica that `meridian init` or `meridian join` has set up in `dir`.
@@ -182,9 +204,7 @@ fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
     let others = others.values().map(|address| format!("https://{address}"));
     let mut urls = vec![target.control_url.clone()];
     urls.extend(others.filter(|url| *url != target.control_url));
-    let edge_token = target.edge_token();
-    let read_token = target.read_token();
-    Ok(Shown { edge_token, read_token, token: target.token, ..describe_replicas(&urls)? })
+    describe_replicas(&urls, &target.tokens)
 }
 
 /// The cluster of the `up` in `dir`, if it is ready.
@@ -215,18 +235,12 @@ fn describe_local(dir: &Path) -> Option<Shown> {
         let region = Some(entry.region.as_str());
         node(entry.name.as_str(), Role::Edge, region, &entry.url, Some(&entry.admin))
     }));
-    let token = read_secret(&cluster.token_file).ok();
-    // In containers, edges have their own token, in a file next to the cluster's token.
-    let admin_token = read_secret(&cluster.token_file.with_file_name("admin-token")).ok();
-    let edge_token = admin_token.or_else(|| token.clone());
     Some(Shown {
-        read_token: env::var(READ_TOKEN_VARIABLE).ok().or_else(|| edge_token.clone()),
-        edge_token,
-        token,
         site: Some(cluster.site.unwrap_or(cluster.front)),
         consistency: cluster.consistency,
         net: cluster.net,
         nodes,
+        ..describe_tokens(&Tokens::from_file(&cluster.token_file))
     })
 }
 

@@ -56,7 +56,7 @@ async fn query_edges(args: &ExplainArgs, path: &str) -> Result<(Vec<Value>, usiz
         edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
         return Ok((vec![response], 0));
     }
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let mut responses = Vec::new();
     let mut failed = 0;
     for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use http::StatusCode;
 use serde_json::Value;
 
+use crate::client::encode_query;
 use crate::client::error::ClientError;
-use crate::client::{Client, encode_query};
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::{EdgeAddress, Target};
@@ -33,7 +33,7 @@ pub(crate) async fn fetch_edge_site(
     let Some(name) = key.strip_prefix(SITE_PREFIX) else { return Ok(None) };
     let path = format!("/v1/sites/{}{query}", encode_query(name));
     for edge in target.edges().await? {
-        let client = Client::for_edge(&edge.admin, None)?.with_challenge_token(target.edge_token());
+        let client = target.edge_operator(&edge)?;
         match client.with_timeout(EDGE_TIMEOUT).get(&path).await {
             Ok(site) => return Ok(Some((edge.name.to_string(), site))),
             Err(error) if error.is_not_found() => {}

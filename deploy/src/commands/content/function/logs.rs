@@ -34,12 +34,11 @@ struct EdgeLine {
 }
 
 pub(super) fn print_logs(args: &FunctionLogsArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     runtime(1)?.block_on(async {
         let mut sources = Vec::new();
         for edge in target.edges().await? {
-            let client =
-                Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+            let client = target.edge_operator(&edge)?.with_timeout(EDGE_TIMEOUT);
             sources.push(Source {
                 edge: edge.name.to_string(),
                 client,

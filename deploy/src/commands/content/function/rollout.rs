@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::function::FunctionRolloutArgs;
-use crate::client::{Client, encode_query};
+use crate::client::encode_query;
 use crate::commands::content::function::names::format_version;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
@@ -57,7 +57,7 @@ async fn fetch_view(
     edge: &EdgeAddress,
     site: &str,
 ) -> Result<FunctionView, CommandError> {
-    let client = Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(EDGE_TIMEOUT);
+    let client = target.edge_operator(edge)?.with_timeout(EDGE_TIMEOUT);
     Ok(client.get(&function_path(site)).await?)
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn push_dir(
 ) -> Result<PushResult, CommandError> {
     let mut receivers = Vec::new();
     for edge in edges {
-        let admin = Client::for_edge(&edge.admin, target.edge_token())?;
+        let admin = target.edge_operator(&edge)?;
         let store: StoreView = with_retries(async || admin.get("/v1/store").await).await?;
         let cursor = store.cursor.and_then(|cursor| HeaderValue::from_str(cursor.as_str()).ok());
         receivers.push(PushTarget { edge, admin: admin.with_timeout(UPLOAD_TIMEOUT), cursor });

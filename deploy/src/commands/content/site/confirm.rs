@@ -17,7 +17,8 @@ use crate::client::error::ClientError;
 use crate::commands::content::config::site::list_visible_edges;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
-use crate::target::{ADMIN_TOKEN_VARIABLE, Target};
+use crate::target::Target;
+use crate::target::tokens::ADMIN_TOKEN_VARIABLE;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -86,7 +87,7 @@ impl<'c> Confirmation<'c> {
         let mut edges = Vec::new();
         for edge in list_visible_edges(target).await? {
             let name = edge.name.to_string();
-            let client = Client::for_edge(&edge.admin, target.find_admin_token())?;
+            let client = target.edge_operator(&edge)?;
             match find_rejection(&client, site).await {
                 Ok(old_rejection) => edges.push(Edge { name, client, old_rejection }),
                 Err(error) => skip_edge(&name, &error),

@@ -29,7 +29,7 @@ pub(super) fn explain_error(error: ClientError) -> CommandError {
 }
 
 pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let path = format!("/v1/sites/{}/history", args.name);
     let history: SiteHistory = target.control.get(&path).await.map_err(explain_error)?;
     write_result(&history, Format::from_flag(args.target.json), |history| {
@@ -72,7 +72,7 @@ fn describe_change(old: Option<&SiteRevision>, new: &SiteRevision) -> String {
 }
 
 pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let name = &args.name;
     let query = [("from", args.from), ("to", args.to)].into_iter();
     let query: Vec<_> =

@@ -16,11 +16,12 @@ use tokio::time::{Instant, sleep};
 use crate::cli::site::SiteTryArgs;
 use crate::client::error::ClientError;
 use crate::commands::measure::traffic::edges::{
-    Edge, describe_error, find_edges, run_calls, warn_of_edges,
+    Edge, describe_error, find_deployment, run_calls, warn_of_edges,
 };
 use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::commands::node::run::Signals;
 use crate::commands::start::purge::random_key;
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::{Format, print_notice};
@@ -80,7 +81,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
     if site.function.take().is_some() {
         print_notice("the site's function is left out: trials do not run functions");
     }
-    let edges = find_edges(&args.single, &args.target).await?;
+    let edges = find_deployment(&args.single, &args.target, Search::Here).await?.edges;
     let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
     let request = TrialRequest {
         id: random_key(),

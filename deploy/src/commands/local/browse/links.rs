@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::commands::measure::traffic::edges::{
     describe_error, find_deployment, no_response_error,
 };
+use crate::discovery::Search;
 use crate::error::CommandError;
 use crate::output::print_notice;
 use crate::url_input;
@@ -43,7 +44,7 @@ pub(super) fn find_site_address(cluster: Cluster, https: bool) -> Result<String,
 pub(super) async fn start_rehearsal(page: &str, args: &OpenArgs) -> Result<Links, CommandError> {
     let invalid = |rule: &str| CommandError::Usage(format!("--outage {page:?}: {rule}"));
     let url = url_input::parse_url(page).map_err(CommandError::Usage)?;
-    let deployment = find_deployment(&args.single, &args.target).await?;
+    let deployment = find_deployment(&args.single, &args.target, Search::Machine).await?;
     let (cluster, dir) =
         deployment.target.and_then(|target| Some((target.cluster?, target.dir))).unzip();
     let url = match (url.starts_with('/'), cluster) {

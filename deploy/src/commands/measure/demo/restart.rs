@@ -74,7 +74,7 @@ pub(crate) async fn run(
     let purged = Instant::now();
     wait_for_restart(&cluster, &edge).await?;
     let is_loaded = |disk: &DiskStatus| disk.state != "loading";
-    wait_for_status(&cluster, &edge, |status, queried_at| {
+    wait_for_status(&edge, |status, queried_at| {
         disk_matches(status, is_loaded) && has_purges_until(status, queried_at, purged)
     })
     .await?;
@@ -135,10 +135,8 @@ async fn fill_cache(
     // An edge drops what it has cached before its first contact with the control plane.
     let started = Instant::now();
     for other in &cluster.info.edges {
-        wait_for_status(cluster, other, |status, queried_at| {
-            has_purges_until(status, queried_at, started)
-        })
-        .await?;
+        wait_for_status(other, |status, queried_at| has_purges_until(status, queried_at, started))
+            .await?;
     }
     paths.warm(cluster).await?;
     for _ in 0..WARM_UP_REQUESTS {
@@ -146,7 +144,7 @@ async fn fill_cache(
     }
     let urls = (CACHED_PATHS + extra.len()) as u64;
     let is_written = |disk: &DiskStatus| disk.waiting_bytes == 0 && disk.urls >= urls;
-    wait_for_status(cluster, edge, |status, _queried_at| disk_matches(status, is_written)).await
+    wait_for_status(edge, |status, _queried_at| disk_matches(status, is_written)).await
 }
 
 /// Requests each path once, and returns the number of hits.
@@ -164,11 +162,10 @@ async fn count_hits(
 
 /// Waits until the edge's status satisfies `condition`, which also gets the time of the query.
 async fn wait_for_status(
-    cluster: &DemoCluster,
     edge: &EdgeEntry,
     condition: impl Fn(&EdgeStatus, Instant) -> bool,
 ) -> Result<(), CommandError> {
-    let admin = connect(&edge.admin, cluster.token.clone())?;
+    let admin = connect(&edge.admin, None)?;
     let attempt = async || {
         let queried_at = Instant::now();
         let status = admin.get::<EdgeStatus>("/v1/status").await;

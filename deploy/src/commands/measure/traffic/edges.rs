@@ -10,6 +10,7 @@ use crate::cli::target::{SingleEdgeArgs, TargetArgs};
 use crate::client::error::ClientError;
 use crate::client::{Client, encode_query};
 use crate::commands::measure::traffic::text::escape_text;
+use crate::discovery::Search;
 use crate::error::{CommandError, error_chain};
 use crate::output::print_notice;
 use crate::target::Target;
@@ -18,12 +19,13 @@ use crate::target::single_edge::SingleEdge;
 /// An edge, with an admin client that has the scope `operate`.
 pub(crate) type Edge = outage::Edge<Client>;
 
-/// The single edge that the arguments select, or else all edges of the cluster.
+/// The single edge that the arguments select, or else all edges of the cluster. Only for commands
+/// that change nothing.
 pub(crate) async fn find_edges(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
 ) -> Result<Vec<Edge>, CommandError> {
-    Ok(find_deployment(single, args).await?.edges)
+    Ok(find_deployment(single, args, Search::Machine).await?.edges)
 }
 
 /// A cluster or a single edge, with clients that may operate the edges.
@@ -39,6 +41,7 @@ pub(crate) struct Deployment {
 pub(crate) async fn find_deployment(
     single: &SingleEdgeArgs,
     args: &TargetArgs,
+    search: Search,
 ) -> Result<Deployment, CommandError> {
     if let Some(edge) = SingleEdge::find(single.edge.as_deref(), args).await? {
         let api = edge.connect(Scope::Operate).await?;
@@ -48,10 +51,10 @@ pub(crate) async fn find_deployment(
         };
         return Ok(Deployment { edges: vec![Edge { name, region, api }], target: None });
     }
-    let target = Target::find(args)?;
+    let target = Target::search(args, search)?;
     let mut edges = Vec::new();
     for edge in target.edges_in(None).await? {
-        let api = Client::for_edge(&edge.admin, target.edge_token())?;
+        let api = target.edge_operator(&edge)?;
         edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
     }
     Ok(Deployment { edges, target: Some(target) })

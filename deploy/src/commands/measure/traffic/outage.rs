@@ -8,15 +8,13 @@
 mod text;
 mod urls;
 
-use std::path::Path;
-
 use meridian_console::outage::report::build_report;
 use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, Report};
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
 use meridian_control_wire::traffic::EdgeTraffic;
 
 use crate::cli::outage::OutageArgs;
-use crate::cli::target::{DEFAULT_DIR, TargetArgs};
+use crate::cli::target::TargetArgs;
 use crate::client::Client;
 use crate::commands::measure::traffic::edges::{
     describe_error, find_deployment, no_response_error, warn_of_edges,
@@ -24,9 +22,11 @@ use crate::commands::measure::traffic::edges::{
 use crate::commands::measure::traffic::outage::text::{format_report, format_share};
 use crate::commands::measure::traffic::text::{escape_text, write_escaped};
 use crate::commands::node::run::runtime;
+use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice};
+use crate::target::Target;
 
 /// Runtime threads. Several, because parsing the responses of the edges takes most of the time.
 const THREADS: usize = 4;
@@ -56,8 +56,8 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
 
 async fn fetch_report(args: &OutageArgs) -> Result<Report, CommandError> {
     let source = &args.source;
-    let deployment = find_deployment(&source.single, &source.target).await?;
-    let seed_command = deployment.target.map(|_| build_seed_command(&source.target));
+    let deployment = find_deployment(&source.single, &source.target, Search::Machine).await?;
+    let seed_command = deployment.target.map(|target| build_seed_command(&source.target, &target));
     let options = Options {
         site: source.site.as_ref().map(ToString::to_string),
         urls: urls::read_urls(args).await?,
@@ -81,11 +81,13 @@ impl EdgeApi for Client {
     }
 }
 
-fn build_seed_command(target: &TargetArgs) -> Vec<String> {
+fn build_seed_command(args: &TargetArgs, target: &Target) -> Vec<String> {
+    // A cluster that this command has found elsewhere must be named for one that changes it.
+    let is_here = args.dir.is_none() && discovery::find_chosen_dir(None).is_some();
     let dir = target.dir.to_string_lossy();
-    let cluster = match &target.control {
+    let cluster = match &args.control {
         Some(url) => vec!["--control", url],
-        None if target.dir == Path::new(DEFAULT_DIR) => Vec::new(),
+        None if is_here => Vec::new(),
         None => vec!["--dir", &dir],
     };
     ["meridian", "seed"].into_iter().chain(cluster).map(str::to_owned).collect()

@@ -30,8 +30,7 @@ impl RemovalCounter {
     pub(super) async fn begin(target: &Target) -> Result<Self, CommandError> {
         let mut edges = Vec::new();
         for edge in target.edges_in(None).await? {
-            let client =
-                Client::for_edge(&edge.admin, target.edge_token())?.with_timeout(SWEEP_TIMEOUT);
+            let client = target.edge_operator(&edge)?.with_timeout(SWEEP_TIMEOUT);
             edges.push((edge.name.to_string(), client));
         }
         let before = sweep_all(&edges).await;

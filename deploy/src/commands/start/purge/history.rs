@@ -37,7 +37,7 @@ pub(crate) fn print_history(args: &HistoryArgs) -> Result<(), CommandError> {
     {
         return Err(edge.refuse("`purge history`"));
     }
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let past =
         runtime.block_on(fetch_history(&target.control, args.after.as_deref(), args.last))?;
     write_result(&past, Format::from_flag(args.target.json), |past| format_history(past))

@@ -31,8 +31,8 @@ pub(crate) enum UpError {
     CreateDir { dir: PathBuf, source: io::Error },
     /// Another `up` runs in the directory.
     #[error(
-        "another `meridian up` runs in {} (pid {pid}): `meridian stop` ends it, and --port 0 --dir \
-         OTHER starts a second one", dir.display()
+        "another `meridian up` runs in {path} (pid {pid}): `meridian stop --dir {path}` ends it, and \
+         --port 0 --dir OTHER starts a second one", path = dir.display()
     )]
     InUse {
         dir: PathBuf,

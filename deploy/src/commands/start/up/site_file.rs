@@ -12,7 +12,6 @@ use meridian_config::edge::site_file::SiteFile;
 use meridian_config::violation::KeyPath;
 use serde_json::{Value, json};
 
-use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::commands::content::config::fetch_value;
 use crate::commands::content::site::purge_site;
@@ -77,9 +76,9 @@ async fn reload_edges(cluster: &Cluster, topology: &Topology<'_>) -> Result<(), 
         write_atomically(&file, edge.config.as_bytes(), DEFAULT_MODE)
             .map_err(UpError::file("write", file))?;
     }
-    let token = Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?.token;
-    for edge in &cluster.edges {
-        let client = Client::new(&edge.admin, token.clone())?.with_timeout(RELOAD_TIMEOUT);
+    let target = Target::from_cluster(cluster.clone(), topology.dir.path().to_owned())?;
+    for edge in target.edges().await? {
+        let client = target.edge_operator(&edge)?.with_timeout(RELOAD_TIMEOUT);
         match client.post::<Value>("/v1/reload", &json!({})).await {
             // An edge that is restarting reads its file at startup.
             Err(error) if error.is_retryable() => report::print_event(
