@@ -119,7 +119,7 @@ pub(crate) struct HistoryArgs {
     /// List only purges after this position
     #[arg(long, value_name = "POSITION")]
     pub(crate) after: Option<String>,
-    /// Number of purges to list, newest first
+    /// Number of recent purges to list; the newest comes last
     #[arg(long, value_name = "N", default_value = "20")]
     pub(crate) last: usize,
     #[command(flatten)]

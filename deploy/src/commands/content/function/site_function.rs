@@ -6,7 +6,7 @@ use meridian_config::origin_url::OriginUrl;
 use meridian_config::site_function::{Canary, Function};
 use meridian_config::units::{CodeName, Ratio, Region};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::cli::function::OnErrorArg;
 use crate::commands::content::config::{fetch_effective, write_register};
@@ -87,7 +87,7 @@ impl<'t> SiteFunction<'t> {
     pub(super) async fn fetch(target: &'t Target, site: &str) -> Result<Self, CommandError> {
         let key = format!("site/{site}");
         let (value, etag) = fetch_effective(target, &key).await?;
-        if value.get("origins").is_none() {
+        if value.as_object().is_none_or(Map::is_empty) {
             let text =
                 format!("there is no site {site}; the site of `meridian up` is called default");
             return Err(CommandError::Usage(text));
