@@ -10,7 +10,7 @@
 //!   `partitions` the links between regions · [`load_tests`] load tests · `lab` experiments ·
 //!   `node_client` connections to nodes
 //! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` ·
-//!   [`outage`] what survives an origin outage · `sites` the site editor
+//!   [`outage`] what survives an origin outage · [`sites`] the site editor
 //!
 //! # Invariants
 //! - Every change needs the key of this console process. Without it, only a browser on this machine
@@ -25,6 +25,7 @@ pub mod error;
 pub mod load_tests;
 pub mod outage;
 pub mod request_rates;
+pub mod sites;
 pub mod traffic;
 pub mod view;
 pub mod watch;
@@ -42,7 +43,6 @@ mod partitions;
 mod poller;
 mod routes;
 mod service;
-mod sites;
 mod state;
 mod subscriptions;
 mod test_request;

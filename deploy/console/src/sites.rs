@@ -2,7 +2,7 @@
 //! rollouts through `nodes`.
 //!
 //! - `stored` reads and writes registers · `edge_queries` queries edges · `draft` converts between
-//!   a site and its text, with `secrets`, `comments` and `layout`
+//!   a site and its text, with [`secrets`], `comments` and `layout`
 //!
 //! # Invariants
 //! - An edit names the version that it started from, and is written only if that is still the
@@ -14,7 +14,7 @@ mod comments;
 mod draft;
 pub(crate) mod edge_queries;
 mod layout;
-mod secrets;
+pub mod secrets;
 pub(crate) mod stored;
 #[cfg(test)]
 mod tests;

@@ -178,7 +178,7 @@ Examples:
 pub(crate) struct SitePutArgs {
     /// The name of the site
     pub(crate) name: SiteName,
-    /// The site file
+    /// The site file, or the output of `site get` with or without --json
     pub(crate) file: PathBuf,
     /// Also purge the site, so that cached responses follow the new rules
     #[arg(long)]

@@ -2,17 +2,19 @@
 //!
 //! The editor shows each secret as a marker, `(secret 1a2b3c4d)`. For validation and trials, the
 //! marker is replaced by a dummy that is valid for its key. On a save, the stored text replaces the
-//! dummy.
+//! dummy. `meridian site put` uses the same dummies for the output of `site get`.
 //!
 //! # Invariants
 //! - A marker is a hash of the encrypted text or the placeholder, never of the secret.
 //! - A marker is valid only as the entire value of its own key, so an edit cannot copy a secret
 //!   into a response.
 
+use std::cmp::Reverse;
 use std::convert::Infallible;
+use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
-use meridian_config::site_secrets::replace_secrets;
+use meridian_config::site_secrets::{is_encrypted, replace_secrets};
 use meridian_control_tls::redacted_sites::redact;
 use serde_json::Value;
 
@@ -23,7 +25,13 @@ const DUMMY: &str = "TheStoredSecretIsValidOnlyInItsKey0";
 
 /// The secrets of one stored site.
 #[derive(Default)]
-pub(super) struct Secrets(Vec<Secret>);
+pub struct Secrets(Vec<Secret>);
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|secret| &secret.key_path)).finish()
+    }
+}
 
 struct Secret {
     key_path: String,
@@ -52,6 +60,15 @@ pub(super) fn remove_secrets(mut site: Value) -> Value {
 impl Secrets {
     /// Replaces the secrets of `site` by dummies.
     pub(super) fn extract(site: &mut Value) -> Self {
+        Self::extract_if(site, |_| true)
+    }
+
+    /// Replaces the encrypted secrets and the placeholders of `site` by dummies.
+    pub fn extract_encrypted(site: &mut Value) -> Self {
+        Self::extract_if(site, is_encrypted)
+    }
+
+    fn extract_if(site: &mut Value, is_wanted: fn(&str) -> bool) -> Self {
         let mut public = site.clone();
         let mut ids = Vec::new();
         let mut all = Vec::new();
@@ -63,6 +80,9 @@ impl Secrets {
         let mut ids = ids.into_iter();
         map_secrets(site, |key_path, text| {
             let id = ids.next().unwrap_or_default();
+            if !is_wanted(text) {
+                return None;
+            }
             let dummy = match key_path {
                 "rule.passwords.htpasswd" => format!("{id}:$5$x${DUMMY}{id}"),
                 "s3.key" | "upstream.s3.key" => format!("{id}:{DUMMY}{id}"),
@@ -91,9 +111,23 @@ impl Secrets {
         self.0.iter().fold(text, |text, secret| text.replace(&secret.marker, &secret.dummy))
     }
 
+    /// Replaces the stored texts by dummies in `text`, the site as a file. Line numbers stay the same.
+    pub fn replace_stored(&self, text: String) -> String {
+        let mut secrets = Vec::from_iter(&self.0);
+        secrets.sort_by_key(|secret| Reverse(secret.stored.len())); // placeholder 1 is a prefix of 10
+        secrets.into_iter().fold(text, |text, Secret { key_path, dummy, stored, .. }| {
+            if !key_path.starts_with("rule.request_set.") {
+                return text.replace(stored, dummy);
+            }
+            // An encrypted header line has no colon, unless a user has added it.
+            let value = format!(": {dummy}");
+            text.replace(&format!(": {stored}"), &value).replace(&format!(" {stored}"), &value)
+        })
+    }
+
     /// Returns `site` with the stored texts in place of dummies. The error is a marker that is
     /// unknown or misplaced.
-    pub(super) fn restore(&self, site: &Value) -> Result<Value, String> {
+    pub fn restore(&self, site: &Value) -> Result<Value, String> {
         let mut site = site.clone();
         let mut unknown = None;
         map_secrets(&mut site, |key_path, text| {

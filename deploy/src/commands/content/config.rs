@@ -33,7 +33,7 @@ use crate::table::Table;
 use crate::target::Target;
 
 /// Max size of a file with a value: sixteen times the largest value that the control plane accepts.
-const MAX_FILE_SIZE: u64 = 16 << 20;
+pub(crate) const MAX_FILE_SIZE: u64 = 16 << 20;
 
 /// A register with its entity tag.
 #[derive(Debug, Serialize)]
@@ -57,7 +57,7 @@ pub(crate) fn run_config(args: &ConfigArgs) -> Result<(), CommandError> {
 }
 
 fn run_get(args: &ConfigGetArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let format = Format::from_flag(args.target.json);
     let runtime = runtime(1)?;
     let read = runtime.block_on(target.control.get_with_etag(&register_path(&args.key)));
@@ -80,16 +80,7 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
     let mut value = read_value(&args.value, io::stdin())?;
     let target = Target::find(&args.target)?;
     let written = runtime(1)?.block_on(async {
-        // The control plane cannot resolve the secret placeholders of a site from an edge's file,
-        // so restore the secrets here.
-        if is_redacted(&value)
-            && fetch_value(&target.control, &args.key).await?.is_none()
-            && let Some((_edge, from_file)) =
-                fetch_edge_site(&target, &args.key, WITH_SECRETS).await?
-        {
-            restore(&mut value, &[from_file])
-                .map_err(|error| CommandError::Usage(error.to_string()))?;
-        }
+        restore_file_secrets(&target, &args.key, &mut value).await?;
         check_origins(&target, &args.key, &value).await?;
         let etag = match &args.if_match {
             Some(tag) => Some(tag.clone()),
@@ -100,6 +91,22 @@ fn run_put(args: &ConfigPutArgs) -> Result<(), CommandError> {
     write_result(&written, Format::from_flag(args.target.json), |written| {
         format_written(&args.key, written)
     })
+}
+
+/// Resolves the placeholders of a site that so far is only in the files of edges, because the
+/// control plane cannot.
+pub(crate) async fn restore_file_secrets(
+    target: &Target,
+    key: &str,
+    value: &mut Value,
+) -> Result<(), CommandError> {
+    if is_redacted(value)
+        && fetch_value(&target.control, key).await?.is_none()
+        && let Some((_edge, from_file)) = fetch_edge_site(target, key, WITH_SECRETS).await?
+    {
+        restore(value, &[from_file]).map_err(|error| CommandError::Usage(error.to_string()))?;
+    }
+    Ok(())
 }
 
 fn format_written(key: &str, written: &TaggedRegister) -> String {
@@ -181,7 +188,7 @@ pub(crate) async fn fetch_ap_etag(
 }
 
 fn list_conflicts(args: &ConfigConflictsArgs) -> Result<(), CommandError> {
-    let target = Target::find(&args.target)?;
+    let target = Target::discover(&args.target)?;
     let found: Conflicts = runtime(1)?.block_on(target.control.get("/v1/conflicts"))?;
     write_result(&found, Format::from_flag(args.target.json), format_conflicts)
 }

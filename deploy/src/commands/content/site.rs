@@ -3,6 +3,7 @@
 mod confirm;
 mod history;
 mod rollout;
+mod site_file;
 pub(crate) mod test;
 mod trial;
 
@@ -10,10 +11,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use meridian_config::edge::Site;
-use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
-use meridian_config::load::{load_site, parse_site};
+use meridian_config::edge::site_json::{site_from_json, without_defaults};
+use meridian_config::load::parse_site;
 use meridian_config::units::SiteName;
-use meridian_config::violation::KeyPath;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::pick_host;
@@ -26,8 +26,11 @@ use crate::cli::site::{
 use crate::cli::target::TargetArgs;
 use crate::client::{Client, encode_query};
 use crate::commands::content::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
-use crate::commands::content::config::{fetch_ap_etag, fetch_value, register_path, write_register};
+use crate::commands::content::config::{
+    fetch_ap_etag, fetch_value, register_path, restore_file_secrets, write_register,
+};
 use crate::commands::content::site::confirm::Confirmation;
+use crate::commands::content::site::site_file::{LoadedSite, format_site, read_site};
 use crate::commands::node::run::runtime;
 use crate::error::CommandError;
 use crate::numbers::format_count;
@@ -52,7 +55,7 @@ pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
             SiteCommand::Abort(args) => rollout::abort_rollout(args).await,
             SiteCommand::Test(args) => test::run_tests(args).await,
             SiteCommand::Try(args) => {
-                trial::try_site(args, read_site(&args.name, &args.file)?).await
+                trial::try_site(args, read_site(&args.name, &args.file)?.site).await
             }
         }
     })
@@ -74,46 +77,33 @@ async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
             "site {name} exists: `meridian site put` replaces it"
         )));
     }
-    write_site(&target, &site, write, false).await
+    write_site(&target, &site, without_defaults(&site), write, false).await
 }
 
 async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
-    let site = read_site(&args.name, &args.file)?;
+    let LoadedSite { site, mut value } = read_site(&args.name, &args.file)?;
     if site.function.as_ref().is_some_and(|function| function.file.is_some()) {
         let rule =
             "edges do not have this file: remove the key, and use `meridian function deploy`";
         return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
     }
+    let target = Target::find(&args.write.target)?;
+    restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
     if !args.stages.is_empty() {
-        return rollout::start_rollout(args, without_defaults(&site)).await;
+        return rollout::start_rollout(target, args, value).await;
     }
-    write_site(&Target::find(&args.write.target)?, &site, &args.write, args.purge).await
+    write_site(&target, &site, value, &args.write, args.purge).await
 }
 
-/// Reads the file at `path` as the site `name`, and prints its warnings.
-fn read_site(name: &SiteName, path: &Path) -> Result<Site, CommandError> {
-    let file = load_site(path)?;
-    let path = path.display().to_string();
-    if file.explicit_keys.contains("name") && file.site.name != *name {
-        let text = format!("{path} has name = \"{}\", not {name}", file.site.name);
-        return Err(CommandError::Usage(text));
-    }
-    let site = Site { name: name.clone(), ..file.site };
-    site.warnings(&KeyPath::root(&path))
-        .iter()
-        .for_each(|warning| print_notice(&format!("warning: {warning}")));
-    Ok(site)
-}
-
-/// Writes the site, and waits until every edge uses it.
+/// Writes `site` as `value`, and waits until every edge uses it.
 async fn write_site(
     target: &Target,
     site: &Site,
+    value: Value,
     args: &SiteWriteArgs,
     purge: bool,
 ) -> Result<(), CommandError> {
     let key = format_key(&site.name);
-    let value = without_defaults(site);
     check_origins(target, &key, &value).await?;
     let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
     let confirmation = Confirmation::begin(target, &site.name).await?;
@@ -165,7 +155,7 @@ async fn find_site(
 }
 
 async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let found = find_site(&Target::find(&args.target)?, &format_key(&args.name)).await?;
+    let found = find_site(&Target::discover(&args.target)?, &format_key(&args.name)).await?;
     let (site, edge) =
         found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
     if let Some(edge) = edge {
@@ -174,7 +164,7 @@ async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
         ));
     }
     let site = expand_preset(&args.name, site);
-    let text = format_site_file(&site).map_err(|error| CommandError::Failed(error.to_string()))?;
+    let text = format_site(&site)?;
     write_result(&site, Format::from_flag(args.target.json), |_| text.trim_end().to_owned())
 }
 
@@ -233,7 +223,7 @@ impl ListedSite {
 }
 
 async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
-    let target = Target::find(args)?;
+    let target = Target::discover(args)?;
     let mut sites = BTreeMap::new();
     let mut after = Some(SITE_PREFIX.to_owned());
     while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {

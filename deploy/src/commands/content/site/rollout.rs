@@ -28,8 +28,11 @@ fn format_path(site: &SiteName) -> String {
     format!("/v1/sites/{site}/rollout")
 }
 
-pub(super) async fn start_rollout(args: &SitePutArgs, value: Value) -> Result<(), CommandError> {
-    let target = Target::find(&args.write.target)?;
+pub(super) async fn start_rollout(
+    target: Target,
+    args: &SitePutArgs,
+    value: Value,
+) -> Result<(), CommandError> {
     let name = &args.name;
     check_origins(&target, &format!("{SITE_PREFIX}{name}"), &value).await?;
     let SitePutArgs { hold, tolerate, min_requests, .. } = *args;
@@ -100,7 +103,7 @@ async fn follow_rollout(
 }
 
 pub(super) async fn print_status(args: &SiteNameArgs) -> Result<(), CommandError> {
-    let status = Target::find(&args.target)?.control.get(&format_path(&args.name)).await;
+    let status = Target::discover(&args.target)?.control.get(&format_path(&args.name)).await;
     write_result(
         &status.map_err(explain_error)?,
         Format::from_flag(args.target.json),
