@@ -3,6 +3,7 @@
 //!
 //! # Invariants
 //! - The table is replaced atomically: a handshake sees the old one or the new one.
+//! - A valid certificate is preferred to any that has expired or is not valid yet.
 //! - A name without a certificate fails the handshake; no other site's certificate is sent for it.
 
 use std::borrow::Cow;
@@ -24,6 +25,32 @@ use crate::local_ca::LocalCa;
 
 /// A certificate is reported as expiring at most this long before its expiry.
 const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+/// A certificate loses its priority this long before it expires, because the time is only updated
+/// every few seconds.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
+
+/// Whether clients accept a certificate at some time, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Validity {
+    Expired,
+    NotYetValid,
+    AboutToExpire,
+    Valid,
+}
+
+impl Validity {
+    fn at(certificate: &Certificate, now: Duration) -> Self {
+        if certificate.expires <= now {
+            Self::Expired
+        } else if certificate.valid_from > now {
+            Self::NotYetValid
+        } else if certificate.expires <= now + EXPIRY_MARGIN {
+            Self::AboutToExpire
+        } else {
+            Self::Valid
+        }
+    }
+}
 
 /// Certificates by name, shared by TCP and QUIC.
 #[derive(Debug, Default)]
@@ -99,7 +126,7 @@ impl CertResolver {
     }
 
     /// Replaces the certificates of one source, such as files. For a name in several sources, the
-    /// source whose name sorts last wins, unless its certificate has expired.
+    /// source whose name sorts last wins, unless its certificate is not valid.
     pub fn replace_from(
         &self,
         source: &'static str,
@@ -116,12 +143,11 @@ impl CertResolver {
         self.local.as_ref().map_or_else(Vec::new, |local| local.set_hosts(hosts))
     }
 
-    /// Sets the current Unix time. Certificates that have expired by then lose their priority over
-    /// those of other sources.
+    /// Sets the current Unix time. Certificates that are not valid then lose their priority.
     pub fn update_time(&self, now: Duration) {
         let mut sources = self.lock_sources();
         let before = mem::replace(&mut sources.now, now);
-        let changes = |entry: &Certificate| (entry.expires > before) != (entry.expires > now);
+        let changes = |entry: &Certificate| Validity::at(entry, before) != Validity::at(entry, now);
         if sources.certificates.values().flatten().any(changes) {
             self.table.store(Arc::new(sources.build_table()));
         }
@@ -212,7 +238,7 @@ impl CertSources {
         let first = all.first().map(|&(_, certificate)| certificate);
         all.sort_by_key(|&(source, certificate)| {
             let is_rsa = certificate.certified.key.algorithm() == SignatureAlgorithm::RSA;
-            Reverse((certificate.expires > self.now, source, !is_rsa, certificate.expires))
+            Reverse((source, !is_rsa, certificate.expires))
         });
         let mut exact: HashMap<&str, Vec<&Certificate>> = HashMap::new();
         for (_, certificate) in all {
@@ -222,25 +248,31 @@ impl CertSources {
         }
         let list = |name: &str| {
             let wildcard = to_wildcard(name).and_then(|wildcard| exact.get(wildcard.as_str()));
-            keep_one_per_key_type(exact.get(name).into_iter().chain(wildcard).flatten().copied())
+            self.select_per_key_type(exact.get(name).into_iter().chain(wildcard).flatten().copied())
         };
         let by_name = exact.keys().map(|&name| (name.to_owned(), list(name))).collect();
         let first_name = first.and_then(|certificate| certificate.names.first());
         let alternatives = first_name.map(|name| list(name.as_str())).unwrap_or_default();
-        let without_sni = keep_one_per_key_type(first.into_iter().chain(&alternatives));
+        let without_sni = self.select_per_key_type(first.into_iter().chain(&alternatives));
         SniTable { by_name, without_sni }
     }
-}
 
-/// Retains the first certificate of each key type: a later one would never be selected.
-fn keep_one_per_key_type<'c>(all: impl Iterator<Item = &'c Certificate>) -> Vec<Certificate> {
-    let mut selected: Vec<Certificate> = Vec::new();
-    for certificate in all {
-        if selected.iter().all(|earlier| earlier.key_type != certificate.key_type) {
-            selected.push(certificate.clone());
+    /// Moves the valid certificates to the front, and retains the first of each key type: a later one
+    /// would never be selected.
+    fn select_per_key_type<'c>(
+        &self,
+        all: impl Iterator<Item = &'c Certificate>,
+    ) -> Vec<Certificate> {
+        let mut all: Vec<_> = all.collect();
+        all.sort_by_key(|certificate| Reverse(Validity::at(certificate, self.now)));
+        let mut selected: Vec<Certificate> = Vec::new();
+        for certificate in all {
+            if selected.iter().all(|earlier| earlier.key_type != certificate.key_type) {
+                selected.push(certificate.clone());
+            }
         }
+        selected
     }
-    selected
 }
 
 fn to_wildcard(host: &str) -> Option<String> {
@@ -366,6 +398,36 @@ mod tests {
             names.update_time(NOW + Duration::from_secs(day * 86_400));
             assert_eq!(names.find("a.example").unwrap().expires, shown.expires, "day {day}");
         }
+    }
+
+    #[test]
+    fn a_valid_certificate_wins_as_time_passes() {
+        let valid = |name, from: u32, until: u32| Certificate {
+            valid_from: NOW + DAY * from,
+            expires: NOW + DAY * until,
+            ..certificate(&[name], 1)
+        };
+        let present = valid("www.a.example", 0, 10);
+        let wildcard = valid("*.a.example", 0, 30);
+        let future = valid("www.a.example", 20, 90);
+        let names = CertResolver::default();
+        names.replace_from("files", [present.clone(), wildcard.clone()]);
+        names.replace_from("ordered", [future.clone()]);
+        let rows = [
+            (DAY, &present),
+            (DAY * 10 - EXPIRY_MARGIN, &wildcard),
+            (DAY * 11, &wildcard),
+            (DAY * 20, &future),
+            (DAY * 99, &future),
+            (DAY, &present),
+        ];
+        let support = KeySupport { schemes: &[P256], curves: None };
+        for (elapsed, want) in rows {
+            names.update_time(NOW + elapsed);
+            assert_selected(&names, Some("www.a.example"), &support, want);
+        }
+        names.update_time(NOW + DAY * 11);
+        assert_selected(&names, None, &support, &wildcard);
     }
 
     #[test]
