@@ -8,7 +8,11 @@ use crate::certificates::records::{Order, OrderFailure, RejectedHosts, Seconds, 
 /// they have deleted it.
 const MAX_FAILURES: u32 = 5;
 /// Max characters of a stored reason.
-const MAX_REASON_LEN: usize = 2_000;
+const MAX_REASON_LEN: usize = 400;
+/// Max characters of the CA's own words in it.
+const MAX_QUOTE_LEN: usize = 160;
+/// Precedes the CA's own words in an [`AcmeError`].
+const QUOTE_PREFIX: &str = "it says: ";
 
 /// Returns the updated order state of the site `name` after `error`.
 pub(crate) fn record_failure(
@@ -17,7 +21,8 @@ pub(crate) fn record_failure(
     error: &AcmeError,
     now: Seconds,
 ) -> Order {
-    let why = sanitize_reason(&error.message);
+    let why = shorten_reason(&error.message);
+    tracing::debug!(site = name, error = error.message, "complete error of the certificate order");
     if can_drop_rejected(&site, &error.rejected, now) {
         tracing::warn!(site = name, why, "the CA rejects some hosts; ordering without them");
         let names = [site.rejected.as_slice(), &error.rejected].concat();
@@ -49,9 +54,52 @@ fn can_drop_rejected(site: &SiteState, rejected: &[String], now: Seconds) -> boo
     !rejected.is_empty() && !is_serving && site.names.iter().any(|name| !rejected.contains(name))
 }
 
-/// Makes a reason safe for logs and terminals. CAs quote the responses of the servers that they
-/// validated.
-fn sanitize_reason(why: &str) -> String {
-    let visible = why.chars().map(|c| if c.is_control() { ' ' } else { c });
-    visible.take(MAX_REASON_LEN).collect()
+/// Makes a reason one short line, safe for logs and terminals. CAs quote the responses of the
+/// servers that they validated, once for each host.
+fn shorten_reason(why: &str) -> String {
+    let words = why.split(|c: char| c.is_whitespace() || c.is_control());
+    let line = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
+    let Some((advice, quotes)) = line.split_once(QUOTE_PREFIX) else {
+        return truncate(&line, MAX_REASON_LEN);
+    };
+    let markup = quotes.chars().position(|c| c == '<').unwrap_or(usize::MAX);
+    let quote = truncate(quotes, markup.min(MAX_QUOTE_LEN));
+    let more = match quotes.matches(QUOTE_PREFIX).count() {
+        0 => String::new(),
+        count => format!(" ({} hosts failed)", count + 1),
+    };
+    truncate(&format!("{advice}{QUOTE_PREFIX}{quote}{more}"), MAX_REASON_LEN)
+}
+
+/// The first `length` characters, and an ellipsis if there are more.
+fn truncate(text: &str, length: usize) -> String {
+    let ellipsis = text.chars().nth(length).map(|_| '…');
+    text.chars().take(length).chain(ellipsis).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AcmeError, MAX_REASON_LEN, SiteState, record_failure};
+
+    fn record(message: &str) -> String {
+        let order = record_failure("shop", SiteState::default(), &AcmeError::fatal(message), 0);
+        order.failure.unwrap().why
+    }
+
+    #[test]
+    fn cuts_the_response_of_a_foreign_server() {
+        let page = format!("<html>\n{}</html>", "parked ".repeat(200));
+        let reason = |host| format!("{host}: check DNS; it says: got \"{page}\" (unauthorized)");
+        assert_eq!(record(&reason("a.example")), "a.example: check DNS; it says: got \"…");
+        let both = record(&[reason("a.example"), reason("b.example")].join("; "));
+        assert_eq!(both, "a.example: check DNS; it says: got \"… (2 hosts failed)");
+
+        let text = "ü\u{1b}\n".repeat(900);
+        for (message, max) in [(format!("it says: {text}"), 200), (text, MAX_REASON_LEN + 1)] {
+            let why = record(&message);
+            assert!(why.chars().count() <= max && !why.contains(char::is_control), "{why}");
+        }
+        let short = "a.example: it says: no luck (unauthorized)";
+        assert_eq!(record(short), short);
+    }
 }

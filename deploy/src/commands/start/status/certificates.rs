@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::seed::Timestamp;
 
@@ -37,11 +38,14 @@ pub(crate) fn format_acme(certificates: &[CertificateStatus], all: bool) -> Stri
         table.add_row([cert.site.clone(), format_names(&cert.names), expires, next]);
     }
     let failures = shown.iter().filter_map(|cert| {
-        Some(format!("\n{}: no new certificate: {}", cert.site, cert.failure.as_ref()?))
+        Some(format!("\n{}: no new certificate: {}", cert.site, shorten(cert.failure.as_ref()?)))
     });
     let left_out = shown.iter().filter(|cert| !cert.left_out.is_empty()).map(|cert| {
-        let reason =
-            cert.rejection.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = cert
+            .rejection
+            .as_ref()
+            .map(|reason| format!(": {}", shorten(reason)))
+            .unwrap_or_default();
         format!(
             "\n{}: the CA cannot validate {}, which has no certificate{reason}",
             cert.site,
@@ -72,6 +76,11 @@ pub(crate) fn format_node_expiry<'n>(
         return String::new();
     }
     format!("\nnode certificates expire: {}\n", shown.join(", "))
+}
+
+/// Cuts a reason like the message of a problem. Earlier versions stored much longer ones.
+fn shorten(reason: &str) -> String {
+    NodeProblem::new("", "", reason).message
 }
 
 /// Formats the first `MAX_LISTED` names, and the number of the remaining ones.
