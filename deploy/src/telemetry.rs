@@ -16,6 +16,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_config::shared::{Level, Log};
+use meridian_control_node::replica_names::replace_node_ids;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
@@ -123,6 +124,7 @@ where
                 line.push_str(&format!("{{{fields}}}"));
             }
         }
+        let line = replace_node_ids(&line);
         let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         match (dim, line.split_at_checked(head)) {
             (true, Some((head, rest))) => writeln!(writer, "\u{1b}[2m{head}\u{1b}[0m{rest}"),

@@ -7,6 +7,7 @@
 //! - [`query`], [`response`], [`problem`] parameters, responses and errors of APIs
 //! - [`metrics`], [`metrics_format`] `/metrics`; [`trace_context`] the trace of a request
 //! - [`tasks`] background tasks; [`boxed`] boxed futures; [`backoff`] delays between retries
+//! - [`replica_names`] replicas by name in log lines
 //! - [`error`] why a replica or front door cannot start
 
 pub mod backoff;
@@ -19,6 +20,7 @@ pub mod open_files;
 pub mod problem;
 pub mod query;
 pub mod reload;
+pub mod replica_names;
 pub mod response;
 pub mod server_tls;
 pub mod stream;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
+use meridian_control_node::replica_names::record_name;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_wire::members::{Member, MemberChange};
@@ -134,13 +135,15 @@ impl Replication {
         }
     }
 
-    /// Logs every change of the leader.
+    /// Logs every change of the leader, and keeps the names of the members current for the log.
     async fn log_leader_changes(&self) {
         let mut changes = self.raft.server_metrics();
         let mut term = 0;
         let mut leader = None;
         let mut was_leaderless = false;
         loop {
+            let membership = changes.borrow_watched().membership_config.clone();
+            membership.nodes().for_each(|(node, replica)| record_name(*node, &replica.name));
             let view = self.view();
             if view.term > term {
                 self.client.metrics.elections.inc();

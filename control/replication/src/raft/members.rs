@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_config::units::NodeName;
+use meridian_control_node::replica_names::replace_node_ids;
 use meridian_control_node::sys;
 use meridian_control_wire::members::{Member, MemberChange};
 use openraft::ChangeMembers;
@@ -57,7 +58,7 @@ pub enum MembershipError {
     OlderVersion(NodeName),
     #[error("this replica is not the leader")]
     NotLeader,
-    #[error("membership change failed: {0}")]
+    #[error("membership change failed: {}", replace_node_ids(.0))]
     Failed(String),
 }
 

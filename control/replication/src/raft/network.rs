@@ -14,6 +14,7 @@ use futures_util::{Stream, StreamExt, stream};
 use http::{HeaderValue, Request, Response, StatusCode};
 use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
+use meridian_control_node::replica_names::record_name;
 use meridian_control_node::sys;
 use openraft::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::base::{BoxFuture, BoxStream};
@@ -200,6 +201,7 @@ impl RaftNetworkFactory<TypeConfig> for ConnectionFactory {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, target: u64, node: &Replica) -> PeerConnection {
+        record_name(target, &node.name);
         PeerConnection { client: Arc::clone(&self.0), target, name: node.name.clone() }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use meridian_config::control::Control;
+use meridian_control_node::replica_names::record_name;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::{Fingerprint, format_bearer};
 use meridian_control_wire::secret::Secret;
@@ -71,6 +72,7 @@ pub async fn open(
     let opened = sys::blocking(move || open_files(&disk, watcher, &dir));
     let (log, writer, machine, state) = opened.await??;
     let node = log.node();
+    record_name(node, &config.name);
     let lease_until = log.has_voted().then(|| sys::now() + limits.election_max.get());
     metrics.init_peers(config.replicas.iter().filter(|name| **name != config.name));
     let client = Arc::new(PeerClient {
