@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use meridian_control_client::traces;
-use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::metrics::{CertificateGauge, new_registry, render_metrics};
 use meridian_control_node::response::ApiResponse;
 use meridian_control_replication::metrics::RaftMetrics;
 use meridian_control_wire::frame::ByeReason;
+use meridian_control_wire::node_problem::Problems;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::replica_status::CertificateStatus;
 use meridian_control_wire::{EdgeState, EdgeView, RegionState, RegionView};
@@ -63,6 +64,8 @@ pub(crate) struct ControlMetrics {
     edges: GaugeFamily<StateLabel>,
     regions: GaugeFamily<StateLabel>,
     position: Gauge,
+    quorum: Gauge,
+    storage_healthy: Gauge,
     /// Accepted registrations.
     pub(crate) registrations: Counter,
     /// Accepted heartbeats.
@@ -118,12 +121,14 @@ impl ControlMetrics {
     /// All metrics, at zero. `resources` are the labels for requests.
     pub(crate) fn new(resources: &[&'static str]) -> Self {
         let mut metrics = Self {
-            registry: Registry::with_prefix("control"),
+            registry: new_registry(),
             requests: Family::default(),
             errors: Family::default(),
             edges: Family::default(),
             regions: Family::default(),
             position: Gauge::default(),
+            quorum: Gauge::default(),
+            storage_healthy: Gauge::default(),
             registrations: Counter::default(),
             heartbeats: Counter::default(),
             late_heartbeats: Counter::default(),
@@ -142,8 +147,6 @@ impl ControlMetrics {
             costs: CostMetrics::default(),
         };
         metrics.register();
-        metrics.raft.register(&mut metrics.registry);
-        metrics.costs.register(&mut metrics.registry);
         metrics.register_streams();
         for resource in resources {
             drop(metrics.requests.get_or_create(&ResourceLabel { resource }));
@@ -163,7 +166,7 @@ impl ControlMetrics {
     }
 
     fn register(&mut self) {
-        let registry = &mut self.registry;
+        let registry = self.registry.sub_registry_with_prefix("control");
         let help = "Requests to the API by resource. A rise: more edges, front doors or operators";
         registry.register("requests", help, self.requests.clone());
         let help = "Refused requests by code. `overloaded` or `internal`: an operator must act; \
@@ -183,10 +186,17 @@ impl ControlMetrics {
         registry.register("late_beats", help, self.late_heartbeats.clone());
         let help = "State transitions of edges. A rise: edges flap, check the network";
         registry.register("edge_turns", help, self.transitions.clone());
+        let help = "1 while this replica reaches a leader with a majority, or needs none. 0 at \
+                    all replicas: changes are refused";
+        registry.register("quorum", help, self.quorum.clone());
+        let help = "1 while this replica can store changes. 0: its disk is full or has failed";
+        registry.register("storage_healthy", help, self.storage_healthy.clone());
+        self.raft.register(registry);
+        self.costs.register(registry);
     }
 
     fn register_streams(&mut self) {
-        let registry = &mut self.registry;
+        let registry = self.registry.sub_registry_with_prefix("control");
         let help = "Accepted purges. A rise: a release, or a client in a loop";
         registry.register("purges", help, self.purges.clone());
         let help = "Purge requests that repeated an earlier idempotency key. A rise: clients lose \
@@ -231,6 +241,13 @@ impl ControlMetrics {
             let failed = i64::from(status.failure.is_some());
             self.certificate_failures.get_or_create(&label).set(failed);
         }
+    }
+
+    /// Updates the gauges that follow the problems of this replica, so that alerts and
+    /// `meridian status` agree.
+    pub(crate) fn observe_problems(&self, problems: &Problems) {
+        self.quorum.set(i64::from(!problems.has("no_quorum")));
+        self.storage_healthy.set(i64::from(!problems.has("storage_failed")));
     }
 
     /// Counts a stream that ended with a `bye`.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use meridian_control_client::traces;
+use meridian_control_node::metrics::new_registry;
 use meridian_edge_http::listener::limits::TimeoutKind;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
@@ -181,7 +182,7 @@ impl Metrics {
             timeouts: Family::default(),
             hashes: Counter::default(),
             hashed_bytes: Counter::default(),
-            registry: Registry::with_prefix("origin"),
+            registry: new_registry(),
         };
         // Create all series now, so that they are exported as 0 before their first event.
         for status in Outcome::ALL {
@@ -202,7 +203,7 @@ impl Metrics {
     }
 
     fn register_requests(&mut self) {
-        let registry = &mut self.registry;
+        let registry = self.registry.sub_registry_with_prefix("origin");
         registry.register(
             "requests",
             "Requests by status class. 2xx rises with the misses of the edges; for 5xx and none \
@@ -241,7 +242,7 @@ impl Metrics {
     }
 
     fn register_connections(&mut self) {
-        let registry = &mut self.registry;
+        let registry = self.registry.sub_registry_with_prefix("origin");
         registry.register(
             "connections",
             "Open connections, admin included. Near limits.max_connections new ones wait",

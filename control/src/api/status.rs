@@ -132,6 +132,7 @@ pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> ApiResponse
         context.metrics.raft.observe(view.role, view.term, view.applied);
     }
     context.metrics.observe(&edges, &regions, context.registry.position());
+    context.metrics.observe_problems(&problems::list_local(context));
     context.metrics.observe_certificates(&list_certificates(context), sys::wall());
     context.metrics.own_certificate.observe(context.identity.expires_at(), sys::wall());
     context.metrics.render(headers)
@@ -139,6 +140,9 @@ pub(super) fn get_metrics(context: &Context, headers: &HeaderMap) -> ApiResponse
 
 /// `GET /readyz`: whether the last change could be stored.
 pub(super) fn readyz(context: &Context) -> Result<ApiResponse, ApiError> {
+    if meridian_control_node::upgrade::is_restarting() {
+        return Err(ApiError::new(ErrorCode::NotReady, "this replica is restarting"));
+    }
     if context.stores.is_healthy() {
         return Ok(text(StatusCode::OK, "ready\n"));
     }

@@ -1,12 +1,19 @@
 //! The metrics of a front door. Labels never come from client requests.
 
-use http::HeaderMap;
+use std::fmt;
+use std::sync::Arc;
+
+use http::{HeaderMap, StatusCode};
 use meridian_control_client::traces;
-use meridian_control_node::metrics::{CertificateGauge, render_metrics};
+use meridian_control_node::metrics::{
+    CertificateGauge, StatusCodeCounters, new_registry, render_metrics,
+};
 use meridian_control_node::response::ApiResponse;
 use meridian_control_wire::problem::ErrorCode;
-use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -86,6 +93,22 @@ struct OutcomeLabel {
     outcome: &'static str,
 }
 
+#[derive(Debug)]
+struct StatusCodeCollector(Arc<StatusCodeCounters>);
+
+impl Collector for StatusCodeCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Proxied responses and redirects by status code; uncommon codes are `other`. \
+                    More 5xx than at the edges: front doors do not reach them";
+        let mut metric =
+            encoder.encode_descriptor("responses_by_code", help, None, MetricType::Counter)?;
+        for (code, count) in StatusCodeCounters::sum([self.0.as_ref()]) {
+            ConstCounter::new(count).encode(metric.encode_family(&[("code", code)])?)?;
+        }
+        Ok(())
+    }
+}
+
 /// Metrics of a front door.
 #[derive(Debug)]
 pub(crate) struct FrontMetrics {
@@ -93,6 +116,7 @@ pub(crate) struct FrontMetrics {
     requests: CounterFamily<OutcomeLabel>,
     redirects: CounterFamily<RegionLabel>,
     proxy_requests: CounterFamily<OutcomeLabel>,
+    codes: Arc<StatusCodeCounters>,
     /// Requests that were retried at another edge after one did not respond.
     pub(crate) proxy_retries: Counter,
     usable: GaugeFamily<RegionLabel>,
@@ -111,10 +135,11 @@ impl FrontMetrics {
     /// All metrics, at zero.
     pub(crate) fn new() -> Self {
         let mut metrics = Self {
-            registry: Registry::with_prefix("front"),
+            registry: new_registry(),
             requests: Family::default(),
             redirects: Family::default(),
             proxy_requests: Family::default(),
+            codes: Arc::default(),
             proxy_retries: Counter::default(),
             usable: Family::default(),
             polls: Counter::default(),
@@ -124,7 +149,8 @@ impl FrontMetrics {
             view_age: Gauge::default(),
             certificate_expiry: CertificateGauge::default(),
         };
-        let registry = &mut metrics.registry;
+        let registry = metrics.registry.sub_registry_with_prefix("front");
+        registry.register_collector(Box::new(StatusCodeCollector(Arc::clone(&metrics.codes))));
         let help = "Requests by outcome. A rise of `no_edge`: every edge is dead or drained";
         registry.register("requests", help, metrics.requests.clone());
         let help = "Clients sent to a region. A shift: another region is down or drained";
@@ -165,6 +191,11 @@ impl FrontMetrics {
     /// Counts a request to the redirect listener.
     pub(crate) fn count_request(&self, outcome: RedirectOutcome) {
         self.requests.get_or_create(&OutcomeLabel { outcome: outcome.as_str() }).inc();
+    }
+
+    /// Counts a response of the proxy or the redirect listener.
+    pub(crate) fn count_response(&self, status: StatusCode) {
+        self.codes.count(status.as_u16());
     }
 
     /// Counts a client sent to `region`.

@@ -159,6 +159,7 @@ impl HttpService for Proxy {
             let response = if is_head { without_body(response) } else { response };
             response.map(ProxyBody::Local)
         });
+        self.0.front.metrics.count_response(response.status());
         self.0.front.add_alt_svc(&connection, &mut response);
         if let Some(mut span) = span {
             span.record_status(response.status());

@@ -370,10 +370,12 @@ impl RedirectService {
         let challenge =
             self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
         async move {
-            match (&self.0.acme, challenge) {
+            let response = match (&self.0.acme, challenge) {
                 (Some(acme), Some(path)) => acme.serve_challenge(&path).await.unwrap_or(response),
                 _ => response,
-            }
+            };
+            self.0.metrics.count_response(response.status());
+            response
         }
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_control_client::traces;
+use meridian_control_node::metrics::new_registry;
 use meridian_edge_base::sys::process_metrics;
 use meridian_edge_cache::store::deltas::DeltaStatus;
 use meridian_edge_proxy::downstream::connection::TimeoutKind;
@@ -34,7 +35,7 @@ use crate::admin::{
 
 /// A registry that reads the counters of `edge` on each request.
 pub(crate) fn build_registry(edge: Arc<Edge>) -> Registry {
-    let mut registry = Registry::default();
+    let mut registry = new_registry();
     registry.register_collector(Box::new(process_metrics::ProcessCollector(Arc::clone(
         &edge.runtimes,
     ))));
@@ -467,6 +468,12 @@ impl EdgeCollector {
         for (name, help, value) in counters {
             write_counter(encoder, name, help, value)?;
         }
-        Ok(())
+        write_gauge(
+            encoder,
+            "edge_rejected_sites",
+            "Sites whose newest value this edge does not use. `meridian status` has the reasons",
+            None,
+            self.0.counters.problems.count_subjects("site_rejected") as u64,
+        )
     }
 }

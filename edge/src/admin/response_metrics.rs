@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_control_node::metrics::StatusCodeCounters;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_proxy::site::counters::SiteCounters;
 use meridian_edge_proxy::site::response_counters::{
@@ -63,6 +64,19 @@ fn encode_responses(
         })
     });
     limit.encode_counters("edge_responses", metric, rows)?;
+    let metric = encoder.encode_descriptor(
+        "edge_responses_by_code",
+        "Responses to clients by site and status code; uncommon codes are `other`. A rise of 429: \
+         a rate limit applies. A rise of 502 or 504: the origin fails or is slow",
+        None,
+        MetricType::Counter,
+    )?;
+    let rows = sites.all().iter().flat_map(|site| {
+        let cores = site.counters.iter().filter_map(|core| core.responses.codes());
+        let totals = StatusCodeCounters::sum(cores).into_iter();
+        totals.map(|(code, count)| (Labels::new(&site.name).with_kind("code", code), count))
+    });
+    limit.encode_counters("edge_responses_by_code", metric, rows)?;
     let metric = encoder.encode_descriptor(
         "edge_sent",
         "Body bytes sent to clients, by site, including tunnels",

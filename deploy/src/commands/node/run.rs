@@ -25,9 +25,11 @@ use meridian_config::origin::Origin;
 use meridian_config::role::Role;
 use meridian_config::shared::Log;
 use meridian_config::units::NodeName;
+use meridian_control_node::metrics::record_process_start;
 use meridian_control_node::open_files;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys::{handover, platform};
+use meridian_control_node::upgrade::{is_restarting, set_restarting};
 use meridian_edge_front as front;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -142,6 +144,8 @@ where
     F: Future<Output = Result<(), E>>,
     E: Error + Send + Sync + 'static,
 {
+    let mut built_from = env!("MERIDIAN_BUILT_FROM").split([' ', '(', ')', ',']);
+    record_process_start(built_from.find(|word| !word.is_empty()));
     open_files::raise_limit();
     let config = reloader.running();
     let fingerprint = reload::fingerprint_blocking(&reloader); // before any slow step, so that a change during startup is detected
@@ -169,7 +173,7 @@ where
         let reload_signal = Arc::new(Notify::new());
         let on_sighup = Arc::clone(&reload_signal);
         let signals = Signals::new(move || on_sighup.notify_one())?;
-        let upgrades = Upgrader::new::<C>(args, predecessor)?;
+        let upgrades = Upgrader::new::<C>(args, reloader.file(), predecessor)?;
         let running = run(Arc::clone(&reloader), stop.clone());
         tokio::select! { // the other futures are not needed any more
             biased; // a successor must be notified before this process exits
@@ -189,6 +193,10 @@ where
     meridian_control_client::traces::finish(traces::FLUSH_TIMEOUT);
     if outcome.is_ok() {
         tracing::info!("drained");
+    }
+    if is_restarting() {
+        // Also after a slow drain: a replica recovers from a crash, and nothing else may restart it.
+        return Err(upgrade::exec_binary());
     }
     outcome
 }
@@ -238,6 +246,7 @@ async fn drain_deadline(stop: &CancellationToken, stop_timeout: Duration) {
 async fn drain_on_signal(mut signals: Signals, stop: &CancellationToken) {
     let first = signals.recv().await;
     tracing::info!(signal = first, "stop signal received; draining");
+    set_restarting(false);
     stop.cancel();
     signals.recv().await;
 }

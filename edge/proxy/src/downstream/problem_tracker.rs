@@ -60,6 +60,11 @@ impl ProblemTracker {
         self.raised.lock().entry(code).or_default().retain(|subject, _| keep(subject));
     }
 
+    /// The number of raised problems with this code.
+    pub fn count_subjects(&self, code: &str) -> usize {
+        self.raised.lock().get(code).map_or(0, BTreeMap::len)
+    }
+
     /// Adds the raised problems to `problems`.
     pub(crate) fn list_raised(&self, problems: &mut Problems) {
         for (code, subjects) in &*self.raised.lock() {

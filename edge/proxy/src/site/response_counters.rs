@@ -3,9 +3,11 @@
 //! A response is counted once, when its last byte is sent or its client has left. As with
 //! [`SiteCounters`](crate::site::counters::SiteCounters), each core has its own.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use meridian_control_node::metrics::StatusCodeCounters;
 use meridian_control_wire::rollout::RolloutCounts;
 
 use crate::site::outcome::Outcome;
@@ -32,6 +34,8 @@ pub struct ResponseCounters {
     /// Like `statuses`, for responses to other edges. Rollouts exclude them, since those edges may
     /// have another version of the site.
     edge_statuses: [AtomicU64; STATUS_CLASSES.len()],
+    /// Allocated with the first response, since most sites of a large edge are idle.
+    codes: OnceLock<Box<StatusCodeCounters>>,
     /// The responses in `statuses` that came from upstream.
     forwarded: AtomicU64,
     /// Bytes of bodies.
@@ -62,6 +66,7 @@ impl ResponseCounters {
         if let Some(count) = class.and_then(|class| statuses.get(class)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
+        self.codes.get_or_init(Box::default).count(status);
         if outcome.is_some_and(Outcome::is_hit) {
             return self.hits.count(duration);
         }
@@ -76,6 +81,11 @@ impl ResponseCounters {
     pub fn read_class(&self, index: usize) -> u64 {
         let both = self.statuses.get(index).into_iter().chain(self.edge_statuses.get(index));
         both.map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Responses by status code, to clients and to other edges; `None` before the first.
+    pub fn codes(&self) -> Option<&StatusCodeCounters> {
+        self.codes.get().map(Box::as_ref)
     }
 
     pub fn read_for_rollout(&self) -> RolloutCounts {
