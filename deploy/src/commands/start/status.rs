@@ -3,7 +3,8 @@
 //! Queries every node directly, in addition to the control plane: so most of the status is available
 //! without the control plane.
 
-mod certificates;
+pub(crate) mod certificates;
+mod control_plane;
 mod nodes;
 pub(crate) mod origins;
 mod pacelc;
@@ -19,15 +20,19 @@ use meridian_control_node::sys;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryPressure, MemoryStatus};
 use meridian_control_wire::node_problem::STATUS_UNKNOWN;
 use meridian_control_wire::replica_status::CertificateStatus;
-use meridian_control_wire::{EdgeView, Edges, Intent, RegionView, Regions};
+use meridian_control_wire::{EdgeView, Intent, RegionView};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::StatusArgs;
+use crate::cli::target::TargetArgs;
 use crate::client::error::ClientError;
 use crate::cluster::Cluster;
 use crate::commands::content::publish::current::describe_served;
 use crate::commands::node::run::runtime;
+use crate::commands::start::status::control_plane::{
+    ControlView, list_replicas, read_view, select_replica,
+};
 use crate::commands::start::status::nodes::{
     NODE_TIMEOUT, NodeStatus, Probe, Traffic, new_status, query_node,
 };
@@ -70,6 +75,7 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
     let edge = args.node.as_deref().or(args.single.edge.as_deref());
     let edge = runtime.block_on(SingleEdge::find(edge, &args.target))?;
+    let mut is_remote = false;
     let (result, address) = match &edge {
         Some(edge) if args.watch => return Err(edge.refuse("--watch")),
         Some(edge) if args.pacelc => return Err(edge.refuse("--pacelc")),
@@ -77,16 +83,19 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
         Some(edge) => (runtime.block_on(collect_edge(edge)), edge.admin.clone()),
         None if args.watch => return watch_cluster(&args.target),
         None => {
-            let target = Target::find(&args.target)?;
+            let target = Target::discover(&args.target)?;
             if args.pacelc {
-                let report = runtime.block_on(pacelc::fetch_report(&target, NODE_TIMEOUT))?;
+                let replicas = list_replicas(&target, &args.target)?;
+                let urls = replicas.into_iter().map(|replica| replica.url).collect();
+                let report = runtime.block_on(pacelc::fetch_report(&target, urls, NODE_TIMEOUT))?;
                 return write_result(
                     &report,
                     Format::from_flag(args.target.json),
                     pacelc::format_report,
                 );
             }
-            (runtime.block_on(collect_cluster(&target, &args.front)), target.control_url)
+            is_remote = target.cluster.is_none();
+            (runtime.block_on(collect_cluster(&target, args)), target.control_url)
         }
     };
     let status = match result {
@@ -106,8 +115,18 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
     match status.problems.len() {
         1 if args.check => Err(CommandError::Failed("found 1 problem".to_owned())),
         count @ 2.. if args.check => Err(CommandError::Failed(format!("found {count} problems"))),
+        _ if is_remote && select_replica(&status.nodes).is_none() => {
+            Err(explain_no_replica(&status.nodes))
+        }
         _ => written,
     }
+}
+
+/// The error of a command that could read no replica, and so does not know the cluster.
+fn explain_no_replica(nodes: &[NodeStatus]) -> CommandError {
+    let replica = nodes.iter().find(|node| node.role == "control");
+    let reason = replica.map_or("", |node| node.status_error.as_ref().unwrap_or(&node.health));
+    CommandError::Failed(format!("no control replica sends its status: {reason}"))
 }
 
 async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
@@ -126,88 +145,131 @@ async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     entry.record_edge(status);
     let notes = hint.into_iter().chain(entry.note.clone()).collect();
     let nodes = vec![entry];
-    Ok(Status {
-        problems: collect_problems(&nodes, None, false),
-        nodes,
-        notes,
-        ..Status::default()
-    })
+    Ok(Status { problems: collect_problems(&nodes, None), nodes, notes, ..Status::default() })
 }
 
-async fn collect_cluster(target: &Target, fronts: &[String]) -> Result<Status, CommandError> {
-    let control = target.control.clone().with_timeout(NODE_TIMEOUT);
-    let mut notes = Vec::new();
-    let mut serving = None;
-    let fronts = fronts
-        .iter()
-        .map(|url| NodeStatus { admin: Some(url.clone()), ..new_status(url, "front", None, url) });
-    let (nodes, edges, regions) = if let Some(cluster) = &target.cluster {
-        serving = describe_served(cluster).await;
-        let (nodes, edges, regions) = tokio::join!(
-            query_nodes(target, local_nodes(cluster).into_iter().chain(fronts).collect()),
-            control.get_edge_state::<Edges>("/v1/edges"),
-            control.get_edge_state::<Regions>("/v1/regions"),
-        );
-        let regions = regions.map(|regions| regions.regions).unwrap_or_else(|error| {
-            notes.push(format!("no information from the control plane: {}", error_chain(&error)));
-            Vec::new()
-        });
-        (nodes?, edges, regions)
-    } else {
-        let edges: Edges = control.get_edge_state("/v1/edges").await?;
-        let regions: Regions = control.get_edge_state("/v1/regions").await?;
-        let nodes = fronts.chain(registered_nodes(&target.control_url, &edges.edges));
-        let nodes = query_nodes(target, nodes.collect()).await?;
-        (nodes, Ok(edges), regions.regions)
+async fn collect_cluster(target: &Target, args: &StatusArgs) -> Result<Status, CommandError> {
+    let replicas = list_replicas(target, &args.target)?;
+    let mut known = match &target.cluster {
+        Some(cluster) => local_nodes(cluster, replicas),
+        None => replicas,
+    };
+    known.extend(
+        args.front.iter().map(|url| NodeStatus {
+            admin: Some(url.clone()),
+            ..new_status(url, "front", None, url)
+        }),
+    );
+    let mut nodes = query_nodes(target, known).await?;
+    let mut view = match select_replica(&nodes) {
+        Some(replica) => read_view(target, replica).await?,
+        None => describe_outage(&nodes, &args.target),
     };
     let is_remote = target.cluster.is_none();
-    let registry = edges.as_ref().ok().map(|edges| edges.edges.as_slice());
-    let mut problems = collect_problems(&nodes, registry, is_remote);
-    let edges = edges.unwrap_or_else(|error| {
-        problems.push(Problem::detected("control", STATUS_UNKNOWN, &error_chain(&error)));
-        Edges::default()
-    });
-    notes.extend(edges.refused.iter().map(|edge| {
-        format!(
-            "the control plane refuses {edge}, which gets no purges: check its control.token_file"
-        )
-    }));
-    for edge in edges.edges.iter().filter(|edge| edge.intent == Intent::Drained) {
-        if regions.iter().any(|view| view.region == edge.region && view.intent == Intent::Active) {
-            notes.push(format!("{0} is drained: meridian node undrain {0}", edge.name));
-        }
+    if is_remote {
+        nodes = add_discovered(target, nodes, &mut view).await?;
     }
-    notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
-    if is_remote && nodes.iter().any(|node| node.role == "edge" && node.probe == Probe::Failed) {
-        let note =
-            "the problems of edges that are unreachable from here come from their heartbeats";
-        notes.push(note.to_owned());
-    }
-    let front = target.cluster.as_ref().map(|cluster| cluster.front.clone());
-    let nodes = nodes.into_iter().map(|node| with_control_state(node, &edges.edges)).collect();
+    let registry = view.edges.as_ref().map(|edges| edges.edges.as_slice());
+    let mut problems = collect_problems(&nodes, registry);
+    problems.append(&mut view.problems);
+    let notes = list_notes(&nodes, &view, is_remote);
+    let edges = registry.unwrap_or_default();
+    let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
+    let serves = match &target.cluster {
+        Some(cluster) => describe_served(cluster).await,
+        None => None,
+    };
     Ok(Status {
-        front,
+        front: target.cluster.as_ref().map(|cluster| cluster.front.clone()),
         https: target.cluster.as_ref().and_then(|cluster| cluster.https.clone()),
-        serves: serving,
+        serves,
         control: Some(target.control_url.clone()),
         nodes,
-        regions,
+        regions: view.regions,
         notes,
         problems,
     })
 }
 
+/// What can be said if no replica has sent its status. With `--control`, the others may be running.
+fn describe_outage(nodes: &[NodeStatus], args: &TargetArgs) -> ControlView {
+    let mut replicas = nodes.iter().filter(|node| node.role == "control");
+    let is_down = args.control.is_none() && replicas.all(|node| node.probe == Probe::Failed);
+    let message = "no replica answers: running edges keep serving, but get no purges or changes";
+    let problem = is_down.then(|| Problem::detected("control", "control_plane_down", message));
+    let note = "no information from the control plane; for one edge, use --edge ADDRESS";
+    ControlView {
+        notes: vec![note.to_owned()],
+        problems: problem.into_iter().collect(),
+        ..ControlView::default()
+    }
+}
+
+/// Queries the nodes that only the control plane knows, and sorts all by role and name.
+async fn add_discovered(
+    target: &Target,
+    mut nodes: Vec<NodeStatus>,
+    view: &mut ControlView,
+) -> Result<Vec<NodeStatus>, CommandError> {
+    let edges = view.edges.iter().flat_map(|edges| &edges.edges).map(|edge| NodeStatus {
+        admin: Some(edge.admin.to_string()),
+        is_discovered: true,
+        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), edge.url.as_str())
+    });
+    let mut added = Vec::new();
+    // Registered edges come first: only their registration has the URL for clients.
+    for new in edges.chain(view.discovered.drain(..)) {
+        let is_same = |node: &&mut NodeStatus| {
+            node.role == new.role
+                && (node.name == new.name || (node.url == new.url && node.role != "edge"))
+        };
+        match nodes.iter_mut().chain(&mut added).find(is_same) {
+            Some(node) => node.region = node.region.take().or(new.region),
+            None => added.push(new),
+        }
+    }
+    nodes.extend(query_nodes(target, added).await?);
+    let rank = |node: &NodeStatus| {
+        ["front", "control"].iter().take_while(|role| **role != node.role).count()
+    };
+    nodes.sort_by(|one, other| (rank(one), &one.name).cmp(&(rank(other), &other.name)));
+    Ok(nodes)
+}
+
+fn list_notes(nodes: &[NodeStatus], view: &ControlView, is_remote: bool) -> Vec<String> {
+    let mut notes = view.notes.clone();
+    notes.extend(view.edges.iter().flat_map(|edges| &edges.refused).map(|edge| {
+        format!(
+            "the control plane refuses {edge}, which gets no purges: check its control.token_file"
+        )
+    }));
+    let edges = view.edges.iter().flat_map(|edges| &edges.edges);
+    for edge in edges.filter(|edge| edge.intent == Intent::Drained) {
+        if view
+            .regions
+            .iter()
+            .any(|view| view.region == edge.region && view.intent == Intent::Active)
+        {
+            notes.push(format!("{0} is drained: meridian node undrain {0}", edge.name));
+        }
+    }
+    notes.extend(nodes.iter().filter_map(|node| node.note.clone()));
+    notes.dedup();
+    if is_remote && nodes.iter().any(|node| node.role == "edge" && node.probe == Probe::Failed) {
+        let note =
+            "the problems of edges that are unreachable from here come from their heartbeats";
+        notes.push(note.to_owned());
+    }
+    notes
+}
+
 /// All nodes of a local cluster.
-fn local_nodes(cluster: &Cluster) -> Vec<NodeStatus> {
+fn local_nodes(cluster: &Cluster, replicas: Vec<NodeStatus>) -> Vec<NodeStatus> {
     let front = NodeStatus {
         https: cluster.https.clone(),
         admin: cluster.front_admin.clone(),
         ..new_status("front", "front", None, &cluster.front)
     };
-    let controls = cluster.controls.iter().map(|control| NodeStatus {
-        pid: control.pid,
-        ..new_status(control.name.as_str(), "control", Some(control.region.as_str()), &control.url)
-    });
     let origins = cluster.origins.iter().map(|origin| NodeStatus {
         admin: origin.admin.clone(),
         pid: origin.pid,
@@ -219,16 +281,7 @@ fn local_nodes(cluster: &Cluster) -> Vec<NodeStatus> {
         pid: edge.pid,
         ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), &edge.url)
     });
-    std::iter::once(front).chain(controls).chain(origins).chain(edges).collect()
-}
-
-/// The control replica at `control`, followed by the edges that are registered there.
-fn registered_nodes(control: &str, edges: &[EdgeView]) -> Vec<NodeStatus> {
-    let edges = edges.iter().map(|edge| NodeStatus {
-        admin: Some(edge.admin.to_string()),
-        ..new_status(edge.name.as_str(), "edge", Some(edge.region.as_str()), edge.url.as_str())
-    });
-    std::iter::once(new_status("control", "control", None, control)).chain(edges).collect()
+    std::iter::once(front).chain(replicas).chain(origins).chain(edges).collect()
 }
 
 /// Adds the control plane's state of the node.
@@ -245,7 +298,9 @@ async fn query_nodes(
     let mut queries = JoinSet::new();
     for (index, node) in nodes.into_iter().enumerate() {
         let token = match node.role {
-            "edge" => target.read_token(),
+            // The operator's token goes to a discovered address only if TLS proves it a replica.
+            "control" if node.url.starts_with("https:") => target.token.clone(),
+            role if role == "edge" || node.is_discovered => target.read_token(),
             "front" => target.read_token().or_else(|| target.token.clone()),
             _ => target.token.clone(),
         };
@@ -421,6 +476,7 @@ fn format_breaker(view: &OriginView) -> String {
 fn format_health(node: &NodeStatus) -> String {
     match (node.health.as_str(), node.state) {
         ("ready", Some("unhealthy")) => "ready (control: unhealthy)".to_owned(),
+        ("unknown", Some(state)) => format!("unknown (control: {state})"),
         (health, _) => health.to_owned(),
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
@@ -51,15 +52,18 @@ pub(super) struct NodeStatus {
     /// The problems that it reports; `None` if its status was not read.
     #[serde(skip)]
     pub(super) problems: Option<Vec<NodeProblem>>,
-    /// The error, if the node is ready but its status could not be read.
+    /// The error, if its status could not be read although the node is not known to be down.
     #[serde(skip)]
     pub(super) status_error: Option<String>,
+    /// Its address comes from the control plane, and may be unreachable from here by design.
+    #[serde(skip)]
+    pub(super) is_discovered: bool,
 }
 
 /// The result of the health check of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Probe {
-    /// It has no health endpoint.
+    /// It has no health endpoint, or this command cannot use it.
     None,
     Ready,
     NotReady,
@@ -114,6 +118,7 @@ pub(super) fn new_status(
         probe: Probe::None,
         problems: None,
         status_error: None,
+        is_discovered: false,
     }
 }
 
@@ -128,11 +133,9 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
             return node;
         }
     };
-    let client = match node.role {
-        "edge" => Client::for_edge(listener, None), // over HTTPS, the certificate must have the edge role
-        _ => Client::new(listener, None),
-    };
-    let client = match client {
+    // Over HTTPS, the certificate must have the role of the node.
+    let role = node.role.parse().unwrap_or(NodeRole::Control);
+    let client = match Client::for_role(role, listener, None) {
         Ok(client) => client.with_timeout(NODE_TIMEOUT),
         Err(error) => {
             return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node };
@@ -143,6 +146,10 @@ pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> N
     match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
         Some(pages) => node.check_health(&pages.with_timeout(NODE_TIMEOUT), "/").await,
         None => node.check_health(&client, target).await,
+    }
+    // A local front door is checked at another listener, so its status may still be readable.
+    if node.status_error.is_some() || (node.probe == Probe::Failed && node.role != "front") {
+        return node;
     }
     let client = client.with_challenge_token(token);
     let result = match node.role {
@@ -165,6 +172,13 @@ impl NodeStatus {
     /// Requests `target`, and records whether the node is ready.
     pub(super) async fn check_health(&mut self, client: &Client, target: &str) {
         let response = client.probe(target).await;
+        // Without the cluster's CA, for example, no request was sent.
+        if let Err(ClientError::Url { rule, .. }) = &response {
+            "unknown".clone_into(&mut self.health);
+            self.note = Some(rule.clone());
+            self.status_error = Some(rule.clone());
+            return;
+        }
         self.probe = match &response {
             Ok((status, _)) if status.is_success() || status.is_redirection() => Probe::Ready,
             // The page of a site may be missing or protected.
@@ -201,6 +215,8 @@ impl NodeStatus {
     }
 
     fn record_replica(&mut self, status: ReplicaStatus) {
+        self.name = status.name.to_string();
+        self.region = Some(status.region.to_string());
         self.certificate_expires = status.certificate_expires;
         self.problems = Some(require_problems(status.problems.clone()));
         self.replica = Some(status);

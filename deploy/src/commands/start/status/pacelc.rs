@@ -19,15 +19,12 @@ pub(crate) struct PacelcReport {
     notes: Vec<String>,
 }
 
-/// Queries every replica of `target`, with the timeout `timeout` for each.
+/// Queries the replicas at `urls`, with the timeout `timeout` for each.
 pub(crate) async fn fetch_report(
     target: &Target,
+    urls: Vec<String>,
     timeout: Duration,
 ) -> Result<PacelcReport, CommandError> {
-    let urls = match &target.cluster {
-        Some(cluster) => cluster.controls.iter().map(|control| control.url.clone()).collect(),
-        None => vec![target.control_url.clone()],
-    };
     let mut replicas = Vec::new();
     let mut notes = Vec::new();
     for url in urls {

@@ -32,12 +32,10 @@ impl Problem {
     }
 }
 
-/// Lists the problems of `nodes`. `registered` is `None` if the control plane did not list its edges. With
-/// `is_remote`, the admin listeners of edges may be unreachable by design.
+/// Lists the problems of `nodes`. `registered` is `None` if the control plane did not list its edges.
 pub(super) fn collect_problems(
     nodes: &[NodeStatus],
     registered: Option<&[EdgeView]>,
-    is_remote: bool,
 ) -> Vec<Problem> {
     let replicas: Vec<_> = nodes.iter().filter_map(|node| node.replica.as_ref()).collect();
     let mut relayed = BTreeMap::new();
@@ -46,8 +44,9 @@ pub(super) fn collect_problems(
     }
     let mut all = Vec::new();
     for node in nodes {
-        let name = node.replica.as_ref().map_or(node.name.as_str(), |status| status.name.as_str());
-        let is_relayed = is_remote && node.role == "edge" && node.problems.is_none();
+        let name = node.name.as_str();
+        // Replicas report on edges and on each other, but not on front doors.
+        let is_relayed = node.is_discovered && node.role != "front" && node.problems.is_none();
         match node.probe {
             Probe::Failed if !is_relayed => {
                 all.push(Problem::detected(name, "node_down", &node.health))
@@ -119,9 +118,12 @@ mod tests {
 
     #[test]
     fn unreachable_admin_listeners_are_a_problem_only_in_a_local_cluster() {
-        let edge = NodeStatus { probe: Probe::Failed, ..new_status("fra-1", "edge", None, "") };
-        let codes = |is_remote| {
-            let all = collect_problems(std::slice::from_ref(&edge), None, is_remote);
+        let codes = |is_discovered| {
+            let edge = new_status("fra-1", "edge", None, "");
+            let all = collect_problems(
+                &[NodeStatus { probe: Probe::Failed, is_discovered, ..edge }],
+                None,
+            );
             all.into_iter().map(|one| one.problem.code).collect::<Vec<_>>()
         };
         assert_eq!((codes(false), codes(true)), (vec!["node_down".to_owned()], vec![]));

@@ -1,0 +1,114 @@
+//! `meridian status` and the log name the real cause, however many replicas are left.
+
+use meridian_tests::init_cluster::InitCluster;
+use meridian_tests::process::{Process, ProcessOutput, Signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::Value;
+
+/// The result of `status --check`.
+#[derive(Debug, PartialEq)]
+struct Report {
+    /// `name health`, without the details of an error.
+    nodes: Vec<String>,
+    /// `node code subject`.
+    problems: Vec<String>,
+}
+
+impl Report {
+    fn parse(ended: &ProcessOutput) -> Self {
+        let status: Value =
+            serde_json::from_str(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+        let list = |key: &str, fields: &[&str]| -> Vec<String> {
+            let format = |entry: &Value| {
+                let texts = fields.iter().map(|field| entry[field].as_str().unwrap());
+                let texts = texts.map(|text| if text.contains("://") { "down" } else { text });
+                texts.collect::<Vec<_>>().join(" ").trim_end().to_owned()
+            };
+            status[key].as_array().unwrap().iter().map(format).collect()
+        };
+        let problems = list("problems", &["node", "code", "subject"]);
+        assert_eq!(ended.status.code(), Some(i32::from(!problems.is_empty())), "{ended:?}");
+        Self { nodes: list("nodes", &["name", "health"]), problems }
+    }
+
+    fn has(&self, problem: &str) -> bool {
+        self.problems.iter().any(|found| found == problem)
+    }
+}
+
+async fn check_directory(cluster: &InitCluster) -> Report {
+    Report::parse(&cluster.run(&["status", "--check", "--json"]).await)
+}
+
+/// Checks through `--control` with only the token for reads, and optionally the CA.
+async fn check_remotely(cluster: &InitCluster, has_ca: bool) -> Report {
+    let replica = cluster.node("control-1");
+    let token = replica.read_secret("read-token");
+    let ca = replica.dir.join("secrets/ca.pem");
+    let mut variables = vec![("MERIDIAN_READ_TOKEN", token.as_str())];
+    variables.extend(has_ca.then(|| ("MERIDIAN_AUTHORITY", ca.to_str().unwrap())));
+    let arguments = ["status", "--check", "--json", "--control", &replica.admin];
+    Report::parse(&Process::run_with(&variables, &arguments).await)
+}
+
+#[tokio::test]
+async fn shows_every_node_and_finds_those_that_are_down() {
+    let mut cluster = InitCluster::start().await;
+    cluster.add("control", "iad").await;
+    let front = cluster.add("front", "fra").await;
+    let ready =
+        [front.as_str(), "control-1", "control-2", "fra-1"].map(|name| format!("{name} ready"));
+    let healthy = Report { nodes: ready.to_vec(), problems: Vec::new() };
+    eventually("there is no problem", WAIT_TIMEOUT, async || {
+        let reports = [check_directory(&cluster).await, check_remotely(&cluster, true).await];
+        reports.iter().all(|report| *report == healthy).then_some(())
+    })
+    .await;
+
+    let blind = check_remotely(&cluster, false).await;
+    assert_eq!(blind.nodes[1..], ["control-1 ready", "control-2 unknown", "fra-1 unknown"]);
+    assert_eq!(blind.problems, [format!("{front} status_unknown")], "no node is called down");
+
+    cluster.node_mut(&front).stop(Signal::KILL).await;
+    for report in [check_directory(&cluster).await, check_remotely(&cluster, true).await] {
+        assert_eq!(report.problems, [format!("{front} node_down")]);
+    }
+
+    // An edge that is stopped leaves the registry, but still belongs to the cluster.
+    cluster.node_mut("fra-1").stop(Signal::TERM).await;
+    let report = check_directory(&cluster).await;
+    assert_eq!(report.nodes.last().unwrap(), "fra-1 down");
+    assert!(report.has("fra-1 edge_not_registered"), "{report:?}");
+}
+
+#[tokio::test]
+async fn names_a_lost_quorum_and_a_lost_control_plane() {
+    let mut cluster = InitCluster::start().await;
+    cluster.lose_quorum().await;
+    for report in [check_directory(&cluster).await, check_remotely(&cluster, true).await] {
+        assert_eq!(report.nodes, ["control-1 ready", "control-2 down", "fra-1 ready"]);
+        assert!(report.has("control-1 no_quorum"), "{report:?}");
+        assert!(report.has("control-1 replica_unreachable control-2"), "{report:?}");
+        assert!(!report.has("control-1 node_down"), "{report:?}");
+    }
+    let shown = cluster.run(&["status"]).await;
+    assert!(shown.status.success() && shown.stdout.contains("as control-1 last knew"), "{shown:?}");
+
+    let log = eventually("openraft warns of the lost replica", WAIT_TIMEOUT, async || {
+        Some(cluster.node("control-1").process().stderr())
+            .filter(|log| log.contains("target=control-2"))
+    })
+    .await;
+    let mut numbers = log
+        .lines()
+        .filter(|line| line.contains("openraft"))
+        .flat_map(|line| line.split(|c: char| !c.is_ascii_digit()));
+    assert!(numbers.all(|digits| digits.len() < 15), "{log}");
+
+    cluster.node_mut("control-1").stop(Signal::KILL).await;
+    let want = ["control-1 node_down", "control-2 node_down", "control control_plane_down"];
+    assert_eq!(check_directory(&cluster).await.problems, want);
+    let shown = cluster.run(&["status"]).await;
+    assert!(!shown.status.success() && shown.stdout.contains("no replica answers"), "{shown:?}");
+    assert_eq!(check_remotely(&cluster, true).await.problems, ["control node_down"]);
+}
