@@ -1,5 +1,6 @@
 # Alerts for Meridian: what clients notice first, then what an operator has to mend before they do.
 # `severity: critical` cannot wait until morning. `runbook` is the page and section of these sources that helps.
+# Targets have the label `role`, so Prometheus renames that of control_raft_role to `exported_role`.
 groups:
   - name: meridian-clients
     rules:
@@ -29,13 +30,15 @@ groups:
           runbook: deploy/manual/guides/origins.md#timeouts
 
       - alert: MeridianNoEdge
+        # Without front doors, only the replicas notice it.
         expr: |
           sum(rate(front_requests_total{outcome="no_edge"}[2m])) + sum(rate(front_site_requests_total{outcome="no_edge"}[2m])) > 0
+          or max(control_edges{state="healthy"}) == 0 and max(control_edges{state="unhealthy"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Front doors find no edge for clients"
-          description: "{{ $value | humanize }} requests per second are refused: every edge is down or drained."
+          summary: "No edge is available for clients"
+          description: "Every edge is down or drained."
           action: "`meridian status` lists the edges. Start them, or undrain a region: `meridian region NAME undrain`."
           runbook: deploy/manual/operate/front-door.md#health-checks
 
@@ -50,6 +53,17 @@ groups:
           description: "Prometheus has not been able to read its metrics for 2 minutes. Other nodes do its work, if there are any."
           action: "Check its log, and restart it."
           runbook: deploy/manual/operate/monitoring.md#a-node-is-down
+
+      - alert: MeridianNoTargets
+        # Prometheus forgets discovered targets when it restarts.
+        expr: absent(up{job="meridian"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node of Meridian"
+          description: "No other alert can fire. Every replica is down, or service discovery is configured wrongly."
+          action: "Run `meridian status`. If the replicas are running, the log of Prometheus has the reason."
+          runbook: deploy/manual/operate/monitoring.md#the-control-plane-is-down
 
       - alert: MeridianOriginUnavailable
         # Between its probes, a breaker is half open.
@@ -107,15 +121,30 @@ groups:
           action: "Check that the replicas are running, then the network between them and the edge."
           runbook: deploy/manual/operate/troubleshooting.md#the-control-plane-is-unreachable
 
-      - alert: MeridianNoLeader
-        # Replicas that do not elect a leader have no role at all.
-        expr: sum(control_raft_role{role="leader"}) == 0 and sum(control_raft_role) > 0
+      - alert: MeridianControlPlaneDown
+        # Discovery may drop replicas that are gone. Then only the edges, which miss them, are left.
+        expr: |
+          max(up{job="meridian",role="control"}) == 0
+          or (max(edge_control_reachable and edge_control_staleness_seconds) == 0 unless count(up{job="meridian",role="control"}))
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The control plane has no leader"
+          summary: "No control replica answers"
+          description: "Purges, changes of the configuration and certificate renewals have stopped. Running edges keep serving."
+          action: "Start a majority of the replicas. If their data is lost, restore a backup."
+          runbook: deploy/manual/operate/monitoring.md#the-control-plane-is-down
+
+      - alert: MeridianNoQuorum
+        # The followers of a leader that has lost its majority do not know that.
+        expr: |
+          max(control_quorum) == 0
+          or max(control_quorum and on (instance) control_raft_role{exported_role="leader"} == 1) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The control plane has no quorum"
           description: "Purges and changes of the configuration are refused. Edges keep serving."
-          action: "Start replicas until a majority runs, and check the network between them."
+          action: "`meridian status` names the missing replicas. Start them, and check the network between them."
           runbook: deploy/manual/operate/control-plane.md#manage-replicas
 
       - alert: MeridianReplicaBehind
@@ -130,20 +159,35 @@ groups:
           runbook: deploy/manual/operate/control-plane.md#repair-a-replica
 
       - alert: MeridianControlDiskFull
-        expr: increase(control_errors_total{code="disk_full"}[5m]) > 0
+        # At a replica that accepts changes, or at so many that no majority is left.
+        expr: |
+          (control_storage_healthy == 0 unless on (instance) control_raft_role{exported_role!="leader"} == 1)
+          or (control_storage_healthy == 0 and on () avg(control_storage_healthy) <= 0.5)
+        for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full"
-          description: "Purges and changes of the configuration are refused."
+          summary: "The disk of {{ $labels.instance }} is full or has failed"
+          description: "Purges and changes of the configuration are refused, or will be once the reserve is used up."
           action: "Free some space: the replica recovers automatically. Until then, another replica can lead."
           runbook: deploy/manual/operate/control-plane.md#full-disk
 
+      - alert: MeridianFollowerDiskFull
+        expr: control_storage_healthy == 0 and on (instance) control_raft_role{exported_role!="leader"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of the follower {{ $labels.instance }} is full or has failed"
+          description: "Changes succeed while the leader and a majority of the replicas can store them."
+          action: "Free some space: the replica recovers automatically."
+          runbook: deploy/manual/operate/control-plane.md#full-disk
+
       - alert: MeridianSiteRefused
-        expr: increase(edge_site_refusals_total[15m]) > 0
+        expr: edge_rejected_sites > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use the new configuration of a site"
-          description: "It keeps the last valid one. Its log names the keys."
+          description: "It keeps the last valid one. `meridian status` names the site and the keys."
           action: "Correct the site: `meridian config put site/NAME`."
           runbook: deploy/manual/guides/rules.md#change-a-site-at-run-time
 

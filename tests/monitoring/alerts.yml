@@ -20,12 +20,16 @@ tests:
       - {series: 'edge_access_log_lost_total{instance="fra-1"}', values: 0+9x180}
       - {series: 'front_trace_spans_lost_total{instance="front"}', values: 0+9x180}
       - {series: 'edge_control_staleness_seconds{instance="fra-1"}', values: 0+60x180}
-      - {series: 'control_raft_role{role="leader",instance="control-1"}', values: 0x180}
-      - {series: 'control_raft_role{role="candidate",instance="control-1"}', values: 1x180}
+      # A leader without a majority, and a follower that does not know that.
+      - {series: 'control_raft_role{exported_role="leader",instance="control-1"}', values: 1x180}
+      - {series: 'control_raft_role{exported_role="follower",instance="control-2"}', values: 1x180}
+      - {series: 'control_quorum{instance="control-1"}', values: 0x180}
+      - {series: 'control_quorum{instance="control-2"}', values: 1x180}
       - {series: 'control_raft_applied{instance="control-1"}', values: 5x180}
       - {series: 'control_raft_applied{instance="control-2"}', values: 6x180}
-      - {series: 'control_errors_total{code="disk_full",instance="control-1"}', values: 0+1x180}
-      - {series: 'edge_site_refusals_total{instance="fra-1"}', values: 0+0x170 1x10}
+      - {series: 'control_storage_healthy{instance="control-1"}', values: 1x180}
+      - {series: 'control_storage_healthy{instance="control-2"}', values: 0x180}
+      - {series: 'edge_rejected_sites{instance="fra-1"}', values: 1x180}
       - {series: 'control_certificate_order_failed{site="shop",instance="control-1"}', values: 1x180}
       - {series: 'edge_certificate_validity_seconds{name="shop.example",instance="fra-1"}', values: 200000-60x180}
       - {series: 'front_own_certificate_remaining_seconds{instance="front"}', values: 1000000-60x180}
@@ -42,9 +46,10 @@ tests:
           - {labels: '{alertname="MeridianAccessLogLoses"}', value: 1}
           - {labels: '{alertname="MeridianTracesLost"}', value: 1}
           - {labels: '{alertname="MeridianPurgesLate"}', value: 1}
-          - {labels: '{alertname="MeridianNoLeader"}', value: 1}
+          - {labels: '{alertname="MeridianNoQuorum"}', value: 1}
           - {labels: '{alertname="MeridianReplicaBehind"}', value: 1}
           - {labels: '{alertname="MeridianControlDiskFull"}', value: 1}
+          - {labels: '{alertname="MeridianFollowerDiskFull"}', value: 1}
           - {labels: '{alertname="MeridianSiteRefused"}', value: 1}
           - {labels: '{alertname="MeridianCertificateOrderFails"}', value: 1}
           - {labels: '{alertname="MeridianCertificateExpires"}', value: 1}
@@ -66,16 +71,19 @@ tests:
       # A node that restarts, a breaker that opens for a while, a short election.
       - {series: 'up{job="meridian",instance="fra-1"}', values: 1x100 0 1x79}
       - {series: 'edge_breaker_state{upstream="app",state="closed",instance="fra-1"}', values: 1x100 0x3 1x76}
-      - {series: 'control_raft_role{role="leader",instance="control-1"}', values: 1x100 0 1x79}
-      - {series: 'control_raft_role{role="follower",instance="control-1"}', values: 0x100 1 0x79}
+      - {series: 'control_quorum{instance="control-1"}', values: 1x100 0 1x79}
+      # A replica that is cut off, and still believes that it leads.
+      - {series: 'control_quorum{instance="control-2"}', values: 0x180}
+      - {series: 'control_raft_role{exported_role="leader",instance="control-1"}', values: 1x180}
+      - {series: 'control_raft_role{exported_role="leader",instance="control-2"}', values: 1x180}
       - {series: 'edge_disk_on{instance="fra-1"}', values: 1x180}
       - {series: 'edge_access_log_lost_total{instance="fra-1"}', values: 9x180}
       - {series: 'front_trace_spans_lost_total{instance="front"}', values: 9x180}
       - {series: 'edge_control_staleness_seconds{instance="fra-1"}', values: 59x180}
       - {series: 'control_raft_applied{instance="control-1"}', values: 0+9x180}
       - {series: 'control_raft_applied{instance="control-2"}', values: 0x4 0+9x175}
-      - {series: 'control_errors_total{code="disk_full",instance="control-1"}', values: 3x180}
-      - {series: 'edge_site_refusals_total{instance="fra-1"}', values: 3x180}
+      - {series: 'control_storage_healthy{instance="control-1"}', values: 1x100 0 1x79}
+      - {series: 'edge_rejected_sites{instance="fra-1"}', values: 0x180}
       - {series: 'control_certificate_order_failed{site="shop",instance="control-1"}', values: 1x60 0x119}
       - {series: 'edge_certificate_validity_seconds{name="shop.example",instance="fra-1"}', values: 260000x180}
       - {series: 'control_own_certificate_remaining_seconds{instance="control-1"}', values: 1900000x180}
@@ -87,8 +95,25 @@ tests:
   # A single replica, or replicas that answer each for itself: nothing leads, and nothing has to.
   - interval: 1m
     input_series:
-      - {series: 'control_raft_role{role="leader",instance="control-1"}', values: 0x20}
-      - {series: 'control_raft_role{role="follower",instance="control-1"}', values: 0x20}
+      - {series: 'control_raft_role{exported_role="leader",instance="control-1"}', values: 0x20}
+      - {series: 'control_raft_role{exported_role="follower",instance="control-1"}', values: 0x20}
       - {series: 'control_raft_applied{instance="control-1"}', values: 0x20}
+      - {series: 'control_quorum{instance="control-1"}', values: 1x20}
+      - {series: 'up{job="meridian",role="control",instance="control-1"}', values: 1x20}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 20m, exp_samples: []}
+
+  # An edge without a control plane, then one whose replicas are no longer discovered, then no targets.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="meridian",role="edge",instance="fra-1"}', values: 1x20 stale}
+      - {series: 'edge_control_reachable{instance="fra-1"}', values: 0x20 stale}
+      - {series: 'edge_control_staleness_seconds{instance="fra-1"}', values: _x10 30x10 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="MeridianControlPlaneDown"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="MeridianNoTargets"}', value: 1}]

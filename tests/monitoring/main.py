@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from prometheus_client import parser as classic
 from prometheus_client.openmetrics import parser as open_metrics
 
+import failures
 from stage import MONITORING, Failed, Stage, ask, eventually
 
 OPEN_METRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
@@ -205,12 +206,15 @@ def check(stage):
         print("and each alert fires when its fault lasts")
 
 
-def main(meridian):
+def main(meridian, extent):
     start = time.monotonic()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # ends what was started, too
     try:
-        with Stage(meridian) as stage:
-            check(stage)
+        # Both mostly wait for Prometheus, so they run at the same time.
+        with ThreadPoolExecutor(1) as pool, Stage(meridian) as local, Stage(meridian) as joined:
+            checked = pool.submit(check, local)
+            failures.check_failures(joined, is_complete=extent == "all")
+            checked.result()
     except Failed as claim:
         raise SystemExit(f"FAILED: {claim}")
     print(f"{time.monotonic() - start:.0f} s")

@@ -114,8 +114,12 @@ class Stage:
             if shipped not in config:
                 raise Failed(f"prometheus.yml does not have {shipped}")
             config = config.replace(shipped, here)
+        return self.start_prometheus(config, (MONITORING / "alerts.yml").read_text())
+
+    def start_prometheus(self, config, alerts):
+        """Starts Prometheus with these two files."""
         (self.folder / "prometheus.yml").write_text(config)
-        (self.folder / "alerts.yml").write_text((MONITORING / "alerts.yml").read_text())
+        (self.folder / "alerts.yml").write_text(alerts)
         command = [
             "prometheus",
             f"--config.file={self.folder / 'prometheus.yml'}",
