@@ -3,6 +3,7 @@
 mod platform;
 
 use std::fmt;
+use std::num::NonZeroU8;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -43,6 +44,18 @@ pub struct AccessLog {
     /// counted: requests never wait for the log.
     /// Range: 1MiB to 1GiB.
     pub buffer: ByteSize,
+    /// Rotates the file when it has reached this size: it is renamed to `FILE.1`, that to `FILE.2`,
+    /// and so on. Without this key, the edge leaves rotation to a tool such as logrotate.
+    /// Range: 1MiB to 1TiB.
+    /// Example: `"100MiB"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotate_size: Option<ByteSize>,
+    /// How many rotated files are kept.
+    /// Range: 1 to 255.
+    /// Default: 5.
+    /// Example: `10`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotate_keep: Option<NonZeroU8>,
 }
 
 impl Default for AccessLog {
@@ -53,6 +66,8 @@ impl Default for AccessLog {
             sample: Ratio::new(1.0),
             queries: false,            // they may contain names and passwords
             buffer: ByteSize::mib(16), // about a second of output from two busy cores
+            rotate_size: None,
+            rotate_keep: None,
         }
     }
 }
@@ -69,6 +84,14 @@ impl AccessLog {
         let min = ByteSize::mib(1);
         let max = ByteSize::gib(1);
         check_range(&at.key("buffer"), self.buffer, min, max, errors);
+        let Some(size) = self.rotate_size else {
+            let needless = |keep| at.key("rotate_keep").invalid(&keep, "needs rotate_size");
+            return errors.extend(self.rotate_keep.map(needless));
+        };
+        check_range(&at.key("rotate_size"), size, min, ByteSize::gib(1_024), errors);
+        if !matches!(self.to, Destination::File(_)) {
+            errors.push(at.key("rotate_size").invalid(&size, "needs a file in `to`"));
+        }
     }
 
     pub(super) fn resolve(&mut self, dir: &Path) {

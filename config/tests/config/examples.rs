@@ -120,6 +120,7 @@ fn disabled_lines_have_valid_values() {
         "needs identity.strict = true",
         "needs this replica in replicas",
         "needs an s3:// URL",
+        "needs a file in `to`",
         "can limit only the scopes",
         "works only at control replicas and edges",
         "must be https:// exactly if",

@@ -136,7 +136,13 @@ pub(crate) fn full_edge() -> Edge {
 
 fn full_access_log() -> AccessLog {
     let (to, format) = ("a/b".parse().unwrap(), "{client} {{{path}".parse().unwrap());
-    AccessLog { to, format, ..AccessLog::default() }
+    AccessLog {
+        to,
+        format,
+        rotate_size: Some("1MiB".parse().unwrap()),
+        rotate_keep: Some(2.try_into().unwrap()),
+        ..AccessLog::default()
+    }
 }
 
 pub(crate) fn full_upstream() -> Upstream {

@@ -150,6 +150,7 @@ static SCALARS: &[Scalar] = &[
     integer(&["u8"], "0 to 255"),
     integer(&["u16"], "0 to 65535"),
     integer(&["u32"], "0 to 4294967295"),
+    integer(&["NonZeroU8"], "1 to 255"),
     integer(&["NonZeroU16"], "1 to 65535"),
     integer(&["NonZeroU32"], "1 to 4294967295"),
     Scalar { json_type: "boolean", ..string(&["bool"], "boolean") },

@@ -536,6 +536,13 @@ fn checks_the_access_log() {
                 "access_log.sample = 0.0: must be above 0: to turn the log off, remove [access_log]",
             ),
             ("access_log.buffer = '1KiB'", "must be at least 1MiB"),
+            ("access_log.to = './access.log' & access_log.rotate_size = '1MiB'", ""),
+            (
+                "access_log.rotate_size = '1KiB' & access_log.to = './a.log'",
+                "must be at least 1MiB",
+            ),
+            ("access_log.rotate_size = '1MiB' & access_log.to = 'syslog'", "needs a file in `to`"),
+            ("access_log.rotate_keep = 3", "needs rotate_size"),
         ],
     );
 }

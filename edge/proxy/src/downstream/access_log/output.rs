@@ -2,10 +2,12 @@
 //!
 //! # Invariants
 //! - A file that was renamed or removed is recreated before the next lines are written.
+//! - With `rotate_size`, lines are dropped if the file cannot be rotated: it must not fill the disk.
 //! - After an error that truncated a line, the next one starts on a new line.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::num::NonZeroU8;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
@@ -13,11 +15,13 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use memchr::memchr_iter;
-use meridian_config::edge::access_log::Destination;
+use meridian_config::edge::access_log::{AccessLog, Destination};
 use rustix::fs::{Mode, OFlags};
 
 /// Facility `local7` and severity `info`, as usual for web servers.
 const PRIORITY: &str = "<190>";
+
+const DEFAULT_ROTATE_KEEP: u8 = 5;
 
 #[derive(Debug)]
 pub(super) enum Output {
@@ -42,13 +46,17 @@ impl WriteError {
 
 impl Output {
     /// Opens the destination. Blocks.
-    pub(super) fn open(to: &Destination) -> io::Result<Self> {
-        Ok(match to {
+    pub(super) fn open(config: &AccessLog) -> io::Result<Self> {
+        Ok(match &config.to {
             Destination::Stdout => {
                 let stdout = io::stdout().as_fd().try_clone_to_owned()?;
                 Self::LineWriter(LineWriter { file: stdout.into(), has_partial_line: false })
             }
-            Destination::File(path) => Self::File(LogFile::open(path)?),
+            Destination::File(path) => {
+                let keep = config.rotate_keep.map_or(DEFAULT_ROTATE_KEEP, NonZeroU8::get);
+                let rotation = config.rotate_size.map(|size| Rotation { size: size.get(), keep });
+                Self::File(LogFile::open(path, rotation)?)
+            }
             Destination::Syslog(path) => {
                 let (path, socket) = (path.clone(), connect_syslog(path)?);
                 Self::Syslog(Syslog { path, socket })
@@ -111,10 +119,31 @@ pub(super) struct LogFile {
     stream: LineWriter,
     /// Device and inode of the open file.
     id: (u64, u64),
+    rotation: Option<Rotation>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Rotation {
+    size: u64,
+    keep: u8,
+}
+
+impl Rotation {
+    /// Renames the file to `PATH.1`, after each older file has moved up. The oldest is replaced.
+    fn rotate(self, path: &Path) -> io::Result<()> {
+        let numbered = |number: u8| path.with_added_extension(number.to_string());
+        for number in (1..self.keep).rev() {
+            match fs::rename(numbered(number), numbered(number + 1)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        fs::rename(path, numbered(1))
+    }
 }
 
 impl LogFile {
-    fn open(path: &Path) -> io::Result<Self> {
+    fn open(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
         // Without `NONBLOCK`, opening a FIFO would wait for its reader.
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR | Mode::RGRP;
@@ -124,17 +153,20 @@ impl LogFile {
         let metadata = file.metadata()?;
         let path = path.to_owned();
         let id = (metadata.dev(), metadata.ino());
-        Ok(Self { path, stream: LineWriter { file, has_partial_line: false }, id })
+        Ok(Self { path, stream: LineWriter { file, has_partial_line: false }, id, rotation })
     }
 
-    /// Recreates the file if it was renamed or removed.
+    /// Rotates the file if it is full, and recreates it if it was renamed or removed.
     fn reopen_if_rotated(&mut self) -> io::Result<()> {
-        if fs::metadata(&self.path)
-            .is_ok_and(|metadata| (metadata.dev(), metadata.ino()) == self.id)
+        if let Ok(metadata) = fs::metadata(&self.path)
+            && (metadata.dev(), metadata.ino()) == self.id
         {
-            return Ok(());
+            match self.rotation.filter(|rotation| metadata.len() >= rotation.size) {
+                Some(rotation) => rotation.rotate(&self.path)?,
+                None => return Ok(()),
+            }
         }
-        match Self::open(&self.path) {
+        match Self::open(&self.path, self.rotation) {
             Ok(file) => *self = file,
             // The file was renamed, and the edge cannot create a new one: keep writing to the old
             // one.
@@ -185,13 +217,36 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::net::UnixDatagram;
 
-    use super::{LineWriter, Output};
+    use super::{AccessLog, LineWriter, Output};
+
+    fn open(to: &str) -> Output {
+        Output::open(&AccessLog { to: to.parse().unwrap(), ..AccessLog::default() }).unwrap()
+    }
+
+    #[test]
+    fn a_full_file_is_rotated_and_the_oldest_dropped() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = AccessLog {
+            to: folder.path().join("access.log").to_str().unwrap().parse().unwrap(),
+            rotate_size: Some("4B".parse().unwrap()),
+            rotate_keep: Some(2.try_into().unwrap()),
+            ..AccessLog::default()
+        };
+        let mut output = Output::open(&config).unwrap();
+        for line in 'a'..='g' {
+            output.write(format!("{line}\n").as_bytes()).unwrap();
+        }
+        let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
+        let files = ["access.log", "access.log.1", "access.log.2"];
+        assert_eq!(files.map(read), ["g\n", "e\nf\n", "c\nd\n"]);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+    }
 
     #[test]
     fn files_are_made_anew_after_they_were_renamed_or_removed() {
         let folder = tempfile::tempdir().unwrap();
         let (path, old) = (folder.path().join("access.log"), folder.path().join("access.log.1"));
-        let mut output = Output::open(&path.to_str().unwrap().parse().unwrap()).unwrap();
+        let mut output = open(path.to_str().unwrap());
         output.write(b"a\n").unwrap();
         fs::rename(&path, &old).unwrap();
         output.write(b"b\n").unwrap();
@@ -208,7 +263,7 @@ mod tests {
         let inner = folder.path().join("a");
         fs::create_dir(&inner).unwrap();
         let path = inner.join("access.log");
-        let mut output = Output::open(&path.to_str().unwrap().parse().unwrap()).unwrap();
+        let mut output = open(path.to_str().unwrap());
         fs::remove_dir_all(&inner).unwrap();
         assert_eq!(output.write(b"a\nb\n").unwrap_err().lines, 2);
         fs::create_dir(&inner).unwrap();
@@ -219,7 +274,7 @@ mod tests {
     /// `/dev/full` takes nothing, as a full disk.
     #[test]
     fn a_full_disk_loses_lines_and_cuts_no_later_one() {
-        let mut output = Output::open(&"/dev/full".parse().unwrap()).unwrap();
+        let mut output = open("/dev/full");
         assert_eq!(output.write(b"a\nb\nc\n").unwrap_err().lines, 3);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("f");
@@ -241,7 +296,7 @@ mod tests {
         };
         let socket = listen();
         let to = format!("syslog:{}", path.display());
-        let mut output = Output::open(&to.parse().unwrap()).unwrap();
+        let mut output = open(&to);
         output.write(b"a b\nc\n").unwrap();
         let start = format!("<190>meridian[{}]: ", std::process::id());
         assert_eq!([read(&socket), read(&socket)], [format!("{start}a b"), format!("{start}c")]);

@@ -36,7 +36,7 @@ impl LogSink {
     /// Opens the configured destination. Blocks.
     pub(super) fn open(config: &Config) -> io::Result<Self> {
         let formatter = Formatter::new(config.format.layout().clone(), config.queries);
-        Ok(Self { formatter, output: Output::open(&config.to)? })
+        Ok(Self { formatter, output: Output::open(config)? })
     }
 
     /// A sink that discards all lines.
