@@ -55,6 +55,7 @@ use meridian_control_node::sys;
 use meridian_control_replication::store::{Barrier, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::RouteMatch;
+use meridian_control_wire::join::MEMBERSHIP_WAIT;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::listener::api::ApiHandler;
@@ -102,7 +103,8 @@ impl ApiHandler for Api {
                 }
                 _ => Duration::ZERO,
             };
-            let timeout = timeout.saturating_add(wait);
+            let held = if resource == "replicas" { MEMBERSHIP_WAIT } else { Duration::ZERO };
+            let timeout = timeout.saturating_add(wait).saturating_add(held);
             let started_at = sys::now();
             let is_console = consistency_cost::is_from_console(&request);
             let measurement =
@@ -152,8 +154,12 @@ async fn dispatch(
         }
     };
     auth::check_certificate(&context.identity, &route.endpoint, connection)?;
+    auth::check_revocation(context, &route.endpoint, connection).await?;
     auth::site_tokens::check_route(context, route, name, request.headers())?;
     auth::authorize_read(context, route, request.headers(), connection)?;
+    if route.resource == "replicas" && !request.headers().contains_key(forward::FORWARDED) {
+        admin::nodes::wait_for_membership(context, request.uri().query()).await;
+    }
     let started_at = sys::now();
     let is_local = route.levels == Levels::Edges && consistency::is_local(request.headers());
     let request = if route.served_by.is_any(request.uri().query()) || is_local {

@@ -2,6 +2,7 @@
 //!
 //! - [`plan`] decides the next step for a site · [`records`] the registers that it decides from
 //! - [`renewal`] runs the steps, on the leader · [`ticket_secrets`] rotates the ticket secrets
+//! - [`forced_order`] the order that `meridian certificate renew` starts
 //! - [`ca`] the ACME client · [`transport`] connections to the CA
 //! - [`validation`] the challenge type of a host, and its DNS records
 //! - [`failure`] handles a failed step · [`throttle`] `Retry-After` · [`binding`] external account
@@ -16,6 +17,7 @@ pub(crate) mod binding;
 mod ca;
 mod failure;
 mod file_store;
+pub(crate) mod forced_order;
 #[cfg(test)]
 mod mock_ca;
 mod plan;

@@ -1,13 +1,15 @@
-//! Joining: the cluster's CA, and the register with invitations and joined nodes.
+//! Joining: the cluster's CA, and the registers with invitations, joined nodes and removed nodes.
 //!
-//! - [`directory`] the files of a node · `roster` the content of the register
+//! - [`directory`] the files of a node · `roster` the content of the registers · [`backup`] what
+//!   restores a lost cluster
 //!
 //! # Invariants
 //! - One compare-and-set consumes an invitation and records the node. A certificate is only sent
 //!   after that.
-//! - The register is encrypted with a key that only replicas have, so the configuration API can
-//!   neither read nor forge it. To earlier versions it is one more secret below `tls/`.
+//! - The registers are encrypted with a key that only replicas have, so the configuration API can
+//!   neither read nor forge them. To earlier versions they are more secrets below `tls/`.
 
+pub mod backup;
 pub mod directory;
 pub(crate) mod roster;
 
@@ -17,8 +19,8 @@ use std::fs;
 use std::time::Duration;
 
 use meridian_config::control::Control;
-use meridian_config::shared::Peers;
 use meridian_config::units::NodeName;
+use meridian_control_node::identity::{Identity, Revocations};
 use meridian_control_node::sys;
 use meridian_control_replication::command::{
     CommandRejection, Condition, RegisterChange, Revision,
@@ -29,27 +31,57 @@ use meridian_control_tls::authority::Authority;
 use meridian_control_tls::certificate::{read_file, read_secret};
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::JoinRole;
+use meridian_control_wire::join::{JoinRole, Replicas};
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::joins::directory::{CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory};
 use crate::joins::roster::{JoinError, Roster};
 
-/// The key of the register.
 pub(crate) const ROSTER: &str = "tls/joins";
+
+/// The revocations are not in the roster, because earlier versions would drop them when they write it.
+pub(crate) const REVOKED: &str = "tls/revoked";
+
+/// The content of one of the registers.
+pub(crate) trait Record: Clone + Default + PartialEq + Serialize + DeserializeOwned {
+    const KEY: &'static str;
+
+    fn expire(&mut self, _now: u64) {}
+}
+
+impl Record for Roster {
+    const KEY: &'static str = ROSTER;
+
+    fn expire(&mut self, now: u64) {
+        self.remove_expired(now);
+    }
+}
+
+impl Record for Revocations {
+    const KEY: &'static str = REVOKED;
+}
 
 /// The state of a replica with `[join]`.
 #[derive(Debug)]
 pub(crate) struct Joins {
     pub(crate) directory: NodeDirectory,
     pub(crate) authority: Authority,
-    keyring: Keyring,
+    pub(crate) keyring: Keyring,
     /// Serializes this replica's roster updates, which would otherwise keep conflicting with each
     /// other.
     update_lock: tokio::sync::Mutex<()>,
-    /// The members and the replicas that are joining. Empty until this replica has caught up.
-    pub(crate) replicas: Mutex<Peers>,
+    /// The members and the replicas that are joining, which are empty until this replica has caught
+    /// up; and the revocations.
+    pub(crate) membership: watch::Sender<Replicas>,
+    /// The revision of the revocations in `membership`.
+    revoked_revision: Mutex<Option<u64>>,
+    /// Ends the requests that wait for a change of `membership`.
+    pub(crate) stopping: CancellationToken,
 }
 
 pub(crate) fn internal_error(error: impl Display) -> JoinError {
@@ -89,49 +121,83 @@ impl Joins {
             config.replicas = others.keys().chain([&config.name]).cloned().collect();
             config.peers.extend(others);
         }
-        let update_lock = tokio::sync::Mutex::default();
-        Ok(Self { directory, authority, keyring, update_lock, replicas: Mutex::default() })
+        Ok(Self {
+            directory,
+            authority,
+            keyring,
+            update_lock: tokio::sync::Mutex::default(),
+            membership: watch::Sender::default(),
+            revoked_revision: Mutex::default(),
+            stopping: CancellationToken::new(),
+        })
     }
 
-    /// Decrypts the roster in `stored`, and drops its expired entries.
-    pub(crate) fn decode(&self, stored: Option<&Revision>) -> Result<Roster, JoinError> {
+    /// Decrypts the record in `stored`, and drops its expired entries.
+    pub(crate) fn decode<R: Record>(&self, stored: Option<&Revision>) -> Result<R, JoinError> {
         let Some(value) = stored.and_then(|stored| stored.value.as_ref()) else {
-            return Ok(Roster::default());
+            return Ok(R::default());
         };
         let unreadable =
-            |_| internal_error(format!("{ROSTER} cannot be decrypted with secrets/join-key"));
+            |_| internal_error(format!("{} cannot be decrypted with secrets/join-key", R::KEY));
         let plaintext =
-            self.keyring.decrypt(ROSTER, value.as_str().unwrap_or_default()).map_err(unreadable)?;
-        let mut roster: Roster = serde_json::from_slice(&plaintext).map_err(internal_error)?;
-        roster.remove_expired(sys::wall().as_secs());
-        Ok(roster)
+            self.keyring.decrypt(R::KEY, value.as_str().unwrap_or_default()).map_err(unreadable)?;
+        let mut record: R = serde_json::from_slice(&plaintext).map_err(internal_error)?;
+        record.expire(sys::wall().as_secs());
+        Ok(record)
     }
 
-    /// Applies `edit` to the current roster atomically. Retries on conflicts, so the caller must
+    pub(crate) fn encode<R: Record>(&self, record: &R) -> Result<String, JoinError> {
+        self.keyring.encrypt(R::KEY, json!(record).to_string().as_bytes()).map_err(internal_error)
+    }
+
+    /// The record as this replica has it now.
+    pub(crate) async fn read<R: Record>(&self, store: &dyn ControlStore) -> Result<R, JoinError> {
+        self.decode(store.register(R::KEY).await?.as_deref())
+    }
+
+    /// Makes `identity` reject the removed nodes that this replica knows now. Cheap if there is no
+    /// new one.
+    pub(crate) async fn load_revocations(
+        &self,
+        store: &dyn ControlStore,
+        identity: &Identity,
+    ) -> Result<(), JoinError> {
+        let stored = store.register(REVOKED).await?;
+        let revision = stored.as_ref().map(|stored| stored.seq);
+        let mut loaded = self.revoked_revision.lock();
+        if revision > *loaded {
+            let revoked: Revocations = self.decode(stored.as_deref())?;
+            identity.set_revocations(revoked.clone());
+            self.membership.send_modify(|membership| membership.revoked = revoked);
+            *loaded = revision;
+        }
+        Ok(())
+    }
+
+    /// Applies `edit` to the current record atomically. Retries on conflicts, so the caller must
     /// set a timeout.
-    pub(crate) async fn update<T>(
+    pub(crate) async fn update<R: Record, T>(
         &self,
         store: &dyn ControlStore,
         by: &str,
-        edit: impl Fn(&mut Roster) -> Result<T, JoinError>,
+        edit: impl Fn(&mut R) -> Result<T, JoinError>,
     ) -> Result<T, JoinError> {
         loop {
             store.barrier(ReadLevel::Linearizable).await?;
             let _guard = self.update_lock.lock().await;
-            let stored = store.register(ROSTER).await?;
-            let before = self.decode(stored.as_deref())?;
-            let mut roster = before.clone();
-            let outcome = edit(&mut roster)?;
-            if roster == before {
+            let stored = store.register(R::KEY).await?;
+            let before: R = self.decode(stored.as_deref())?;
+            let mut record = before.clone();
+            let outcome = edit(&mut record)?;
+            if record == before {
                 return Ok(outcome);
             }
-            let encrypted = self.keyring.encrypt(ROSTER, json!(roster).to_string().as_bytes());
-            let value = Some(Value::String(encrypted.map_err(internal_error)?));
+            let value = Some(Value::String(self.encode(&record)?));
             let condition =
                 stored.map_or(Condition::Absent, |stored| Condition::Revisions(vec![stored.seq]));
             match store
                 .change_register(RegisterChange {
-                    key: ROSTER.to_owned(),
+                    key: R::KEY.to_owned(),
                     value,
                     condition,
                     by: by.to_owned(),

@@ -1,5 +1,5 @@
-//! The tasks of a replica with `[join]`: tracks the list of replicas, promotes joined replicas to
-//! voters, and renews its own certificate.
+//! The tasks of a replica with `[join]`: tracks the list of replicas and the removed nodes, promotes
+//! joined replicas to voters, and renews its own certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::joins::directory::write_text;
-use crate::joins::roster::JoinError;
+use crate::joins::roster::{JoinError, Roster};
 use crate::joins::{Joins, ROSTER, internal_error};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,6 +34,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: CancellationToken) {
     let (Some(joins), Some(raft)) = (&context.joins, &context.raft) else {
         return stop.cancelled().await;
     };
+    let _stopping = joins.stopping.clone().drop_guard();
     let follow = async {
         let mut list = ReplicaList::default();
         loop {
@@ -78,11 +79,12 @@ impl ReplicaList {
         raft: &Replication,
     ) -> Result<(), JoinError> {
         let store = context.store(DataClass::Config);
+        joins.load_revocations(store, &context.identity).await?;
         let stored = store.register(ROSTER).await?;
         let revision = stored.as_ref().map(|stored| stored.seq);
         if revision != self.revision {
             (self.joined, self.revision) =
-                (joins.decode(stored.as_deref())?.list_replicas(), revision);
+                (joins.decode::<Roster>(stored.as_deref())?.list_replicas(), revision);
             context.peers.add_addresses(self.joined.clone());
             let mut for_raft = self.joined.clone();
             for_raft.extend(context.config.raft.peers.clone());
@@ -100,7 +102,7 @@ impl ReplicaList {
             Some((replica.name.clone(), context.peers.address(&replica.name)?))
         }));
         if replicas != self.saved {
-            joins.replicas.lock().clone_from(&replicas);
+            joins.membership.send_modify(|membership| membership.replicas.clone_from(&replicas));
             let directory = joins.directory.clone();
             let list = replicas.clone();
             sys::blocking(move || directory.save_replicas(&list))
@@ -116,7 +118,8 @@ impl ReplicaList {
 /// While this replica is the leader, adds the joined replicas that are running as voters.
 async fn add_voters(context: &Context, joins: &Joins, raft: &Replication) {
     let list_waiting = || {
-        let mut waiting: BTreeSet<NodeName> = joins.replicas.lock().keys().cloned().collect();
+        let mut waiting: BTreeSet<NodeName> =
+            joins.membership.borrow().replicas.keys().cloned().collect();
         for member in raft.members().iter().filter(|member| member.voter) {
             waiting.remove(&member.name);
         }

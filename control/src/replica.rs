@@ -80,6 +80,7 @@ pub struct BoundReplica {
     /// The dedicated listener for other replicas; `None`: they use the API listener.
     raft_listener: Option<TcpListener>,
     engines: Vec<Engine>,
+    orders_certificates: bool,
 }
 
 /// The replication engine that orders changes.
@@ -214,7 +215,14 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         stages: Mutex::default(),
         started: sys::now(),
     });
-    Ok(BoundReplica { context, listener, address, raft_listener, engines })
+    Ok(BoundReplica {
+        context,
+        listener,
+        address,
+        raft_listener,
+        engines,
+        orders_certificates: true,
+    })
 }
 
 /// Whether this replica is the only one.
@@ -302,6 +310,12 @@ impl BoundReplica {
         self.address
     }
 
+    /// Makes it order no certificates, for a replica that no edge can reach.
+    #[must_use]
+    pub fn without_orders(self) -> Self {
+        Self { orders_certificates: false, ..self }
+    }
+
     /// Serves until `stop`, then drains.
     ///
     /// # Errors
@@ -311,7 +325,7 @@ impl BoundReplica {
     }
 
     async fn run(self, stop: CancellationToken) -> Result<(), RunError> {
-        let Self { context, listener, address, raft_listener, engines } = self;
+        let Self { context, listener, address, raft_listener, engines, orders_certificates } = self;
         tracing::info!(name = %context.config.name, %address, "control replica ready");
         let mut tasks = Tasks::new();
         let api = Api(Arc::clone(&context));
@@ -356,7 +370,9 @@ impl BoundReplica {
         if let Some(keyring) = &context.keyring {
             tasks.spawn(reencryption::run(Arc::clone(&context), Arc::clone(keyring), stop.clone()));
         }
-        if let (Some(acme), Some(keyring)) = (&context.config.acme, &context.keyring) {
+        if let (Some(acme), Some(keyring)) = (&context.config.acme, &context.keyring)
+            && orders_certificates
+        {
             tasks.spawn(certificates::start_renewer(&context, acme, keyring, stop.clone())?);
         }
         Ok(join_tasks(tasks, &stop).await?)

@@ -10,6 +10,8 @@
 //! - With `strict`, no connection to a node is in plaintext.
 //! - Only a plaintext response causes a fallback to plaintext: a failed handshake or a closed
 //!   connection does not.
+//! - A revoked certificate authorizes no request, even on an open connection, and no new connection
+//!   is made to a node that presents one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,12 +22,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_config::identity::Identity as Config;
+use meridian_config::units::NodeName;
 use meridian_control_tls::certificate::Certificate;
 use meridian_control_tls::config::{api_server_config, node_client_config};
 use meridian_control_tls::error::TlsError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rustls::{ClientConfig, InvalidMessage, ServerConfig};
 
 use crate::server_tls::Tls;
@@ -50,6 +53,10 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub const PLAINTEXT_TOKEN_ERROR: &str = "tokens from other machines are refused over plain HTTP \
                                  (identity.strict = true): use https with the CA of this cluster";
 
+/// The removed nodes. The certificates of a name are revoked if they were issued at or before this
+/// Unix time, so a later node can have the same name.
+pub type Revocations = BTreeMap<NodeName, u64>;
+
 /// The identity of this node, if it has one. Without one, all connections are in clear text.
 #[derive(Debug, Clone, Default)]
 pub struct Identity(Option<Arc<Inner>>);
@@ -61,6 +68,7 @@ struct Inner {
     files: Mutex<Files>,
     /// Addresses of nodes that responded in plaintext, each with the expiry of its entry.
     plaintext_peers: Mutex<BTreeMap<String, Instant>>,
+    revoked: RwLock<Revocations>,
 }
 
 /// The state of the certificate files as last read.
@@ -105,6 +113,9 @@ pub enum NodeAuthError {
     /// The client's certificate is for another role.
     #[error("the certificate of {0} has the wrong role for this request")]
     WrongRole(String),
+    /// The certificate is that of a removed node.
+    #[error("{0} was removed from the cluster, and its certificate is revoked")]
+    Revoked(String),
 }
 
 impl Identity {
@@ -119,8 +130,13 @@ impl Identity {
         let loaded = load_tls(&config, role)?;
         let files =
             Files { loaded, pending: None, versions, checked_at: sys::now(), warned_at: None };
-        let inner =
-            Inner { role, config, files: Mutex::new(files), plaintext_peers: Mutex::default() };
+        let inner = Inner {
+            role,
+            config,
+            files: Mutex::new(files),
+            plaintext_peers: Mutex::default(),
+            revoked: RwLock::default(),
+        };
         inner.warn_if_expiring(&mut inner.files());
         Ok(Self(Some(Arc::new(inner))))
     }
@@ -154,11 +170,35 @@ impl Identity {
         self.0.as_ref().is_some_and(|inner| inner.config.strict)
     }
 
+    /// Replaces the list of removed nodes.
+    pub fn set_revocations(&self, revoked: Revocations) {
+        if let Some(inner) = &self.0 {
+            *inner.revoked.write() = revoked;
+        }
+    }
+
+    /// Checks that the peer of this handshake is not a removed node.
+    ///
+    /// # Errors
+    /// If its certificate is revoked.
+    pub fn check_revocation(&self, handshake: Option<&Handshake>) -> Result<(), NodeAuthError> {
+        let Some((inner, handshake)) = self.0.as_ref().zip(handshake) else { return Ok(()) };
+        let revoked = inner.revoked.read();
+        let is_revoked = |name: &&String| {
+            revoked.get(name.as_str()).is_some_and(|until| handshake.peer_issued <= *until)
+        };
+        let name = handshake.peer_names.iter().find(is_revoked);
+        name.map_or(Ok(()), |name| Err(NodeAuthError::Revoked(name.clone())))
+    }
+
     /// Like [`Self::authorize`], without the reason.
     pub fn is_authorized(&self, handshake: Option<&Handshake>, roles: &[NodeRole]) -> bool {
         match handshake.map(|handshake| handshake.peer_names.as_slice()) {
             None | Some([]) => !self.is_strict(),
-            Some(names) => NodeRole::from_names(names).is_some_and(|role| roles.contains(&role)),
+            Some(names) => {
+                NodeRole::from_names(names).is_some_and(|role| roles.contains(&role))
+                    && self.check_revocation(handshake).is_ok()
+            }
         }
     }
 
@@ -166,7 +206,7 @@ impl Identity {
     /// restricted to nodes with one of these `roles`.
     ///
     /// # Errors
-    /// If its certificate has another role; or if it has none, and this node is strict.
+    /// If its certificate has another role or is revoked; or if it has none, and this node is strict.
     pub fn authorize(
         &self,
         handshake: Option<&Handshake>,
@@ -175,6 +215,7 @@ impl Identity {
         if self.is_authorized(handshake, roles) {
             return Ok(());
         }
+        self.check_revocation(handshake)?;
         match handshake.map(|handshake| handshake.peer_names.as_slice()) {
             None | Some([]) => Err(NodeAuthError::NoCertificate),
             Some(names) => Err(NodeAuthError::WrongRole(names.join(", "))),
@@ -185,7 +226,7 @@ impl Identity {
     /// enforces the timeout.
     ///
     /// # Errors
-    /// If connecting fails, or a different node listens there.
+    /// If connecting fails, or a different or removed node listens there.
     pub async fn connect(&self, address: &str, role: NodeRole) -> io::Result<Stream> {
         self.connect_with(address, role, || sys::connect(address)).await
     }
@@ -219,6 +260,8 @@ impl Identity {
             Err(error) => Err(error),
             Ok(stream) => {
                 inner.plaintext_peers().remove(address);
+                self.check_revocation(stream.handshake().as_ref())
+                    .map_err(|revoked| io::Error::new(io::ErrorKind::InvalidData, revoked))?;
                 Ok(stream)
             }
         }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
-use meridian_control_tls::certificate::subject_names;
+use meridian_control_tls::authority::BACKDATE;
+use meridian_control_tls::certificate::parse_info;
 use meridian_control_tls::config::H2;
 use meridian_control_tls::connect::ClientTlsStream;
 use rustls::pki_types::ServerName;
@@ -50,6 +51,8 @@ pub struct Handshake {
     pub server_name: Option<String>,
     /// The names in the peer's certificate, in lower case. Empty: it presented none.
     pub peer_names: Vec<String>,
+    /// When the cluster's CA issued the peer's certificate, in seconds since 1970.
+    pub peer_issued: u64,
     /// Whether ALPN negotiated HTTP/2.
     pub is_http2: bool,
 }
@@ -138,9 +141,11 @@ impl Handshake {
     fn from_state(state: &CommonState) -> Self {
         // A verified certificate can always be parsed. Otherwise the names stay empty, which
         // authenticates no one.
-        let names = state.peer_certificates().and_then(|chain| subject_names(chain).ok());
+        let info = state.peer_certificates().and_then(|chain| parse_info(chain).ok());
+        let peer_issued = info.as_ref().map_or(0, |info| (info.not_before + BACKDATE).as_secs());
+        let peer_names = info.map(|info| info.names).unwrap_or_default();
         let is_http2 = state.alpn_protocol() == Some(H2);
-        Self { server_name: None, peer_names: names.unwrap_or_default(), is_http2 }
+        Self { server_name: None, peer_names, peer_issued, is_http2 }
     }
 }
 

@@ -6,6 +6,8 @@
 //! - At most one request is queued.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -14,7 +16,21 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::problem::{Code, Problem};
 
+/// Timeout for the new process to become ready; it may have to wait for a slow disk.
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
+
 static REQUESTS: OnceLock<mpsc::Sender<UpgradeRequest>> = OnceLock::new();
+static IS_RESTARTING: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process runs the binary on disk once it has drained. Replicas upgrade that way,
+/// because only one process can open their data.
+pub fn is_restarting() -> bool {
+    IS_RESTARTING.load(Ordering::Relaxed)
+}
+
+pub fn set_restarting(is_restarting: bool) {
+    IS_RESTARTING.store(is_restarting, Ordering::Relaxed);
+}
 
 /// A request for an upgrade.
 #[derive(Debug)]
@@ -38,7 +54,9 @@ pub async fn handle_upgrade<B: From<Bytes>>(by: String) -> Response<B> {
         Ok(process) => process,
         Err(problem) => return problem.to_response(),
     };
-    let mut response = Response::new(Bytes::from(format!(r#"{{"process":{process}}}"#)).into());
+    let restarting = if is_restarting() { r#","restarting":true"# } else { "" };
+    let body = format!(r#"{{"process":{process}{restarting}}}"#);
+    let mut response = Response::new(Bytes::from(body).into());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

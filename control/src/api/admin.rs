@@ -1,7 +1,11 @@
-//! `/v1/admin/...`: membership and leadership; `/v1/reload`: the configuration file; `/raft/...`: calls between replicas.
+//! `/v1/admin/...`: membership and leadership; `/v1/reload`: the configuration file;
+//! `/v1/upgrade`: the binary; `/raft/...`: calls between replicas.
 
+pub(super) mod backup;
+pub(super) mod certificates;
 pub(super) mod joins;
 pub(super) mod nodes;
+pub(super) mod targets;
 
 use std::sync::Arc;
 
@@ -9,6 +13,7 @@ use http::{HeaderMap, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::reload::{self, ReloadError};
 use meridian_control_node::response::{ApiResponse, json};
+use meridian_control_node::upgrade;
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::raft::members::MembershipError;
 use meridian_control_replication::raft::rpc::Rpc;
@@ -56,6 +61,12 @@ pub(super) async fn reload_config(call: Call<'_>) -> Result<ApiResponse, ApiErro
         None => Err(ReloadError::NoFile),
     };
     Ok(reload::build_reload_response(reloaded))
+}
+
+/// `POST /v1/upgrade`.
+pub(super) async fn upgrade_binary(call: Call<'_>) -> Result<ApiResponse, ApiError> {
+    let by = call.context.tokens.authorize(call.request.headers(), Scope::Operate)?;
+    Ok(upgrade::handle_upgrade(by).await)
 }
 
 /// `POST /v1/admin/members`: 200 when the change is complete, 202 while it continues.

@@ -8,6 +8,7 @@
 pub(super) mod site_tokens;
 
 use http::HeaderMap;
+use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_control_node::identity::{Identity, PLAINTEXT_TOKEN_ERROR};
 use meridian_control_node::tokens::{Fingerprint, parse_bearer};
@@ -17,6 +18,7 @@ use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::listener::connection::Connection;
 
+use crate::api::consistency::store_error;
 use crate::api::forward::FORWARDED;
 use crate::api::route::Route;
 use crate::context::Context;
@@ -37,6 +39,30 @@ pub(super) fn check_certificate(
         None if identity.accepts_tokens(connection.handshake(), connection.client_ip()) => Ok(()),
         None => forbidden(PLAINTEXT_TOKEN_ERROR.to_owned()),
     }
+}
+
+/// Rejects an edge or front door that was removed, at every endpoint.
+///
+/// The revocations are read for each request, so a replica that has a secret or a registration also
+/// applies every earlier removal.
+pub(super) async fn check_revocation(
+    context: &Context,
+    endpoint: &Endpoint,
+    connection: &Connection,
+) -> Result<(), ApiError> {
+    let handshake = connection.handshake();
+    let role = handshake.and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
+    let (Some(joins), Some(NodeRole::Edge | NodeRole::Front)) = (&context.joins, role) else {
+        return Ok(());
+    };
+    let store = context.store(DataClass::Config);
+    if matches!(endpoint.access, [Access::Token(Scope::Edge)]) {
+        // The leader does not see the certificate of a forwarded registration.
+        store.catch_up().await.map_err(store_error)?;
+    }
+    joins.load_revocations(store, &context.identity).await?;
+    let checked = context.identity.check_revocation(handshake);
+    checked.map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))
 }
 
 /// The node roles that may use an endpoint. `None`: it is not limited to nodes, since operators and

@@ -1,8 +1,8 @@
 //! `/v1/config/{key}` in `cp` mode: registers with revisions. Edges apply `site/<name>`.
 //!
 //! # Invariants
-//! - The control plane's encrypted secrets can be removed, but never read or overwritten, even if
-//!   one is stored concurrently with the write.
+//! - The control plane's encrypted secrets can be removed, and restored from a backup. They are
+//!   never overwritten, even if one is stored concurrently with the write.
 
 pub(super) mod site_recorder;
 
@@ -34,9 +34,9 @@ use crate::api::consistency::store_error;
 use crate::api::input::read_json;
 use crate::api::route::Call;
 use crate::api::site_secrets::{self, SecretsMode, ValidatedValue};
-use crate::certificates::records::is_reserved_key;
+use crate::certificates::records::{is_backed_up, is_reserved_key};
 use crate::context::Context;
-use crate::joins::ROSTER;
+use crate::joins::{REVOKED, ROSTER};
 use crate::seeding::PREFIX;
 
 /// Max length of a key, in bytes.
@@ -59,10 +59,17 @@ pub(super) async fn get_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
 pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name: key, request, started_at, .. } = call;
     let grant = context.tokens.grant(request.headers(), Scope::Config)?;
-    check_writable(key)?;
+    check_key(key)?;
     let condition = parse_cp_condition(request.headers())?;
     let trace = TraceContext::from_headers(request.headers());
-    let NewValue { value } = read_json(context, request).await?;
+    let body: Result<NewValue, _> = read_json(context, request).await;
+    if let Ok(NewValue { value }) = &body
+        && is_own_secret(context, key, value)
+    {
+        return restore_secret(context, key, value.clone(), grant.name).await;
+    }
+    check_writable(key)?;
+    let NewValue { value } = body?;
     let ValidatedValue { value, plaintext } = ValidatedValue::new(context, key, value).await?;
     let recorder = SiteRecorder::begin(context, key).await?;
     check_write(context, &grant, key, &value).await?;
@@ -79,6 +86,33 @@ pub(super) async fn put_value(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     if let Some(recorder) = recorder {
         recorder.finish(revision.value.as_ref(), &by, None).await;
     }
+    Ok(build_response(context, key, &revision))
+}
+
+/// Whether a replica of this cluster has encrypted `value` for the register `key`.
+fn is_own_secret(context: &Context, key: &str, value: &Value) -> bool {
+    let keyring = match key {
+        ROSTER | REVOKED => context.joins.as_ref().map(|joins| &joins.keyring),
+        _ => context.keyring.as_deref().filter(|_| is_backed_up(key)),
+    };
+    keyring.zip(value.as_str()).is_some_and(|(keyring, text)| keyring.decrypt(key, text).is_ok())
+}
+
+/// Stores a secret from a backup, unless the register has a value.
+async fn restore_secret(
+    context: &Context,
+    key: &str,
+    value: Value,
+    by: String,
+) -> Result<ApiResponse, ApiError> {
+    let change = RegisterChange {
+        key: key.to_owned(),
+        value: Some(value),
+        condition: Condition::Absent,
+        by: by.clone(),
+    };
+    let revision = change_register(context, change, None).await?;
+    tracing::info!(token = by, key, "secret restored");
     Ok(build_response(context, key, &revision))
 }
 
@@ -227,7 +261,7 @@ pub(super) fn check_writable(key: &str) -> Result<(), ApiError> {
         let detail = format!("{key}: keys below {PREFIX} can only be changed through /v1/seeds");
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
-    if key == ROSTER {
+    if matches!(key, ROSTER | REVOKED) {
         let detail = format!("{key} can only be changed through /v1/invitations and /v1/nodes");
         return Err(ApiError::new(ErrorCode::Forbidden, detail));
     }
@@ -246,8 +280,8 @@ fn reject_secret(key: &str, revision: &Revision) -> Result<(), ApiError> {
         return Ok(());
     }
     let detail = format!(
-        "{key} contains a secret of the control plane, and can only be removed; `meridian status` \
-         shows the certificates"
+        "{key} contains a secret of the control plane, and can only be removed; `meridian \
+         certificate list` shows the certificates"
     );
     Err(ApiError::new(ErrorCode::Forbidden, detail))
 }

@@ -1,10 +1,12 @@
 //! `/v1/edges` and `/v1/edge/{id}/...`: registration, heartbeats, pings, change streams and
 //! explanations. `/v1/observations`: the edge states that this replica observes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use meridian_config::control::consistency::DataClass;
+use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
@@ -14,7 +16,7 @@ use meridian_control_node::response::{ApiResponse, empty, from_bytes, json};
 use meridian_control_node::sys::{self, millis};
 use meridian_control_node::tokens::{Denied, Fingerprint, parse_bearer};
 use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
-use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition};
+use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::cursor::Cursor;
@@ -25,9 +27,12 @@ use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::problem::{ErrorCode, PROBLEM_JSON};
 use meridian_control_wire::secret::Secret;
 use meridian_control_wire::{
-    Edges, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, Registration, RegistrationResponse,
+    EdgeView, Edges, FailClosed, LeaveRequest, MAX_HEARTBEAT_INTERVAL, Ping, Registration,
+    RegistrationResponse,
 };
+use meridian_edge_http::client_body::ClientBody;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use sha2::{Digest, Sha256};
 
 use crate::api::admin::nodes::list_edges;
 use crate::api::consistency::store_error;
@@ -39,15 +44,44 @@ use crate::context::Context;
 use crate::edges::edge_table::{EdgeAuthError, EdgeSignal};
 use crate::{disk_histories, seeding};
 
+/// How late a heartbeat may be, if that leaves an interval of more than a quarter of the timeout.
+const HEARTBEAT_MARGIN: Duration = Duration::from_secs(2);
+
 /// `GET /v1/edges`.
-pub(super) fn get_edges(context: &Context) -> ApiResponse {
+pub(super) fn get_edges(context: &Context, request: &Request<ClientBody>) -> ApiResponse {
     let now = sys::now();
     let edges = list_edges(context);
     let observers = context.registry.table().observers(now);
     let is_empty = observers.is_some() && context.registry.position() == 0;
     let recovering = is_empty || !context.store(DataClass::Health).has_recovered();
     let refused = context.registry.rejections.lock().list(now);
-    json(StatusCode::OK, &Edges { edges, observers, recovering, refused })
+    let listed = Edges { edges, observers, recovering, refused };
+    let wanted = query_param(request.uri().query(), "etag");
+    if !wanted.is_some_and(|kind| kind.is_ok_and(|kind| kind == "steering")) {
+        return json(StatusCode::OK, &listed);
+    }
+    let etag = compute_steering_etag(&listed);
+    let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
+        empty(StatusCode::NOT_MODIFIED)
+    } else {
+        json(StatusCode::OK, &listed)
+    };
+    response.headers_mut().insert(ETAG, etag);
+    response
+}
+
+/// An ETag for what front doors steer by, except the load. It is the same at all replicas.
+fn compute_steering_etag(listed: &Edges) -> HeaderValue {
+    let mut digest = Sha256::new();
+    digest.update(format!("{:?} {}", listed.observers, listed.recovering));
+    for edge in &listed.edges {
+        let EdgeView { name, region, city, location, url, https, state, intent, .. } = edge;
+        let is_known = edge.heard_ms_ago.is_some();
+        let fields = (name, region, city, location, url, https, state, intent, is_known);
+        digest.update(format!("{fields:?}"));
+    }
+    let digits = hex::encode(digest.finalize().iter().take(16));
+    HeaderValue::try_from(format!("W/\"{digits}\"")).expect("digits are valid in a header")
 }
 
 /// `GET /v1/observations`.
@@ -121,11 +155,11 @@ async fn wait_for_quorum(context: &Context, edge: &NodeName) {
     }
 }
 
-/// The heartbeat interval: a quarter of `heartbeat_timeout`, so three may get lost before an edge
-/// is marked unhealthy.
+/// The longest heartbeat interval: a quarter of a short `heartbeat_timeout`, and half of a long one.
 fn heartbeat_ms(context: &Context) -> u64 {
-    millis(context.config.health.heartbeat_timeout.get() / 4)
-        .clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
+    let timeout = context.config.health.heartbeat_timeout.get();
+    let interval = timeout.saturating_sub(HEARTBEAT_MARGIN).clamp(timeout / 4, timeout / 2);
+    millis(interval).clamp(1, millis(MAX_HEARTBEAT_INTERVAL))
 }
 
 fn new_secret() -> Result<Secret, ApiError> {
@@ -169,7 +203,8 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     let ping: Ping = read_json(context, request).await?;
     // The barrier is taken after the ping arrived, so it covers every change acknowledged to
     // clients before then.
-    let barrier = store.barrier(store.default_read_level()).await.map_err(store_error)?;
+    let level = choose_ping_level(context, ping.fail_closed);
+    let barrier = store.barrier(level).await.map_err(store_error)?;
     let Barrier { seq: barrier, staleness, .. } = barrier;
     // Add 1 ms to a nonzero bound, so that truncation never understates it.
     let stale_ms = staleness
@@ -188,7 +223,20 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     }
     let seeds = id.parse().is_ok_and(|edge| seeding::has_work(context, &edge));
     let cursor = store.cursor(barrier);
-    Ok(json(StatusCode::OK, &Pong { cursor, lease, stale_ms, seeds }))
+    let leader = is_forwarded.then(|| context.config.name.clone());
+    let counted = is_new && !is_forwarded;
+    Ok(json(StatusCode::OK, &Pong { cursor, lease, stale_ms, seeds, counted, leader }))
+}
+
+/// A Raft leader answers pings from its lease, without a round trip to the other replicas. Like the
+/// edge's bound on its lag, that assumes clocks with a small drift. `fail_closed` routes get the
+/// confirmation of a majority.
+fn choose_ping_level(context: &Context, fail_closed: FailClosed) -> ReadLevel {
+    let is_raft = context.raft.is_some() && context.config.consistency.purges == Engine::Cp;
+    if is_raft && fail_closed == FailClosed::None {
+        return ReadLevel::Lease;
+    }
+    context.store(DataClass::Purges).default_read_level()
 }
 
 /// `POST /v1/edge/{id}/limits`: exchanges rate limit counters, in the memory of the replica that

@@ -25,6 +25,7 @@ use crate::api::input::{check_params, query_param};
 use crate::api::route::Call;
 use crate::api::site_secrets::SecretsMode;
 use crate::api::{config, siblings};
+use crate::certificates::records::is_backed_up;
 use crate::disk_histories::PREFIX as DISKS;
 use crate::reencryption::SITE;
 use crate::seeding::PREFIX;
@@ -49,11 +50,13 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiErr
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
-    let secrets = match query_param(query, "secrets").transpose()?.as_deref() {
+    let secrets = query_param(query, "secrets").transpose()?;
+    let has_certificates = secrets.as_deref() == Some("all");
+    let secrets = match secrets.as_deref() {
         None => SecretsMode::Redacted,
-        Some("stored") => SecretsMode::Stored,
+        Some("stored" | "all") => SecretsMode::Stored,
         Some(other) => {
-            let detail = format!("secrets={other}: must be stored");
+            let detail = format!("secrets={other}: must be stored or all");
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
@@ -76,7 +79,10 @@ pub(super) async fn list_registers(call: Call<'_>) -> Result<ApiResponse, ApiErr
         })
     } else {
         let mut all = context.store(DataClass::Config).registers("");
-        all.retain(|(key, revision)| is_listed(key) && !config::is_secret(key, revision));
+        all.retain(|(key, revision)| {
+            is_listed(key)
+                && (!config::is_secret(key, revision) || (has_certificates && is_backed_up(key)))
+        });
         build_page(all, &after, |key, stored| {
             Register::Single(config::to_view(context, key, stored, secrets))
         })

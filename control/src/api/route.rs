@@ -9,6 +9,7 @@ use http::{HeaderValue, Method, Request};
 use meridian_config::control::Control;
 use meridian_config::control::consistency::{Consistency, DataClass, Engine};
 use meridian_control_node::response::ApiResponse;
+use meridian_control_node::upgrade::START_TIMEOUT;
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_wire::endpoint::Endpoint;
 use meridian_control_wire::problem::ErrorCode;
@@ -122,11 +123,12 @@ impl RouteData {
 }
 
 impl Route {
-    /// The request timeout, excluding waits for edges. Calls that transfer a complete log get a
-    /// longer one.
+    /// The request timeout, excluding waits for edges. Calls that transfer a complete log or start
+    /// a program get a longer one.
     pub(super) fn timeout(&self, config: &Control) -> Duration {
         match self.endpoint.path {
             "/raft/{rpc}" | "/ap/copy" => config.raft.snapshot_timeout.get(),
+            "/v1/upgrade" => config.limits.call_timeout.get() + START_TIMEOUT,
             _ => config.limits.call_timeout.get(),
         }
     }

@@ -20,12 +20,13 @@ use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::{SeedOrder, SeedReport, SeedView, SeedWork, Seeds};
 use meridian_control_wire::steering::Steering;
+use meridian_control_wire::upgrade::UpgradeReceipt;
 use meridian_control_wire::{
     Edges, IntentRequest, Ping, RegionView, Regions, Registration, RegistrationResponse,
 };
 use serde_json::Value;
 
-use crate::api::admin::{joins, nodes};
+use crate::api::admin::{backup, certificates, joins, nodes, targets};
 use crate::api::exchange::ExchangeKind;
 use crate::api::registers::{rollouts, sites};
 use crate::api::route::{Levels, Route, RouteData, ServedBy};
@@ -79,13 +80,19 @@ pub(crate) fn resource_labels() -> Vec<&'static str> {
 pub(super) static ROUTES: &[Route] = &[
     Route {
         endpoint: Endpoint::get("/v1/edges", "Lists the registered edges")
-            .parameters(&[CONSISTENCY])
+            .parameters(&[
+                Parameter::query(
+                    "etag",
+                    "`steering`: with an ETag that ignores counters and times, for `If-None-Match`",
+                ),
+                CONSISTENCY,
+            ])
             .returns::<Edges>(),
         resource: "edges",
         data: RouteData::Health,
         served_by: ServedBy::Leader,
         levels: Levels::Edges,
-        handler: |call| Box::pin(ready(Ok(edges::get_edges(call.context)))),
+        handler: |call| Box::pin(ready(Ok(edges::get_edges(call.context, &call.request)))),
     },
     Route {
         endpoint: Endpoint::change("POST", "/v1/edges", REGISTER_EDGE, "Registers an edge")
@@ -140,6 +147,9 @@ pub(super) static ROUTES: &[Route] = &[
     joins::INVITE,
     joins::JOIN,
     joins::RENEW,
+    targets::LIST,
+    backup::CLUSTER,
+    certificates::RENEW,
     Route {
         endpoint: Endpoint::get("/v1/regions", "Lists the regions")
             .parameters(&[CONSISTENCY])
@@ -226,7 +236,11 @@ pub(super) static ROUTES: &[Route] = &[
             .parameters(&[
                 Parameter::query("after", "The key after which the page starts"),
                 Parameter::query("only", "`keys`: without the values"),
-                Parameter::query("secrets", "`stored`: with secrets and histories, for a backup"),
+                Parameter::query(
+                    "secrets",
+                    "For a backup. `stored`: with secrets and histories. `all`: also with the \
+                     encrypted ACME account and certificates",
+                ),
                 CONSISTENCY,
             ])
             .returns::<Registers>(),
@@ -514,6 +528,20 @@ pub(super) static ROUTES: &[Route] = &[
         served_by: ServedBy::Any,
         levels: Levels::None,
         handler: |call| Box::pin(admin::reload_config(call)),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/upgrade",
+            OPERATE,
+            "Restarts this replica with the binary on disk, if that accepts its configuration",
+        )
+        .returns::<UpgradeReceipt>(),
+        resource: "upgrade",
+        data: RouteData::Purges,
+        served_by: ServedBy::Any,
+        levels: Levels::None,
+        handler: |call| Box::pin(admin::upgrade_binary(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/admin/members", "Lists the members of the cluster")

@@ -120,7 +120,11 @@ pub(crate) fn renewal_time(site: &SiteState) -> Seconds {
 }
 
 /// When the rate limits allow another certificate.
-fn rate_limit_end(site: &SiteState, other_issuances: &[Seconds], now: Seconds) -> Seconds {
+pub(crate) fn rate_limit_end(
+    site: &SiteState,
+    other_issuances: &[Seconds],
+    now: Seconds,
+) -> Seconds {
     let names = hash_names(&site.names);
     let issued = site.order.issued.iter();
     let duplicates = issued.clone().filter(|entry| entry.names == names).map(|entry| entry.at);

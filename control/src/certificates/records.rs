@@ -20,8 +20,9 @@ use meridian_config::hex;
 use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_control_replication::command::Revision;
+use meridian_control_tls::authority::new_key;
 use meridian_control_tls::encryption::Keyring;
-use meridian_control_tls::error::EncryptionError;
+use meridian_control_tls::error::{EncryptionError, TlsError};
 use meridian_control_tls::site_tls::{CERT_PREFIX, PrivateKeyPem, SiteCertificate, is_for_edges};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,12 @@ pub(crate) const ORDER: &str = "tls/order/";
 /// Whether the register `key` is reserved for secrets of the control plane.
 pub(crate) fn is_reserved_key(key: &str) -> bool {
     key == ACCOUNT || key.starts_with(ORDER) || is_for_edges(key)
+}
+
+/// Whether a backup has the register `key`. Challenges are short-lived, and ticket secrets would
+/// decrypt recorded sessions.
+pub(crate) fn is_backed_up(key: &str) -> bool {
+    key == ACCOUNT || key.starts_with(ORDER) || key.starts_with(CERT_PREFIX)
 }
 
 /// The ACME directory URL of the stored account, if there is one.
@@ -169,6 +176,24 @@ impl SiteState {
     /// Whether the last order was for the same settings, so that its backoff still applies.
     pub(crate) fn matches_last_order(&self) -> bool {
         self.order.names == self.names && self.order.is_dns == self.selects_dns()
+    }
+
+    /// Whether an order is open, and has not failed so far.
+    pub(crate) fn is_ordering(&self) -> bool {
+        self.order.open.is_some() && self.order.failure.is_none()
+    }
+
+    /// A new order for the current names, with a new key.
+    pub(crate) fn open_order(&self) -> Result<Order, TlsError> {
+        let key = PrivateKeyPem(new_key()?.serialize_pem());
+        Ok(Order {
+            names: self.names.clone(),
+            is_dns: self.selects_dns(),
+            open: Some(OpenOrder { key, url: None, directory: Some(self.directory.clone()) }),
+            failures: if self.matches_last_order() { self.order.failures } else { 0 },
+            not_before: 0,
+            ..self.order.clone()
+        })
     }
 
     /// The certificate, if the current CA issued it. A certificate from another CA must be

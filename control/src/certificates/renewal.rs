@@ -276,7 +276,9 @@ impl<B: AcmeStore> Renewer<B> {
     async fn run_step(&self, name: &str, site: SiteState, step: &Step) -> Result<(), StepError> {
         match step {
             Step::Wait(_) => Ok(()),
-            Step::StartOrder => self.start_order(name, site).await,
+            Step::StartOrder => {
+                self.put_order(name, &site.open_order()?, site.order_revision).await.map(drop)
+            }
             Step::ContinueOrder => match self.continue_order(name, &site).await {
                 Ok(chain) => self.store_certificate(name, site, chain).await,
                 Err(StepError::Acme(error)) => self.store_failure(name, &error).await,
@@ -303,18 +305,6 @@ impl<B: AcmeStore> Renewer<B> {
                 Ok(())
             }
         }
-    }
-
-    /// Stores the key of a new order.
-    async fn start_order(&self, name: &str, site: SiteState) -> Result<(), StepError> {
-        let key = PrivateKeyPem(new_key()?.serialize_pem());
-        let directory = self.directory.load();
-        let open = Some(OpenOrder { key, url: None, directory: Some(directory.to_string()) });
-        let failures = if site.matches_last_order() { site.order.failures } else { 0 };
-        let is_dns = site.selects_dns();
-        let names = site.names;
-        let order = Order { names, is_dns, open, failures, not_before: 0, ..site.order };
-        self.put_order(name, &order, site.order_revision).await.map(drop)
     }
 
     /// Continues the open order at the CA, and returns the certificate chain.

@@ -1,6 +1,7 @@
 //! The certificate status for operators, in the status and metrics of a replica. Any replica with
 //! the encryption key reports it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_config::control::consistency::DataClass;
@@ -13,18 +14,23 @@ use crate::certificates::records::{RecordError, Seconds, SiteState, directory_in
 use crate::certificates::validation::Validation;
 use crate::context::Context;
 
-/// The certificate status of all sites that have or need a certificate from the CA.
-pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
+/// The state of all sites that have or need a certificate from the CA.
+pub(crate) fn load_sites(context: &Context) -> BTreeMap<String, Result<SiteState, RecordError>> {
     let (Some(keyring), Some(acme)) = (&context.keyring, &context.config.acme) else {
-        return Vec::new();
+        return BTreeMap::new();
     };
     let store = context.store(DataClass::Config);
     let sites = store.registers("site/");
     let tls = store.registers(TLS_PREFIX);
     let directory = directory_in_use(keyring, &tls).unwrap_or_else(|| acme.directory.clone());
-    let sites = read_sites(keyring, &directory, &acme.profile, &sites, &tls);
+    read_sites(keyring, &directory, &acme.profile, &sites, &tls)
+}
+
+/// The certificate status of these sites.
+pub(crate) fn list_certificates(context: &Context) -> Vec<CertificateStatus> {
+    let Some(acme) = &context.config.acme else { return Vec::new() };
     let validation = Validation { challenge: acme.challenge, dns: acme.dns.as_ref() };
-    sites
+    load_sites(context)
         .into_iter()
         .map(|(name, site)| build_status(name, site, validation))
         .filter(is_wanted)
@@ -55,6 +61,9 @@ pub(super) fn build_status(
         None => Some(renewal_time(&state)).filter(|at| *at > 0), // 0: now
     };
     let rejected = state.order.rejected.as_ref().filter(|_| !state.rejected.is_empty());
+    let issued = state.order.issued.last().map(|issuance| issuance.at);
+    let last_order = failure.map(|failure| failure.at).or(issued).map(at);
+    let ordering = state.is_ordering();
     CertificateStatus {
         site,
         rejection: rejected.map(|rejected| rejected.why.clone()),
@@ -62,6 +71,8 @@ pub(super) fn build_status(
         next: renews.map(at),
         failure: failure.map(|failure| failure.why.clone()),
         cnames: validation.with_challenge(state.challenge).list_cnames(&state.names),
+        last_order,
+        ordering,
         names: state.names,
         left_out: state.excluded,
     }

@@ -56,7 +56,7 @@ pub(crate) struct Member {
     /// The effective state; `None` if it is not known yet.
     verdict: Option<EdgeState>,
     ping: Ping,
-    /// The problems in the edge's last heartbeat to this replica. Pings carry none.
+    /// The problems in the edge's last heartbeat to this replica.
     problems: Vec<NodeProblem>,
     /// The rollout reports in the edge's last heartbeat. `None`: the edge's version does not
     /// support rollouts.
@@ -262,6 +262,10 @@ impl EdgeTable {
         self.members.iter().map(member).collect()
     }
 
+    pub(crate) fn list_registrations(&self) -> Vec<Registration> {
+        self.members.values().map(|member| member.registration.clone()).collect()
+    }
+
     /// Records a message of an edge. `false` for a late duplicate.
     pub(crate) fn record_signal(
         &mut self,
@@ -284,7 +288,8 @@ impl EdgeTable {
         }
         *last = Some(ping.sequence);
         let problems = ping.problems.take();
-        if signal == EdgeSignal::Heartbeat {
+        // The pings of earlier versions carry no reports.
+        if signal == EdgeSignal::Heartbeat || problems.is_some() {
             member.problems = accept_problems(problems.as_deref());
             member.rollouts = ping.rollouts.take();
         }

@@ -5,6 +5,7 @@
 //! node.pem, node.key   the node's certificate and key
 //! renewal-secret       authenticates its renewals
 //! replicas.json        the last known replicas
+//! revoked.json         the last known removed nodes
 //! secrets/             the CA's certificate, and the shared secrets of its role
 //! ```
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 use meridian_config::hex;
 use meridian_config::shared::Peers;
 use meridian_config::text::read_text_file;
+use meridian_control_node::identity::Revocations;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::derive_public_key;
@@ -23,6 +25,7 @@ use meridian_control_tls::certificate::{parse_chain, parse_info, read_file};
 use meridian_control_tls::ticket_key_store::write_secret;
 use meridian_control_wire::join::{JoinRole, NodeCredentials};
 use meridian_control_wire::secret::Secret;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -76,9 +79,29 @@ impl NodeDirectory {
     /// # Errors
     /// If the file is damaged.
     pub fn read_replicas(&self) -> io::Result<Peers> {
-        let file = self.0.join("replicas.json");
+        self.read_json("replicas.json")
+    }
+
+    /// The saved revocations; empty if there is no file.
+    ///
+    /// # Errors
+    /// If the file is damaged.
+    pub fn read_revocations(&self) -> io::Result<Revocations> {
+        self.read_json("revoked.json")
+    }
+
+    /// Saves the revocations for the next start.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn save_revocations(&self, revoked: &Revocations) -> io::Result<()> {
+        write_text(&self.0.join("revoked.json"), &format!("{:#}\n", json!(revoked)))
+    }
+
+    fn read_json<T: DeserializeOwned + Default>(&self, name: &str) -> io::Result<T> {
+        let file = self.0.join(name);
         if !file.try_exists()? {
-            return Ok(Peers::new());
+            return Ok(T::default());
         }
         serde_json::from_str(&read_text(&file)?).map_err(|error| file_error(&file, error))
     }

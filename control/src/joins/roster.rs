@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_config::places::find_place;
 use meridian_config::units::{Address, NodeName, Region};
+use meridian_control_node::identity::Revocations;
 use meridian_control_replication::store::OperationError;
 use meridian_control_wire::join::{InviteRequest, JoinRequest, JoinRole, NodeCredentials};
 use serde::{Deserialize, Serialize};
@@ -63,7 +64,10 @@ pub(crate) struct Node {
     pub(crate) region: Region,
     /// The node's address. Only set for replicas.
     pub(crate) address: Option<Address>,
-    joined: u64,
+    /// The admin listener of an edge or front door. `None` if it joined with version 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) admin: Option<Address>,
+    pub(crate) joined: u64,
     /// When the node's last certificate was issued.
     pub(crate) issued: u64,
 }
@@ -81,6 +85,23 @@ impl Node {
 pub(crate) struct ExistingNodes {
     pub(crate) names: BTreeSet<NodeName>,
     pub(crate) replicas: BTreeMap<NodeName, Address>,
+    pub(crate) revoked: Revocations,
+}
+
+/// Revokes the certificates of `name` that were issued until `until`. If the list is full, it forgets
+/// the nodes whose certificates have expired.
+pub(crate) fn revoke(
+    revoked: &mut Revocations,
+    name: &NodeName,
+    until: u64,
+) -> Result<(), JoinError> {
+    if revoked.len() >= MAX_ENTRIES {
+        revoked.retain(|_, earlier| *earlier + CERTIFICATE_LIFETIME.as_secs() >= until);
+    }
+    let entry = revoked.entry(name.clone()).or_default();
+    *entry = until.max(*entry);
+    let rule = format!("at most {MAX_ENTRIES} nodes can be removed within 90 days");
+    require(revoked.len() <= MAX_ENTRIES, rule)
 }
 
 fn hash_credentials(credentials: &NodeCredentials) -> String {
@@ -168,7 +189,11 @@ impl Roster {
         };
         let address = (role == JoinRole::Control).then(|| request.address.clone());
         address.iter().try_for_each(|address| self.check_replica(address, existing))?;
-        let node = Node { credentials_hash, role, region, address, joined: now, issued: now };
+        require(request.address.as_str().len() <= MAX_ADDRESS_LEN, "the address is too long")?;
+        let admin = address.is_none().then(|| request.address.clone());
+        // The certificate must be newer than those of a removed node with this name.
+        let issued = existing.revoked.get(&name).map_or(now, |until| now.max(until + 1));
+        let node = Node { credentials_hash, role, region, address, admin, joined: now, issued };
         self.nodes.insert(name.clone(), node.clone());
         self.check_size()?;
         Ok((name, node))
@@ -192,6 +217,18 @@ impl Roster {
     /// Removes a node or an invitation, and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &str) -> bool {
         self.nodes.remove(name).is_some() || self.invitations.remove(name).is_some()
+    }
+
+    /// The roster for a backup made at `now`. A restored cluster starts with one new replica, and
+    /// an invitation may be used or revoked after the backup.
+    pub(crate) fn into_backup(mut self, now: u64) -> Self {
+        self.invitations.clear();
+        self.nodes.retain(|_, node| node.role != JoinRole::Control);
+        for node in self.nodes.values_mut() {
+            // A node may renew its certificate after the backup, and must not be forgotten early.
+            node.issued = node.issued.max(now);
+        }
+        self
     }
 
     fn check_name(&self, name: &NodeName, existing: &ExistingNodes) -> Result<(), JoinError> {
@@ -221,7 +258,6 @@ impl Roster {
     fn check_replica(&self, address: &Address, existing: &ExistingNodes) -> Result<(), JoinError> {
         let mut all = self.list_replicas();
         all.extend(existing.replicas.clone());
-        require(address.as_str().len() <= MAX_ADDRESS_LEN, "the address is too long")?;
         require(
             all.len() < MAX_REPLICAS,
             format!("a cluster has at most {MAX_REPLICAS} replicas"),
@@ -282,6 +318,36 @@ mod tests {
         }
         assert_eq!(join(&mut roster, 1, 2 * DAY), None);
         assert_eq!(join(&mut invite(1), 1, 60), None);
+    }
+
+    #[test]
+    fn the_next_node_of_a_revoked_name_gets_a_later_certificate() {
+        let mut existing = ExistingNodes::default();
+        for until in [30, 20] {
+            revoke(&mut existing.revoked, &"fra-1".parse().unwrap(), until).unwrap();
+        }
+        let (name, node) = invite(1).join(TOKEN, &request(1), &existing, 30).unwrap();
+        assert_eq!((name.as_str(), node.issued), ("fra-1", 31));
+    }
+
+    #[test]
+    fn a_full_list_forgets_only_expired_certificates() {
+        let name = |number: usize| format!("fra-{number}").parse().unwrap();
+        let full: Revocations = (0..MAX_ENTRIES).map(|number| (name(number), DAY)).collect();
+        assert!(revoke(&mut full.clone(), &name(MAX_ENTRIES), 91 * DAY).is_err());
+        let mut later = full;
+        revoke(&mut later, &name(MAX_ENTRIES), 92 * DAY).unwrap();
+        assert_eq!(later.len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_renews_after_a_backup_can_renew_again() {
+        let mut roster = invite(2);
+        join(&mut roster, 1, 0).unwrap();
+        let mut restored = roster.into_backup(44 * DAY);
+        assert!(restored.invitations.is_empty());
+        restored.remove_expired(91 * DAY); // it has renewed on day 45
+        assert!(restored.renew(&request(1).credentials, 91 * DAY).is_ok());
     }
 
     #[test]

@@ -4,12 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::str::FromStr;
+use std::time::Duration;
 
 use meridian_config::units::{Address, NodeName, Region};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::secret::Secret;
+
+/// Key prefix of the registers that mark drained edges. They outlive a registration, so an edge
+/// stays drained after a restart.
+pub const DRAINED_PREFIX: &str = "drained-edge/";
+
+/// How long `GET /v1/replicas?wait=VERSION` waits for a change.
+pub const MEMBERSHIP_WAIT: Duration = Duration::from_secs(30);
 
 /// The roles in which a node can join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -129,10 +137,33 @@ pub struct RenewalResponse {
 }
 
 /// `GET /v1/replicas`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Replicas {
     /// The addresses of the control replicas, including those that are joining.
     pub replicas: BTreeMap<NodeName, Address>,
+    /// With `wait`: the removed edges and front doors. The certificates of a name are revoked if
+    /// they were issued at or before this Unix time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub revoked: BTreeMap<NodeName, u64>,
+    /// With `wait`: the value for the next `wait`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+}
+
+/// An entry of `GET /v1/targets`, in the format of Prometheus's HTTP service discovery.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct ScrapeTarget {
+    /// The `host:port` at which one node serves `/metrics`.
+    pub targets: Vec<String>,
+    /// `instance` (its name), `role`, `__scheme__`, and `region` unless it is a replica.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// `GET /v1/cluster-backup`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterBackup {
+    /// The CA, the tokens and the nodes, encrypted with the encryption key.
+    pub encrypted: String,
 }
 
 /// `GET /v1/nodes`.
@@ -154,4 +185,7 @@ pub struct NodeView {
     pub state: String,
     /// When the invitation expires, or the certificate of a joined edge or front door (RFC 3339).
     pub expires: Option<String>,
+    /// When it joined, if it did so with an invitation (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined: Option<String>,
 }

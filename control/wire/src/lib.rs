@@ -15,7 +15,7 @@
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live
 //!   traffic
 //! - [`outage`]: what survives an origin outage, and rehearsals of one
-//! - [`join`]: invitations, joined nodes and the list of replicas
+//! - [`join`]: invitations, joined and removed nodes, and the list of replicas
 //! - [`uncounted`]: the header that marks the console's requests
 //! - [`endpoint`], [`openapi`]: the description of an API
 //! - [`base_url`], [`secret`]: validated values
@@ -260,10 +260,10 @@ pub struct Ping {
     /// The history of its disk, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskHistory>,
-    /// A summary of its problems. Absent from pings, and from earlier versions.
+    /// A summary of its problems. Earlier versions omit it from pings, or altogether.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<NodeProblem>>,
-    /// The running rollouts. Absent from pings, and from versions that ignore rollouts.
+    /// The running rollouts. Earlier versions omit it from pings, or ignore rollouts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollouts: Option<Vec<rollout::RolloutReport>>,
 }

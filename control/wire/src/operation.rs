@@ -1,5 +1,6 @@
 //! A purge in the log and in the stream to edges, and the messages that edges send back.
 
+use meridian_config::units::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -21,7 +22,7 @@ pub struct Operation {
     /// A soft purge: cached responses become stale instead of being dropped.
     #[serde(default)]
     pub soft: bool,
-    /// The name of the site that its tags are limited to. Older edges and snapshots ignore it, and purge more.
+    /// The name of the site that its tags are limited to. Older edges ignore it, and purge more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
     /// Milliseconds since 1970, only for display.
@@ -55,6 +56,12 @@ pub struct Pong {
     /// There are seeds to fetch: the edge should request them.
     #[serde(default)]
     pub seeds: bool,
+    /// The replica has counted the ping as a heartbeat, so it needs no other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counted: bool,
+    /// The leader, if the ping was forwarded to it. The edge should send the next one there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader: Option<NodeName>,
 }
 
 /// Whether the number is the default, 0, and can be omitted.

@@ -91,6 +91,12 @@ pub struct CertificateStatus {
     /// The DNS records that its orders and renewals need, with DNS-01.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cnames: Vec<Cname>,
+    /// When its last order succeeded or failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_order: Option<Timestamp>,
+    /// An order is running, and has not failed so far.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ordering: bool,
 }
 
 /// A CNAME record that delegates the DNS-01 challenge of a host to the front doors.

@@ -4,28 +4,31 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::{Peers, Scope};
 use meridian_config::timestamp;
 use meridian_control_node::response::{ApiResponse, from_bytes, json};
 use meridian_control_node::sys;
 use meridian_control_node::tokens::parse_bearer;
+use meridian_control_replication::command::{Condition, RegisterChange};
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::Intent;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::join::{
-    InviteRequest, InviteResponse, JoinRequest, JoinResponse, JoinRole, NodeCredentials,
-    RenewalResponse,
+    DRAINED_PREFIX, InviteRequest, InviteResponse, JoinRequest, JoinResponse, JoinRole,
+    NodeCredentials, RenewalResponse,
 };
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
+use serde_json::Value;
 
 use crate::api::consistency::store_error;
 use crate::api::input::read_json;
 use crate::api::route::{Call, Handler, Levels, Route, RouteData, ServedBy};
 use crate::context::Context;
 use crate::joins::directory::{generate_secret, hash_hex, read_text};
-use crate::joins::roster::{ExistingNodes, JoinError};
+use crate::joins::roster::{ExistingNodes, JoinError, Roster};
 use crate::joins::{Joins, internal_error};
 
 const PEM: &str = "application/x-pem-file";
@@ -118,7 +121,7 @@ pub(super) fn list_replicas(context: &Context) -> Result<Peers, ApiError> {
     let mut replicas = config.peers.clone();
     replicas.retain(|name, _| config.replicas.contains(name));
     if let Some(joins) = &context.joins {
-        replicas.clone_from(&joins.replicas.lock());
+        replicas.clone_from(&joins.membership.borrow().replicas);
         if replicas.is_empty() {
             return Err(ApiError::new(ErrorCode::NotReady, "this replica is starting"));
         }
@@ -126,10 +129,44 @@ pub(super) fn list_replicas(context: &Context) -> Result<Peers, ApiError> {
     Ok(replicas)
 }
 
-fn list_existing(context: &Context) -> Result<ExistingNodes, ApiError> {
+async fn list_existing(context: &Context, joins: &Joins) -> Result<ExistingNodes, ApiError> {
+    let store = context.store(DataClass::Config);
+    store.catch_up().await.map_err(store_error)?;
+    let revoked = joins.read(store).await?;
     let replicas = list_replicas(context)?;
     let edges = context.registry.table().members().into_iter().map(|(name, _)| name);
-    Ok(ExistingNodes { names: edges.chain(replicas.keys().cloned()).collect(), replicas })
+    Ok(ExistingNodes { names: edges.chain(replicas.keys().cloned()).collect(), replicas, revoked })
+}
+
+/// Requires a token with all scopes except `edge`, for a request that returns secrets which are
+/// equivalent to them. Returns its name.
+pub(super) fn authorize_owner(context: &Context, headers: &HeaderMap) -> Result<String, ApiError> {
+    let by = context.tokens.authorize(headers, Scope::Operate)?;
+    for scope in [Scope::Config, Scope::Purge, Scope::Publish, Scope::Read] {
+        context.tokens.authorize(headers, scope)?;
+    }
+    Ok(by)
+}
+
+/// Drains or undrains `edge`. Returns `false`, and changes nothing, if the edge is neither
+/// registered nor drained.
+pub(super) async fn write_intent(
+    context: &Context,
+    edge: &str,
+    intent: Intent,
+    by: &str,
+) -> Result<bool, ApiError> {
+    let store = context.store(DataClass::Config);
+    let key = format!("{DRAINED_PREFIX}{edge}");
+    store.catch_up().await.map_err(store_error)?;
+    let is_drained = store.register(&key).await.map_err(store_error)?.is_some();
+    let is_known = is_drained || context.registry.table().member(edge).is_some();
+    if is_known && is_drained != (intent == Intent::Drained) {
+        let value = (!is_drained).then_some(Value::Bool(true));
+        let change = RegisterChange { key, value, condition: Condition::Any, by: by.to_owned() };
+        store.change_register(change).await.map_err(store_error)?;
+    }
+    Ok(is_known)
 }
 
 pub(super) fn format_time(seconds: u64) -> String {
@@ -143,14 +180,10 @@ fn send_ca(context: &Context) -> Result<ApiResponse, ApiError> {
 
 async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
-    let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
-    // A node receives secrets that are equivalent to these scopes.
-    for scope in [Scope::Config, Scope::Purge, Scope::Publish, Scope::Read] {
-        context.tokens.authorize(request.headers(), scope)?;
-    }
+    let by = authorize_owner(context, request.headers())?;
     let joins = require_joins(context)?;
     let params: InviteRequest = read_json(context, request).await?;
-    let existing = list_existing(context)?;
+    let existing = list_existing(context, joins).await?;
     let now = sys::wall().as_secs();
     let role = params.role.as_str();
     let address = context.peers.address(&context.config.name);
@@ -160,7 +193,9 @@ async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         .map_err(internal_error)?;
     let store = context.store(DataClass::Config);
     let id = joins
-        .update(store, &by, |roster| roster.invite(&params, token.expose(), &existing, now))
+        .update(store, &by, |roster: &mut Roster| {
+            roster.invite(&params, token.expose(), &existing, now)
+        })
         .await?;
     tracing::info!(token = by, %id, role, region = %params.region, uses = params.uses.get(), "node invited");
     let expires = format_time(now + u64::from(params.valid_seconds.get()));
@@ -175,9 +210,9 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let token = parse_bearer(request.headers())?.to_owned();
     let joins = context.joins.as_ref().ok_or(JoinError::NoInvitation)?;
     let request: JoinRequest = read_json(context, request).await?;
-    let existing = list_existing(context)?;
+    let existing = list_existing(context, joins).await?;
     let now = sys::wall().as_secs();
-    let joining = joins.update(context.store(DataClass::Config), "join", |roster| {
+    let joining = joins.update(context.store(DataClass::Config), "join", |roster: &mut Roster| {
         let (name, node) = roster.join(&token, &request, &existing, now)?;
         // Issued before the write, so that an invalid key does not use up the invitation.
         let certificate =
@@ -185,6 +220,10 @@ async fn join(call: Call<'_>) -> Result<ApiResponse, ApiError> {
         Ok((name, node, certificate))
     });
     let (name, node, certificate) = joining.await?;
+    if !existing.names.contains(&name) {
+        // An earlier version, or a restore, may have left the drain of a removed edge.
+        write_intent(context, name.as_str(), Intent::Active, "join").await?;
+    }
     let joins = Arc::clone(joins);
     let role = node.role;
     let files = sys::blocking(move || {
@@ -218,7 +257,8 @@ async fn renew(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let credentials: NodeCredentials = read_json(context, request).await?;
     let store = context.store(DataClass::Config);
     let now = sys::wall().as_secs();
-    let (name, node) = joins.update(store, &by, |roster| roster.renew(&credentials, now)).await?;
+    let (name, node) =
+        joins.update(store, &by, |roster: &mut Roster| roster.renew(&credentials, now)).await?;
     let certificate = joins.issue(&name, node.role, &credentials.public_key, node.issued)?;
     tracing::info!(node = %name, "node certificate renewed");
     Ok(json(StatusCode::OK, &RenewalResponse { certificate }))

@@ -7,30 +7,32 @@ use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_config::shared::Scope;
 use meridian_config::units::NodeName;
+use meridian_control_node::identity::Revocations;
 use meridian_control_node::response::{ApiResponse, empty, json};
 use meridian_control_node::sys;
-use meridian_control_replication::command::{Condition, RegisterChange};
 use meridian_control_replication::raft::engine::Replication;
 use meridian_control_replication::store::{OperationError, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
-use meridian_control_wire::endpoint::Endpoint;
-use meridian_control_wire::join::{JoinRole, NodeView, Nodes, Replicas};
+use meridian_control_wire::endpoint::{Endpoint, Parameter};
+use meridian_control_wire::join::{
+    DRAINED_PREFIX, JoinRole, MEMBERSHIP_WAIT, NodeView, Nodes, Replicas,
+};
 use meridian_control_wire::members::MemberChange;
 use meridian_control_wire::problem::ErrorCode;
-use meridian_control_wire::{EdgeState, EdgeView, Intent, IntentRequest};
-use serde_json::Value;
+use meridian_control_wire::{EdgeView, Intent, IntentRequest};
+use serde_json::json;
+use tokio::time::timeout;
 
-use crate::api::admin::joins::{OPERATE, format_time, leader_route, list_replicas, require_joins};
+use crate::api::admin::joins::{
+    OPERATE, format_time, leader_route, list_replicas, require_joins, write_intent,
+};
 use crate::api::admin::membership_error;
 use crate::api::consistency::store_error;
-use crate::api::input::read_json;
+use crate::api::input::{query_param, read_json};
 use crate::api::route::{Call, Route};
 use crate::context::Context;
-use crate::joins::ROSTER;
-
-/// Key prefix of the registers that mark drained edges. They outlive a registration, so an edge
-/// stays drained after a restart.
-const DRAINED: &str = "drained-edge/";
+use crate::joins::directory::hash_hex;
+use crate::joins::roster::{Roster, revoke};
 
 pub(in crate::api) const LIST: Route = leader_route(
     Endpoint::get("/v1/nodes", "Lists the nodes and the open invitations")
@@ -45,7 +47,7 @@ pub(in crate::api) const REMOVE: Route = leader_route(
         "DELETE",
         "/v1/nodes/{name}",
         OPERATE,
-        "Removes a replica, a joined node or an invitation",
+        "Removes a replica or an invitation, or revokes an edge or a front door",
     )
     .statuses(&[204]),
     "node",
@@ -53,9 +55,14 @@ pub(in crate::api) const REMOVE: Route = leader_route(
 );
 
 pub(in crate::api) const REPLICAS: Route = leader_route(
-    Endpoint::get("/v1/replicas", "Lists the addresses of the replicas").returns::<Replicas>(),
+    Endpoint::get("/v1/replicas", "Lists the addresses of the replicas")
+        .parameters(&[Parameter::query(
+            "wait",
+            "Waits up to 30 s for another `version` than this, and adds the removed nodes",
+        )])
+        .returns::<Replicas>(),
     "replicas",
-    |call| Box::pin(ready(send_replicas(call.context))),
+    |call| Box::pin(ready(send_replicas(call.context, call.request.uri().query()))),
 );
 
 pub(in crate::api) const DRAIN: Route = leader_route(
@@ -69,8 +76,8 @@ pub(in crate::api) const DRAIN: Route = leader_route(
 /// The registered edges, with per-edge drains applied.
 pub(in crate::api) fn list_edges(context: &Context) -> Vec<EdgeView> {
     let mut edges = context.registry.table().edges(sys::now());
-    for (key, _) in context.store(DataClass::Config).registers(DRAINED) {
-        let name = key.strip_prefix(DRAINED);
+    for (key, _) in context.store(DataClass::Config).registers(DRAINED_PREFIX) {
+        let name = key.strip_prefix(DRAINED_PREFIX);
         if let Some(edge) = edges.iter_mut().find(|edge| Some(edge.name.as_str()) == name) {
             edge.intent = Intent::Drained;
         }
@@ -82,37 +89,64 @@ fn unknown_node_error(name: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("{name} is unknown: see `meridian node list`"))
 }
 
-fn send_replicas(context: &Context) -> Result<ApiResponse, ApiError> {
-    Ok(json(StatusCode::OK, &Replicas { replicas: list_replicas(context)? }))
+fn compute_version(membership: &Replicas) -> String {
+    let content = json!([membership.replicas, membership.revoked]);
+    hash_hex(content.to_string().as_bytes()).chars().take(16).collect()
+}
+
+/// Holds `GET /v1/replicas?wait=VERSION` until this replica knows another version, so that idle
+/// nodes need not poll. The leader responds afterwards, since this replica may be cut off.
+pub(in crate::api) async fn wait_for_membership(context: &Context, query: Option<&str>) {
+    let (Some(joins), Some(Ok(known))) = (&context.joins, query_param(query, "wait")) else {
+        return;
+    };
+    let mut membership = joins.membership.subscribe();
+    let changed = async { drop(membership.wait_for(|now| compute_version(now) != known).await) };
+    joins.stopping.run_until_cancelled(timeout(MEMBERSHIP_WAIT, changed)).await;
+}
+
+fn send_replicas(context: &Context, query: Option<&str>) -> Result<ApiResponse, ApiError> {
+    let mut listed = Replicas { replicas: list_replicas(context)?, ..Replicas::default() };
+    // Earlier versions do not wait, and accept only a small response.
+    if let Some(joins) = context.joins.as_ref().filter(|_| query_param(query, "wait").is_some()) {
+        listed.revoked.clone_from(&joins.membership.borrow().revoked);
+        listed.version = compute_version(&listed);
+    }
+    Ok(json(StatusCode::OK, &listed))
 }
 
 async fn list_nodes(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, .. } = call;
     context.tokens.authorize(request.headers(), Scope::Operate)?;
-    let mut nodes: BTreeMap<NodeName, NodeView> = BTreeMap::new();
-    let mut add = |name: NodeName, role, state: &str, expires: Option<u64>| {
-        let expires = expires.map(format_time).or_else(|| nodes.remove(&name)?.expires);
-        nodes.insert(name.clone(), NodeView { name, role, state: state.to_owned(), expires });
-    };
+    let mut roster = Roster::default();
     if let Some(joins) = &context.joins {
         let store = context.store(DataClass::Config);
         store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
-        let roster = joins.decode(store.register(ROSTER).await.map_err(store_error)?.as_deref())?;
-        for (id, invitation) in roster.invitations {
-            add(id, invitation.role, "invited", Some(invitation.expires));
-        }
-        for (name, node) in roster.nodes {
-            add(name, node.role, "joined", node.expires());
-        }
+        roster = joins.read(store).await?;
     }
-    add(context.config.name.clone(), JoinRole::Control, "leader", None);
+    let mut nodes: BTreeMap<NodeName, NodeView> = BTreeMap::new();
+    let mut add = |name: NodeName, role, state: &str| {
+        let node = roster.nodes.get(&name);
+        let invited_until = roster.invitations.get(&name).map(|invitation| invitation.expires);
+        let expires = invited_until.or_else(|| node?.expires()).map(format_time);
+        let joined = node.map(|node| format_time(node.joined));
+        let state = state.to_owned();
+        nodes.insert(name.clone(), NodeView { name, role, state, expires, joined });
+    };
+    for (id, invitation) in &roster.invitations {
+        add(id.clone(), invitation.role, "invited");
+    }
+    for (name, node) in &roster.nodes {
+        add(name.clone(), node.role, "joined");
+    }
+    add(context.config.name.clone(), JoinRole::Control, "leader");
     for peer in context.replication_view().into_iter().flat_map(|view| view.peers) {
         let state = if peer.reachable == Some(false) { "unreachable" } else { peer.role };
-        add(peer.name, JoinRole::Control, state, None);
+        add(peer.name, JoinRole::Control, state);
     }
     for edge in list_edges(context) {
         let state = if edge.intent == Intent::Drained { "drained" } else { edge.state.as_str() };
-        add(edge.name, JoinRole::Edge, state, None);
+        add(edge.name, JoinRole::Edge, state);
     }
     Ok(json(StatusCode::OK, &Nodes { nodes: nodes.into_values().collect() }))
 }
@@ -132,40 +166,15 @@ async fn set_intent(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// Drains or undrains `edge`. Returns `false`, and changes nothing, if the edge is neither
-/// registered nor drained.
-async fn write_intent(
-    context: &Context,
-    edge: &str,
-    intent: Intent,
-    by: &str,
-) -> Result<bool, ApiError> {
-    let store = context.store(DataClass::Config);
-    let key = format!("{DRAINED}{edge}");
-    store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
-    let is_drained = store.register(&key).await.map_err(store_error)?.is_some();
-    let is_known = is_drained || context.registry.table().member(edge).is_some();
-    if is_known && is_drained != (intent == Intent::Drained) {
-        let value = (!is_drained).then_some(Value::Bool(true));
-        store
-            .change_register(RegisterChange {
-                key,
-                value,
-                condition: Condition::Any,
-                by: by.to_owned(),
-            })
-            .await
-            .map_err(store_error)?;
-    }
-    Ok(is_known)
-}
-
 async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, name, request, .. } = call;
     let by = context.tokens.authorize(request.headers(), Scope::Operate)?;
     let joins = require_joins(context)?;
     let name: NodeName = name.parse().map_err(|_rule: String| unknown_node_error(name))?;
-    let edge = list_edges(context).into_iter().find(|edge| edge.name == name);
+    let store = context.store(DataClass::Config);
+    store.barrier(ReadLevel::Linearizable).await.map_err(store_error)?;
+    let joined = joins.read::<Roster>(store).await?.nodes.remove(&name);
+    let is_registered = context.registry.table().member(name.as_str()).is_some();
     let raft = context
         .raft
         .as_deref()
@@ -173,10 +182,16 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     if let Some(raft) = raft {
         prepare_removal(raft, &name).await?;
     }
+    // A replica has the CA's key, so revoking its certificate would achieve nothing.
+    if is_registered || joined.as_ref().is_some_and(|node| node.role != JoinRole::Control) {
+        // Revoke first, or a running edge would register again.
+        let until = sys::wall().as_secs().max(joined.map_or(0, |node| node.issued));
+        joins.update(store, &by, |revoked: &mut Revocations| revoke(revoked, &name, until)).await?;
+        joins.load_revocations(store, &context.identity).await?;
+    }
     // Update the roster first, or the leader would add the replica again.
-    let was_listed = joins
-        .update(context.store(DataClass::Config), &by, |roster| Ok(roster.remove(name.as_str())))
-        .await?;
+    let was_listed =
+        joins.update(store, &by, |roster: &mut Roster| Ok(roster.remove(name.as_str()))).await?;
     if let Some(raft) = raft {
         let changed = raft.change_members(
             MemberChange::Remove(name.clone()),
@@ -186,17 +201,15 @@ async fn remove_node(call: Call<'_>) -> Result<ApiResponse, ApiError> {
             .await
             .ok_or_else(|| store_error(OperationError::Unknown))?
             .map_err(|error| membership_error(&error))?;
-    } else if edge.is_some_and(|edge| edge.state == EdgeState::Healthy) {
-        // A running edge would register again immediately, so drain it instead.
-        write_intent(context, name.as_str(), Intent::Drained, &by).await?;
-    } else if write_intent(context, name.as_str(), Intent::Active, &by).await? {
-        context
-            .registry
-            .remove_edge(context.store(DataClass::Health), name.clone())
-            .await
-            .map_err(store_error)?;
-    } else if !was_listed {
-        return Err(unknown_node_error(name.as_str()));
+    } else {
+        // Deregister before the drain ends, or front doors would use the edge meanwhile.
+        let health = context.store(DataClass::Health);
+        let removed = context.registry.remove_edge(health, name.clone()).await;
+        let was_registered = removed.map_err(store_error)?.is_some();
+        let was_drained = write_intent(context, name.as_str(), Intent::Active, &by).await?;
+        if !was_listed && !was_registered && !was_drained {
+            return Err(unknown_node_error(name.as_str()));
+        }
     }
     tracing::info!(token = by, node = %name, "node removed");
     Ok(empty(StatusCode::NO_CONTENT))

@@ -132,9 +132,8 @@ impl http3::connection::Connection for QuicConnection {
 
     fn on_handshake_done(&self, name: Option<&str>) {
         let server_name = name.map(str::to_ascii_lowercase);
-        let peer_names = Vec::new();
         let is_http2 = true; // HTTP/3 is treated like HTTP/2
-        self.state.on_handshake_done(Handshake { server_name, peer_names, is_http2 });
+        self.state.on_handshake_done(Handshake { server_name, is_http2, ..Handshake::default() });
         self.state.set_protocol(Protocol::Http2);
     }
 
