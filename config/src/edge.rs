@@ -326,7 +326,8 @@ pub struct ControlPlane {
     /// The file with the token for registration, which needs the scope `edge`: one line.
     /// Example: `"token"`
     pub token_file: PathBuf,
-    /// Time between heartbeats. It must be below `health.heartbeat_timeout` of the replicas.
+    /// Time between heartbeats to each replica. It must be below `health.heartbeat_timeout` of the
+    /// replicas, which shorten it to leave a margin. `init`, Compose and Helm use `"2s"`.
     /// Range: 10ms to 1m.
     #[serde(default = "default_heartbeat_interval", alias = "beat")]
     pub heartbeat_interval: HumanDuration,

@@ -104,7 +104,8 @@ front:
 
 # Three replicas.
 control:
-  # Timeouts for nodes on different continents. With false, failover is about three times as fast.
+  # Timeouts for nodes on different continents. With false, failover is about four times as fast, and each idle edge
+  # sends eight times as many requests.
   wideArea: true
   region: iad
   storage: 2Gi

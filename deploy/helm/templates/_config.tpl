@@ -95,7 +95,11 @@ rpc_timeout = "1s"
 # A deleted pod never returns, so purges must stop waiting for it.
 edge_expiry = "5m"
 {{- if .Values.control.wideArea }}
-heartbeat_timeout = "3s"
+# With the edges' heartbeats every 2 s, a dead edge gets no clients after 5 s.
+heartbeat_timeout = "4s"
+
+[stream]
+heartbeat = "5s"
 {{- end }}
 
 {{ include "meridian.identity" "control" }}
@@ -134,6 +138,9 @@ capacity = "{{ int .Values.edge.diskCacheGiB }}GiB"
 [control]
 replicas = ["control-1", "control-2", "control-3"]
 token_file = "/run/secrets/edge-token"
+{{- if .Values.control.wideArea }}
+heartbeat_interval = "2s"
+{{- end }}
 origin_networks = {{ toJson .Values.edge.originNetworks }}
 state = "/data"
 

@@ -97,6 +97,8 @@ struct Poller {
     doublings: u32,
     /// Successful polls since the timeout last changed.
     successes: u32,
+    /// The last list of edges and its `ETag`, so that an unchanged one is not sent again.
+    last_edges: Option<(HeaderValue, Edges)>,
     /// The `ETag` of the last response with certificates.
     tls_etag: Option<HeaderValue>,
     /// The log position (incarnation, sequence number) of the last response with certificates.
@@ -157,25 +159,41 @@ impl Poller {
         front.update_edges(edges);
     }
 
-    async fn fetch_edges(&self, front: &FrontState, address: &Address) -> Result<Edges, PollError> {
+    async fn fetch_edges(
+        &mut self,
+        front: &FrontState,
+        address: &Address,
+    ) -> Result<Edges, PollError> {
         let is_first = front.view.load().updated_at.is_none();
         let min = if is_first { FIRST_TIMEOUT } else { MIN_TIMEOUT };
         let timeout = front.config.poll.get().saturating_mul(2).max(min);
         let timeout = timeout.saturating_mul(2_u32.saturating_pow(self.doublings));
         let limit = timeout.min(front.config.limits.call_timeout.get());
         let max_size = front.config.limits.body_size.to_usize();
-        let mut request = build_get(front, "/v1/edges");
+        let mut request = build_get(front, "/v1/edges?etag=steering");
+        // The ETag does not cover the load of the edges.
+        if let Some((etag, _)) = &self.last_edges
+            && front.steering.load().full_at.is_none()
+        {
+            request.headers_mut().insert(IF_NONE_MATCH, etag.clone());
+        }
         request.headers_mut().insert(CONSISTENCY, READ_LEVEL);
         let response = self
             .send_request(front, address, request, max_size, limit)
             .await
             .map_err(|source| PollError::Call { address: address.clone(), source })?;
+        if let (StatusCode::NOT_MODIFIED, Some((_, edges))) = (response.status(), &self.last_edges)
+        {
+            return Ok(edges.clone());
+        }
         if response.status() != StatusCode::OK {
             let status = response.status();
             return Err(PollError::Status { address: address.clone(), status });
         }
-        serde_json::from_slice(response.body())
-            .map_err(|source| PollError::InvalidJson { address: address.clone(), source })
+        let edges: Edges = serde_json::from_slice(response.body())
+            .map_err(|source| PollError::InvalidJson { address: address.clone(), source })?;
+        self.last_edges = response.headers().get(ETAG).map(|etag| (etag.clone(), edges.clone()));
+        Ok(edges)
     }
 
     async fn send_request(

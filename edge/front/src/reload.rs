@@ -6,6 +6,7 @@ use meridian_config::control::Front;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_node::error::NodeError;
+use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::tokens::Tokens;
 use meridian_control_steering::settings::SteeringSettings;
@@ -21,6 +22,11 @@ impl BoundFront {
     /// The replicas that this node polls. A new list takes effect immediately.
     pub fn replicas(&self) -> watch::Sender<Vec<(NodeName, Address)>> {
         self.front.replicas.clone()
+    }
+
+    /// Its certificate, and the nodes that it rejects.
+    pub fn identity(&self) -> Identity {
+        self.front.identity.clone()
     }
 
     /// Makes `reloads` apply configuration changes to this front door.

@@ -2,23 +2,28 @@
 //!
 //! Their responses are ignored: the edge learns from pings (`register`) whether it must register
 //! again and how stale it may be. A replica that does not know the edge yet soon learns of it from
-//! the others.
+//! the others. The replica that gets the pings needs no heartbeats, since a ping has the same
+//! content.
 //!
 //! # Invariants
 //! - An unresponsive replica does not delay the heartbeats to the others.
 //! - A failed heartbeat is not retried: the next one contains newer data.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use http::StatusCode;
-use meridian_control_node::sys::handover;
+use bytes::Bytes;
+use meridian_control_node::sys::{self, handover};
 use meridian_control_wire::Ping;
+use meridian_control_wire::limits::{LimitReport, LimitResponse};
 use meridian_edge_proxy::site::counters::SiteCounters;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -31,6 +36,18 @@ use crate::control_plane::replica_connection::{
 use crate::control_plane::site_updates::SiteRegistry;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+
+/// The interval for what cannot wait for a long `heartbeat_interval`.
+pub(crate) const QUICK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The contact with one replica, as heartbeats and pings both see it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Contact {
+    /// Whether its last heartbeat or ping succeeded.
+    pub(crate) is_reachable: bool,
+    /// Until when a ping takes the place of heartbeats.
+    pub(crate) covered_until: Option<Instant>,
+}
 
 /// Shared state of the heartbeat tasks.
 #[derive(Clone)]
@@ -47,6 +64,8 @@ pub(crate) struct Heartbeats {
     pub(crate) interval: Duration,
     /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
+    /// By the name of the replica.
+    pub(crate) contacts: Arc<Mutex<BTreeMap<String, Contact>>>,
 }
 
 /// Whether the edge is still catching up, so that the control plane must not steer clients to it
@@ -57,7 +76,7 @@ pub(crate) fn is_catching_up(edge: &Edge) -> bool {
 }
 
 /// The current load of the edge.
-pub(crate) fn collect_load(edge: &Edge) -> Ping {
+fn collect_load(edge: &Edge) -> Ping {
     let counts = edge.store.stats();
     let sites = edge.sites.load();
     let sum = |read: fn(&SiteCounters) -> u64| -> u64 {
@@ -108,11 +127,30 @@ impl Heartbeats {
         std::future::pending().await
     }
 
+    /// What a heartbeat reports.
+    pub(crate) fn build_report(&self, sequence: u64) -> Ping {
+        let problems = Some(self.edge.counters.problems.summary.lock().clone());
+        let rollouts = Some(
+            self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
+        );
+        Ping { sequence, problems, rollouts, ..collect_load(&self.edge) }
+    }
+
+    pub(crate) fn contact(&self, replica: &Replica) -> Contact {
+        self.contacts.lock().get(&replica.name).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn set_contact(&self, replica: &Replica, contact: Contact) {
+        self.contacts.lock().insert(replica.name.clone(), contact);
+    }
+
     async fn run_for_replica(mut self, index: usize) {
         let replicas = Arc::clone(&self.replicas);
         let Some(replica) = replicas.get(index) else { return };
         let mut connection = None;
         let mut progress = ExchangeProgress::default();
+        let mut due = sys::now();
+        let mut was_catching_up = true;
         loop {
             let current = self.identity.borrow_and_update().clone();
             let Some(identity) = current else {
@@ -121,20 +159,41 @@ impl Heartbeats {
                 }
                 continue;
             };
-            let sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-            let was_catching_up = is_catching_up(&self.edge);
-            if let Err(error) =
-                self.send_heartbeat(replica, &identity, &mut connection, sequence).await
-            {
-                debug!(replica = replica.name, %error, "heartbeat failed");
+            let interval = self.interval.min(identity.heartbeat_interval);
+            let now = sys::now();
+            due = due.max(self.contact(replica).covered_until.unwrap_or(due));
+            if now >= due || (was_catching_up && !is_catching_up(&self.edge)) {
+                was_catching_up = is_catching_up(&self.edge);
+                due = now + interval;
+                let sent = self.send_heartbeat(replica, &identity, &mut connection).await;
+                self.set_contact(
+                    replica,
+                    Contact { is_reachable: sent.is_ok(), covered_until: None },
+                );
+                if let Err(error) = sent {
+                    debug!(replica = replica.name, %error, "heartbeat failed");
+                }
             }
-            if let Err(error) =
-                self.exchange_limits(&identity, &mut connection, &mut progress).await
+            if self.contact(replica).covered_until.is_some() && !LimitExchange::is_used(&self.edge)
             {
-                debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
+                connection = None; // the replica would close it before it is needed again
             }
-            self.wait_for_next(self.interval.min(identity.heartbeat_interval), was_catching_up)
-                .await;
+            let mut wait = due.saturating_duration_since(sys::now());
+            if self.contact(replica).is_reachable
+                && let Some(report) = self.limits.build_report(&self.edge, progress)
+            {
+                match Self::exchange_limits(replica, &identity, &mut connection, &report).await {
+                    Ok(response) => {
+                        progress =
+                            self.limits.apply_response(&self.edge, progress, &report, response);
+                    }
+                    Err(error) => {
+                        debug!(replica = replica.name, %error, "cannot exchange rate limit counters");
+                    }
+                }
+                wait = due.saturating_duration_since(sys::now()).min(interval.min(QUICK_INTERVAL));
+            }
+            self.wait_for_next(wait, was_catching_up).await;
         }
     }
 
@@ -157,51 +216,47 @@ impl Heartbeats {
         replica: &Replica,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
-        sequence: u64,
     ) -> Result<(), ReplicaError> {
-        let mut conn = match connection.take() {
-            Some(conn) => conn,
-            None => ReplicaConnection::open(replica).await?,
-        };
-        let problems = Some(self.edge.counters.problems.summary.lock().clone());
-        let rollouts = Some(
-            self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
-        );
-        let ping = Ping { sequence, problems, rollouts, ..collect_load(&self.edge) };
-        let ping = serde_json::to_vec(&ping)
-            .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
-        let path = format!("/v1/edge/{}/beat", identity.id);
-        let (status, body) = conn.post(&path, &identity.secret, ping.into()).await?;
-        *connection = Some(conn);
-        if status == StatusCode::NO_CONTENT {
-            Ok(())
-        } else {
-            Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
-        }
+        let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1);
+        let report = serde_json::to_vec(&report).map_err(invalid_json)?;
+        post_report(replica, identity, connection, "beat", report).await.map(drop)
     }
 
     /// Sends this edge's rate limit counts to a replica, and receives those of the other edges.
     async fn exchange_limits(
-        &self,
+        replica: &Replica,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
-        progress: &mut ExchangeProgress,
-    ) -> Result<(), ReplicaError> {
-        let Some(mut conn) = connection.take() else { return Ok(()) }; // the heartbeat has failed
-        let Some(report) = self.limits.build_report(&self.edge, *progress) else {
-            *connection = Some(conn);
-            return Ok(());
-        };
-        let invalid = |error: serde_json::Error| ReplicaError::InvalidResponse(error.to_string());
-        let json = serde_json::to_vec(&report).map_err(invalid)?;
-        let path = format!("/v1/edge/{}/limits", identity.id);
-        let (status, body) = conn.post(&path, &identity.secret, json.into()).await?;
-        *connection = Some(conn);
-        if status != StatusCode::OK {
-            return Err(ReplicaError::Rejected { status, body: body_excerpt(&body) });
-        }
-        let response = serde_json::from_slice(&body).map_err(invalid)?;
-        *progress = self.limits.apply_response(&self.edge, *progress, &report, response);
-        Ok(())
+        report: &LimitReport,
+    ) -> Result<LimitResponse, ReplicaError> {
+        let report = serde_json::to_vec(report).map_err(invalid_json)?;
+        let body = post_report(replica, identity, connection, "limits", report).await?;
+        serde_json::from_slice(&body).map_err(invalid_json)
+    }
+}
+
+fn invalid_json(error: impl Display) -> ReplicaError {
+    ReplicaError::InvalidResponse(error.to_string())
+}
+
+/// Posts to one of this edge's resources, and keeps the connection if it works.
+async fn post_report(
+    replica: &Replica,
+    identity: &Identity,
+    connection: &mut Option<ReplicaConnection>,
+    resource: &str,
+    report: Vec<u8>,
+) -> Result<Bytes, ReplicaError> {
+    let mut conn = match connection.take() {
+        Some(conn) => conn,
+        None => ReplicaConnection::open(replica).await?,
+    };
+    let path = format!("/v1/edge/{}/{resource}", identity.id);
+    let (status, body) = conn.post(&path, &identity.secret, report.into()).await?;
+    *connection = Some(conn);
+    if status.is_success() {
+        Ok(body)
+    } else {
+        Err(ReplicaError::Rejected { status, body: body_excerpt(&body) })
     }
 }

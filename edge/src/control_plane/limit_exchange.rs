@@ -1,6 +1,6 @@
 //! Shares rate limit counts between the edges of a region. No request waits for this exchange.
 //!
-//! Each heartbeat carries the counts since the previous one ([`heartbeat`](super::heartbeat)).
+//! The [`heartbeat`](super::heartbeat) tasks send the new counts at least four times a second.
 //! Until the other edges receive them, each edge admits the full limit; then all reject requests
 //! until the rate is met again. Edges without a common replica count on their own, so a client that
 //! reaches every side of a partition gets the limit from each.
@@ -95,6 +95,11 @@ impl LimitExchange {
         Self { run_id: rand::random(), state: Mutex::default() }
     }
 
+    /// Whether a site of this edge has a region-wide limit.
+    pub(crate) fn is_used(edge: &Edge) -> bool {
+        list_shared_limits(&edge.sites.load()).next().is_some()
+    }
+
     /// Builds the report for a replica. `None`: no site of this edge has a region-wide limit.
     pub(crate) fn build_report(
         &self,
@@ -107,7 +112,7 @@ impl LimitExchange {
         let mut batch = LimitBatch::default();
         for (name, limit) in limits {
             if batch.estimated_size() > MAX_BATCH_BYTES / 2 {
-                break; // the rest goes with the next heartbeat
+                break; // the rest goes with the next report
             }
             let unreported = limit.take_unreported().into_iter();
             let unreported: BTreeMap<_, _> =

@@ -4,7 +4,7 @@
 //! The id and secret from the registration are valid at every replica. The edge registers again
 //! only when a replica does not know it or rejects its secret. Pings and the change stream use one
 //! replica each and rotate independently: a replica that fails for one may still work for the
-//! other.
+//! other. Pings move to the leader if this edge reaches it, which saves forwarding them.
 //!
 //! Requests never wait for the control plane: while it is unreachable, the edge serves with its
 //! current state, and reports this in its metrics and once in its log.
@@ -20,13 +20,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::StatusCode;
+use meridian_config::units::HumanDuration;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_node::sys::handover::{self, AnnounceGuard, Step};
 use meridian_control_node::sys::{self};
 use meridian_control_wire::operation::Pong;
-use meridian_control_wire::{
-    DiskHistory, FailClosed, LeaveRequest, Ping, Registration, RegistrationResponse,
-};
+use meridian_control_wire::{DiskHistory, LeaveRequest, Ping, Registration, RegistrationResponse};
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
@@ -36,7 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, error, info, warn};
 
-use crate::control_plane::heartbeat::{Heartbeats, collect_load, is_catching_up};
+use crate::control_plane::heartbeat::{Contact, Heartbeats, QUICK_INTERVAL, is_catching_up};
 use crate::control_plane::limit_exchange::LimitExchange;
 use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{ChangeStream, ControlAccess};
@@ -45,6 +44,7 @@ use crate::control_plane::replica_connection::{
 };
 use crate::control_plane::replica_rotation::ReplicaRing;
 use crate::control_plane::seeder::Seeder;
+use crate::control_plane::site_updates::RouteDeclaration;
 use crate::control_plane::token_file::{Token, TokenFile};
 
 /// Backoff before trying the next replica.
@@ -139,6 +139,7 @@ impl Registrar {
             identity: self.identity.subscribe(),
             interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
+            contacts: Arc::default(),
         };
         let ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         let mut state = PingState {
@@ -157,13 +158,14 @@ impl Registrar {
             };
             tokio::select! {
                 _ = changes.changed() => {}
-                never = self.run_pings(&heartbeats.replicas, &mut state) => match never {},
+                never = self.run_pings(&heartbeats, &mut state) => match never {},
                 never = heartbeats.send_to_all() => match never {},
                 never = self.stream.follow(access()) => match never {},
                 never = self.seeder.run(access()) => match never {},
             }
             self.edge.counters.stream_open.store(0, Ordering::Relaxed);
             heartbeats.replicas = self.replicas.load();
+            heartbeats.contacts.lock().clear();
             state.ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
         }
     }
@@ -207,12 +209,20 @@ impl Registrar {
     }
 
     /// Pings one replica after the other, forever. Cancel-safe.
-    async fn run_pings(&self, replicas: &[Replica], state: &mut PingState) -> Infallible {
+    async fn run_pings(&self, heartbeats: &Heartbeats, state: &mut PingState) -> Infallible {
         loop {
-            let Some(replica) = replicas.get(state.ring.index()) else {
+            let Some(replica) = heartbeats.replicas.get(state.ring.index()) else {
                 return std::future::pending().await; // `check` rejects a configuration without replicas
             };
-            let Err(error) = self.ping_replica(replica, state).await;
+            let error = match self.ping_replica(heartbeats, replica, state).await {
+                Ok(leader) => {
+                    let delay = state.ring.switch_to(leader, &mut rand::rng());
+                    sleep(delay).await;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            heartbeats.set_contact(replica, Contact::default());
             self.edge.counters.control_reachable.store(0, Ordering::Relaxed);
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);
             let delay = state.ring.record_failure(&mut rand::rng());
@@ -233,11 +243,13 @@ impl Registrar {
         }
     }
 
+    /// Pings `replica` until it names another one as the leader. Returns the index of that one.
     async fn ping_replica(
         &self,
+        heartbeats: &Heartbeats,
         replica: &Replica,
         state: &mut PingState,
-    ) -> Result<Infallible, ReplicaError> {
+    ) -> Result<usize, ReplicaError> {
         let mut connection = ReplicaConnection::open(replica).await?;
         loop {
             let current = self.identity.borrow().clone();
@@ -245,7 +257,10 @@ impl Registrar {
                 Some(identity) => identity,
                 None => self.register(replica, &mut connection, state).await?,
             };
-            self.ping_until_rejected(replica, &mut connection, &identity, state).await?;
+            let pinging = self.ping_as(heartbeats, replica, &mut connection, &identity, state);
+            if let Some(leader) = pinging.await? {
+                return Ok(leader);
+            }
         }
     }
 
@@ -304,13 +319,17 @@ impl Registrar {
     async fn record_rejection(&self, replica: &Replica, body: &[u8]) {
         let problem: Value = serde_json::from_slice(body).unwrap_or_default();
         let detail = problem.get("detail").and_then(Value::as_str);
-        let reason = body_excerpt(detail.map_or(body, str::as_bytes));
+        let mut reason = body_excerpt(detail.map_or(body, str::as_bytes));
+        // A 403 names its own cause, such as a revoked certificate.
+        if problem.get("code").and_then(Value::as_str) != Some("forbidden") {
+            reason.push_str("; check control.token_file");
+        }
         self.edge.lag.reset();
         if self.edge.counters.control_rejection.lock().replace(reason.clone()).is_none() {
             error!(
                 target: "event",
                 replica = replica.name, reason,
-                "the control plane refuses this edge, so it gets no purges: check control.token_file"
+                "the control plane refuses this edge, so it gets no purges"
             );
         }
         let token = Arc::clone(&self.token);
@@ -335,38 +354,55 @@ impl Registrar {
         journal.resume_counts_after(recorded);
     }
 
-    /// Pings until the control plane rejects the identity of this edge.
-    async fn ping_until_rejected(
+    /// Pings until the control plane rejects the identity of this edge (`None`), or names a leader
+    /// that this edge reaches (its index).
+    async fn ping_as(
         &self,
+        heartbeats: &Heartbeats,
         replica: &Replica,
         connection: &mut ReplicaConnection,
         identity: &Identity,
         state: &mut PingState,
-    ) -> Result<(), ReplicaError> {
+    ) -> Result<Option<usize>, ReplicaError> {
         let path = format!("/v1/edge/{}/ping", identity.id);
-        let interval = self.interval.min(identity.heartbeat_interval);
+        let usual = self.interval.min(identity.heartbeat_interval);
         loop {
             state.sequence += 1;
             let declaration = self.stream.next_declaration();
-            let ping = self.build_ping(state, declaration.fail_closed);
+            let ping = Ping {
+                cursor: self.stream.cursor(),
+                fail_closed: declaration.fail_closed,
+                lease_by: state.lease_by,
+                ..heartbeats.build_report(state.sequence)
+            };
             let ping = serde_json::to_vec(&ping)
                 .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
             // Taken before sending, since the response may describe a state as old as this.
             let sent_at = self.edge.clock.mono();
             let (status, body) = connection.post(&path, &identity.secret, ping.into()).await?;
+            let mut interval = usual;
+            let mut leader = None;
             match status {
                 StatusCode::OK => {
-                    let pong: Pong = serde_json::from_slice(&body)
+                    let mut pong: Pong = serde_json::from_slice(&body)
                         .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
                     state.lease_by = pong.lease.map(|lease| lease.by);
                     if pong.seeds {
                         self.seeder.wake();
                     }
+                    if pong.counted {
+                        // The next ping is due after `usual`; a heartbeat follows if it is late.
+                        let covered_until = Some(sys::now() + usual + usual / 4);
+                        heartbeats
+                            .set_contact(replica, Contact { is_reachable: true, covered_until });
+                    }
+                    leader = pong.leader.take();
+                    interval = usual.min(self.find_ping_deadline(&pong).max(QUICK_INTERVAL));
                     self.stream.handle_pong(pong, sent_at, declaration);
                 }
                 StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => {
                     self.identity.send_replace(None);
-                    return Ok(());
+                    return Ok(None);
                 }
                 StatusCode::FORBIDDEN => {
                     // Another registration has replaced this one: by another process of this name,
@@ -381,18 +417,51 @@ impl Registrar {
                 }
             }
             self.record_success(replica, state);
-            // A notification between two pings is kept for the next wait.
-            drop(timeout(interval, self.identity_rejected.notified()).await);
+            self.wait_for_next_ping(interval, declaration).await;
+            let is_leader = |other: &Replica| {
+                leader.as_ref().is_some_and(|leader| leader.as_str() == other.name)
+                    && other.name != replica.name
+                    && heartbeats.contact(other).is_reachable
+            };
+            if let Some(index) = heartbeats.replicas.iter().position(is_leader) {
+                return Ok(Some(index));
+            }
         }
     }
 
-    fn build_ping(&self, state: &PingState, fail_closed: FailClosed) -> Ping {
-        Ping {
-            sequence: state.sequence,
-            cursor: self.stream.cursor(),
-            fail_closed,
-            lease_by: state.lease_by,
-            ..collect_load(&self.edge)
+    /// How soon the next ping is needed, whatever the heartbeat interval: four times within the
+    /// lease and the shortest `max_control_lag`, and at once while there are seeds to fetch.
+    fn find_ping_deadline(&self, pong: &Pong) -> Duration {
+        if pong.seeds {
+            return Duration::ZERO;
+        }
+        let sites = self.edge.sites.load();
+        let lags = sites.all().iter().flat_map(|site| {
+            let of_rules = site.config.rule.iter().filter_map(|rule| rule.max_control_lag);
+            of_rules.chain([site.config.max_control_lag]).map(HumanDuration::get)
+        });
+        let lease = pong.lease.map(|lease| Duration::from_millis(lease.ms));
+        lags.chain(lease).min().map_or(Duration::MAX, |shortest| shortest / 4)
+    }
+
+    /// Waits for `interval`. Returns early if the sites have changed since `declaration`, or the
+    /// stream is behind the last ping: either may need an earlier one.
+    async fn wait_for_next_ping(&self, interval: Duration, declaration: RouteDeclaration) {
+        let urgent = async {
+            loop {
+                sleep(QUICK_INTERVAL).await;
+                let is_behind = self.edge.staleness().missing_since().is_some();
+                if is_behind || self.stream.next_declaration() != declaration {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            // A notification between two pings is kept for the next wait.
+            () = self.identity_rejected.notified() => {}
+            () = sleep(interval) => {}
+            () = urgent => {}
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::units::{Address, NodeName};
+use meridian_control_node::identity::Identity;
 use meridian_control_node::reload::Reloader;
 use meridian_control_tls::site_tls::StandaloneEdge;
 use tokio::sync::watch;
@@ -16,6 +17,11 @@ impl BoundEdge {
     /// The replicas that this node follows. A new list takes effect immediately.
     pub fn replicas(&self) -> Option<watch::Sender<Vec<(NodeName, Address)>>> {
         Some(self.registrar.as_ref()?.replicas.addresses.clone())
+    }
+
+    /// Its certificate, and the nodes that it rejects.
+    pub fn identity(&self) -> Identity {
+        self.edge.certificate.clone()
     }
 
     /// This edge with its current sites, for the task that orders its certificates.

@@ -72,8 +72,7 @@ fn check_control(edge: &Edge, history: &mut ProblemHistory, now: Instant, proble
         reloads.try_inspect(|config| Some(config.control.as_ref()?.heartbeat_interval.get()))?
     });
     if let Some(reason) = &*counters.control_rejection.lock() {
-        let message = format!("the control plane refuses it: {reason}; check control.token_file");
-        problems.add("control_refused", "", message);
+        problems.add("control_refused", "", format!("the control plane refuses it: {reason}"));
     } else if is_lost && !is_reachable {
         problems.add("control_unreachable", "", "no control replica answers: it gets no purges");
     } else if is_lost {

@@ -59,7 +59,14 @@ impl ChangeStream {
 
     /// The answer to a ping, from a replica at this position.
     fn pong(&self, n: usize) {
-        let pong = Pong { cursor: cursor(n), lease: None, stale_ms: 0, seeds: false };
+        let pong = Pong {
+            cursor: cursor(n),
+            lease: None,
+            stale_ms: 0,
+            seeds: false,
+            counted: false,
+            leader: None,
+        };
         self.handle_pong(pong, self.edge.clock.mono(), RouteDeclaration::default());
     }
 
