@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod backup;
+pub(crate) mod certificate;
 pub(crate) mod config;
 pub(crate) mod console;
 pub(crate) mod demo;
@@ -44,6 +45,7 @@ use meridian_config::units::{ByteSize, HumanDuration, Region};
 
 use crate::cli::access::{PasswordArgs, SignArgs};
 use crate::cli::backup::{BackupArgs, RestoreArgs};
+use crate::cli::certificate::CertificateArgs;
 use crate::cli::config::ConfigArgs;
 use crate::cli::console::{ConsoleArgs, ConsoleListen};
 use crate::cli::demo::DemoArgs;
@@ -157,6 +159,8 @@ pub(crate) enum Command {
     Config(ConfigArgs),
     /// Test, deploy and roll back JavaScript edge functions
     Function(FunctionArgs),
+    /// List and renew the ACME certificates of sites
+    Certificate(CertificateArgs),
     /// Back up the control plane to a file
     Backup(BackupArgs),
     /// Restore the control plane from a backup
@@ -448,9 +452,9 @@ pub(crate) struct OpenArgs {
 /// `meridian stop`.
 #[derive(Debug, Args)]
 pub(crate) struct DirArgs {
-    /// Directory of the local CDN [default: .meridian, or the only one running]
-    #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
-    pub(crate) dir: PathBuf,
+    /// Directory of the local CDN [default: .meridian]
+    #[arg(long, env = "MERIDIAN_DIR")]
+    pub(crate) dir: Option<PathBuf>,
 }
 
 /// `meridian logs`.
@@ -469,8 +473,8 @@ pub(crate) struct LogsArgs {
     #[arg(short, long)]
     pub(crate) follow: bool,
     /// Directory of a running or stopped local CDN [default: .meridian, or the only one running]
-    #[arg(long, env = "MERIDIAN_DIR", default_value = DEFAULT_DIR, hide_default_value = true)]
-    pub(crate) dir: PathBuf,
+    #[arg(long, env = "MERIDIAN_DIR")]
+    pub(crate) dir: Option<PathBuf>,
 }
 
 /// `meridian explain`.

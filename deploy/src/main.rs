@@ -38,7 +38,7 @@ use meridian_control_node::reload::Reloader;
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
 use crate::commands::cluster::identity::join;
-use crate::commands::cluster::{backup, check, identity, region, reload, upgrade};
+use crate::commands::cluster::{backup, certificate, check, identity, region, reload, upgrade};
 use crate::commands::content::{access, config, function, publish, seed, site};
 use crate::commands::local::{browse, logs, stop, trust};
 use crate::commands::measure::{demo, load, net, traffic};
@@ -129,8 +129,9 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Site(args) => site::run_site(&args),
         Command::Config(args) => config::run_config(&args),
         Command::Function(args) => function::run_function(&args),
+        Command::Certificate(args) => certificate::run_certificate(&args),
         Command::Backup(args) => backup::backup(&args),
-        Command::Restore(args) => backup::restore(&args),
+        Command::Restore(args) => backup::restore::restore(&args),
         Command::Demo(args) => demo::demo(&args),
         Command::Completions(args) => install::print_completions(&args),
         Command::Man(args) => install::write_man_pages(&args),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use meridian_control_node::sys::handover::{self, Step};
+use meridian_control_node::upgrade::is_restarting;
 use sd_notify::NotifyState;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +39,7 @@ pub(crate) async fn notify_loop(
             never = report_health(&health, ready_path) => match never {},
             () = stop.cancelled() => {}
         }
-        if !handover::is_replaced() {
+        if !handover::is_replaced() && !is_restarting() {
             notify(&[NotifyState::Stopping]);
         }
     }

@@ -10,7 +10,9 @@ use crate::cli::target::TargetArgs;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The backup is a JSON file that you can read, compare and edit. It contains the configuration,
-including all sites, and which regions are drained. An existing file is replaced atomically.
+including all sites, and which regions are drained. The ACME certificates are in it too, encrypted,
+and so are the CA, tokens and nodes of a cluster from `meridian init`. An existing file is replaced
+atomically, and only its owner can read it.
 
 A backup does not need to contain purges: see `meridian restore --help`.
 
@@ -28,7 +30,8 @@ pub(crate) struct BackupArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The control plane must be running. It can be a new one, with a different number of replicas or
-consistency mode. After an error, run the command again to resume.
+consistency mode. After an error, run the command again to resume. If a cluster from `meridian init`
+has lost all replicas, use `meridian init --restore` instead.
 
 No purge is undone: a running control plane keeps its purges, and edges that connect to a new one
 empty their caches first.

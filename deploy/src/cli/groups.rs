@@ -64,6 +64,7 @@ pub(crate) const GROUPS: &[Group] = &[
             ("reload", Some("operate/config-files")),
             ("upgrade", Some("operate/upgrade")),
             ("region", Some("start/multi-region")),
+            ("certificate", Some("guides/https")),
             ("identity", Some("operate/mtls")),
             ("backup", Some("operate/backup")),
             ("restore", Some("operate/backup")),

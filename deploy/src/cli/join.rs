@@ -18,16 +18,20 @@ use crate::cli::target::TargetArgs;
 Writes the CA, the secrets and the configuration of the first control replica. Other commands find
 the cluster in ./meridian-control, or with --dir.
 
+With --restore, it replaces a cluster that has lost all replicas. Use the address and port of one of
+them: running edges and front doors then return by themselves.
+
 Examples:
-  meridian init 10.0.0.1 --region iad --email ops@shop.example --run")]
+  meridian init 10.0.0.1 --region iad --email ops@shop.example --run
+  meridian init 10.0.0.1 --region iad --restore control.json --encryption-key-file key --run")]
 pub(crate) struct InitArgs {
     /// The IP address or host name at which other nodes reach this host
     pub(crate) address: String,
     /// The region of this host
     #[arg(long, value_parser = parse_region)]
     pub(crate) region: Region,
-    /// Where the origins of sites may be: networks, public, or unix:DIRECTORY
-    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "public")]
+    /// Where the origins of sites may be: networks, public, or unix:DIRECTORY [default: public]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub(crate) origin_networks: Vec<OriginNetwork>,
     /// Get certificates by ACME, with this contact address; this accepts the CA's terms
     #[arg(long, value_name = "ADDRESS")]
@@ -38,6 +42,12 @@ pub(crate) struct InitArgs {
     /// PEM file with the CA of that URL, if it is a private one
     #[arg(long, value_name = "FILE", requires = "acme_directory")]
     pub(crate) acme_roots: Option<PathBuf>,
+    /// Restore the cluster from this file of `meridian backup`
+    #[arg(long, value_name = "FILE", requires = "encryption_key_file")]
+    pub(crate) restore: Option<PathBuf>,
+    /// A copy of secrets/encryption-key of the cluster that is restored
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub(crate) encryption_key_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) node: NewNodeArgs,
 }
@@ -137,7 +147,7 @@ pub(crate) enum NodeCommand {
     Drain(NodeNameArgs),
     /// Undo a drain
     Undrain(NodeNameArgs),
-    /// Remove a replica, an edge, a front door or an invitation
+    /// Remove a replica or an invitation, or revoke an edge or a front door
     Remove(NodeNameArgs),
 }
 

@@ -7,9 +7,9 @@ use clap::Args;
 #[command(after_help = "\
 The node starts the binary that is now on disk, with the same arguments, and hands over its sockets.
 If the new process does not become ready, the old one keeps serving and the command fails. SIGUSR2
-also upgrades, and logs the result. Control replicas are restarted one at a time instead. The command
-uses a token with the `operate` scope from the node's file. With an address, set
-MERIDIAN_ADMIN_TOKEN to such a token.
+also upgrades, and logs the result. A control replica restarts in place instead, and the command waits
+until it has caught up. The command uses a token with the `operate` scope from the node's file. With
+an address, set MERIDIAN_ADMIN_TOKEN to such a token, or MERIDIAN_TOKEN for a replica.
 
 Examples:
   meridian upgrade edge.toml         the node on this machine that uses this file

@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use crate::cli::LogsArgs;
+use crate::cli::target::DEFAULT_DIR;
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
 use crate::output::{print_notice, write_text};
@@ -21,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the last lines of one node or of all, even if the cluster has stopped.
 pub(crate) fn print_logs(args: &LogsArgs) -> Result<(), CommandError> {
-    let dir = discovery::find_dir(Some(&args.dir), Search::Machine)?.join(LOG_DIR);
+    let stopped = Some(Path::new(DEFAULT_DIR)).filter(|dir| dir.join(LOG_DIR).exists());
+    let dir = discovery::find_dir(args.dir.as_deref().or(stopped), Search::Machine)?.join(LOG_DIR);
     let files = list_log_files(&dir);
     let names = Vec::from_iter(files.iter().map(|(name, _)| name.clone())).join(", ");
     if files.is_empty() {

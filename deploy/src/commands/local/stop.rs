@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Drains and stops all nodes, and returns when they have exited.
 pub(crate) fn stop(args: &DirArgs) -> Result<(), CommandError> {
-    let dir = discovery::find_dir(Some(&args.dir), Search::Here)?;
+    let dir = discovery::find_dir(args.dir.as_deref(), Search::Here)?;
     let lock = dir.join(discovery::LOCK_FILE);
     let is_running = || File::open(&lock).is_ok_and(|file| is_locked(&file));
     let Some(pid) = find_up(&dir) else {

@@ -113,7 +113,7 @@ async fn is_unknown_site(target: &Target, site: &str) -> bool {
     }
     let Ok(edges) = target.edges().await else { return false };
     for edge in &edges {
-        let Ok(client) = target.edge_reader(edge) else { return false };
+        let Ok(client) = target.edge_operator(edge) else { return false };
         if !is_absent(&client, "/v1/sites/").await {
             return false;
         }

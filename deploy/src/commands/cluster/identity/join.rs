@@ -1,6 +1,7 @@
 //! `meridian init` and `meridian join`: create the directory of a node.
 //!
 //! - `node_config` its configuration · [`manage`] `meridian invite` and `meridian node`
+//! - `restore` fills the first replica from a backup
 //!
 //! # Invariants
 //! - The token is sent only over TLS to a replica of the CA whose fingerprint it contains.
@@ -8,6 +9,7 @@
 
 pub(crate) mod manage;
 mod node_config;
+mod restore;
 
 use std::fs::DirBuilder;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -17,8 +19,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
+use meridian_config::shared::Peers;
 use meridian_config::text::read_all_text;
-use meridian_config::units::Address;
+use meridian_config::units::{Address, NodeName};
+use meridian_control::joins::backup::ClusterState;
 use meridian_control::joins::directory::{
     CERTIFICATE_LIFETIME, NODE_SECRETS, NodeDirectory, generate_secret, hash_hex, read_text,
     write_text,
@@ -38,6 +42,7 @@ use crate::commands::cluster::identity::join::manage::retry_call;
 use crate::commands::cluster::identity::join::node_config::{
     ACME_ROOTS, FIRST_REPLICA, Listeners, to_failure,
 };
+use crate::commands::cluster::identity::join::restore::Source;
 use crate::commands::cluster::identity::node_certificates::CertDir;
 use crate::commands::node::run::runtime;
 use crate::error::CommandError;
@@ -133,26 +138,78 @@ impl<'a> NewNode<'a> {
     }
 }
 
-/// Creates a cluster with one replica.
+/// Creates a cluster with one replica, or restores one.
 pub(crate) fn init_cluster(args: &InitArgs) -> Result<(), CommandError> {
     let node = NewNode::new(&args.node, JoinRole::Control);
     if node.is_restart()? {
         return node.run();
     }
-    let config = node_config::render_first_replica(args, &node.build_address(&args.address)?)?;
+    let address = node.build_address(&args.address)?;
+    let source = args.restore.as_deref().zip(args.encryption_key_file.as_deref());
+    let source = source.map(|(file, key_file)| Source::read(file, key_file)).transpose()?;
+    let (name, config) = match source.as_ref().and_then(|source| source.cluster.as_ref()) {
+        Some(cluster) => adopt_cluster(&node, args, &address, cluster)?,
+        None => create_cluster(&node, args, &address)?,
+    };
+    let authority = CertDir::new(node.directory.secret("")).load_ca()?;
+    let issued = authority
+        .issue(&[name.as_str(), NodeRole::Control.name()], CERTIFICATE_LIFETIME, sys::wall())
+        .map_err(to_failure)?;
+    write_text(&node.directory.key(), &issued.key).map_err(to_failure)?;
+    write_text(&node.directory.certificate(), &issued.chain).map_err(to_failure)?;
+    if let Some(source) = source {
+        source.fill_replica(&node.directory, &config)?;
+    }
+    node.finish(name.as_str(), &config)
+}
+
+/// Writes a new CA and new secrets. Returns the name and the configuration of the first replica.
+fn create_cluster(
+    node: &NewNode<'_>,
+    args: &InitArgs,
+    address: &Address,
+) -> Result<(NodeName, String), CommandError> {
+    let config = node_config::render_first_replica(args, address)?;
     let roots = args.acme_roots.as_deref().map(read_text).transpose().map_err(to_failure)?;
     node.create_directory()?;
-    let authority = CertDir::new(node.directory.secret("")).create_ca()?;
+    CertDir::new(node.directory.secret("")).create_ca()?;
     for name in NODE_SECRETS.into_iter().chain(["token", "replica-secret", "join-key"]) {
         node.write_secret(name, &format!("{}\n", generate_secret()))?;
     }
     roots.iter().try_for_each(|roots| node.write_secret(ACME_ROOTS, roots))?;
-    let issued = authority
-        .issue(&[FIRST_REPLICA, NodeRole::Control.name()], CERTIFICATE_LIFETIME, sys::wall())
-        .map_err(to_failure)?;
-    write_text(&node.directory.key(), &issued.key).map_err(to_failure)?;
-    write_text(&node.directory.certificate(), &issued.chain).map_err(to_failure)?;
-    node.finish(FIRST_REPLICA, &config)
+    Ok((FIRST_REPLICA.parse().map_err(to_failure)?, config))
+}
+
+/// Like [`create_cluster`], with the CA, the secrets and the settings of a lost cluster.
+fn adopt_cluster(
+    node: &NewNode<'_>,
+    args: &InitArgs,
+    address: &Address,
+    cluster: &ClusterState,
+) -> Result<(NodeName, String), CommandError> {
+    if args.email.is_some() || !args.origin_networks.is_empty() {
+        let reason = "the backup has the settings of --email and --origin-networks: omit them";
+        return Err(CommandError::Usage(reason.to_owned()));
+    }
+    let former = cluster.replicas.iter().find(|(_, former)| *former == address);
+    let name = match former {
+        Some((name, _)) => name.clone(),
+        None => {
+            let known: Vec<&str> = cluster.replicas.values().map(Address::as_str).collect();
+            print_notice(&format!(
+                "the nodes look for replicas at {}. On each, write this to replicas.json: {}",
+                known.join(", "),
+                json!({FIRST_REPLICA: address})
+            ));
+            FIRST_REPLICA.parse().map_err(to_failure)?
+        }
+    };
+    let template = &cluster.control_file;
+    let config =
+        node_config::render_replica(template, &name, &args.region, address, &Peers::new())?;
+    node.create_directory()?;
+    cluster.secrets.iter().try_for_each(|(name, text)| node.write_secret(name, text))?;
+    Ok((name, config))
 }
 
 struct Token {

@@ -34,7 +34,8 @@ pub(crate) async fn run_edge(
     let bound =
         meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
     let Some(acme_orders) = acme_orders else {
-        return run_joined(identity, bound.replicas(), bound.serve(stop)).await.map_err(wrap_error);
+        let running = run_joined(identity, bound.identity(), bound.replicas(), bound.serve(stop));
+        return running.await.map_err(wrap_error);
     };
     let acme_task = acme_orders.start(bound.as_single_edge(), stop.clone());
     let acme_task = async {

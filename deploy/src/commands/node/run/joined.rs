@@ -1,5 +1,5 @@
 //! Background work of an edge or front door created by `meridian join`: tracks the list of
-//! replicas, and renews the node certificate. Replicas do both themselves.
+//! replicas and the removed nodes, and renews the node certificate. Replicas do all that themselves.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -9,28 +9,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use meridian_config::control::Front;
-use meridian_config::identity::Identity;
+use meridian_config::identity::Identity as IdentityConfig;
 use meridian_config::units::{Address, NodeName};
-use meridian_control::joins::directory::{NodeDirectory, write_text};
+use meridian_control::joins::directory::{CERTIFICATE_LIFETIME, NodeDirectory, write_text};
 use meridian_control_client::client::request::BuilderExt;
 use meridian_control_client::client::{ApiClient, ClusterCa, Connection};
 use meridian_control_node::error::NodeError;
+use meridian_control_node::identity::{Identity, Revocations};
 use meridian_control_node::reload::Reloader;
 use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::{RenewalResponse, Replicas};
+use meridian_control_wire::join::{MEMBERSHIP_WAIT, RenewalResponse, Replicas};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Interval between polls of the replica list. Well below the time after which a new replica votes
-/// on the health of edges.
+/// Pause between two requests for the replica list, which a replica holds until the list changes.
+/// Well below the time after which a new replica votes on the health of edges.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_RESPONSE: usize = 64 << 10;
+const MAX_RESPONSE: usize = 1 << 20;
 
 /// Consecutive failed polls before a warning: more than one round through all replicas.
 const FAILURES_TO_WARN: usize = 20;
@@ -42,19 +43,20 @@ pub(crate) async fn run_front(
     reloader: Arc<Reloader<Front>>,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
-    let identity = reloader.running().identity;
+    let config = reloader.running().identity;
     let bound = meridian_edge_front::bind(reloader.running()).await?.with_reloads(reloader);
-    run_joined(identity, Some(bound.replicas()), bound.serve(stop)).await
+    run_joined(config, bound.identity(), Some(bound.replicas()), bound.serve(stop)).await
 }
 
 /// Runs `node`. If it was created by `meridian join`, also renews its certificate and keeps
-/// `replicas` up to date.
+/// `replicas` and the revocations of `identity` up to date.
 pub(super) async fn run_joined<T>(
-    identity: Option<Identity>,
+    config: Option<IdentityConfig>,
+    identity: Identity,
     replicas: Option<watch::Sender<Addresses>>,
     node: impl Future<Output = T>,
 ) -> T {
-    let directory = identity.and_then(|identity| Some(NodeDirectory::new(identity.own.parent()?)));
+    let directory = config.and_then(|config| Some(NodeDirectory::new(config.own.parent()?)));
     let directory = directory.filter(|directory| directory.renewal_secret().exists());
     let Some((directory, replicas)) = directory.zip(replicas) else { return node.await };
     let configured = replicas.borrow().clone();
@@ -65,18 +67,37 @@ pub(super) async fn run_joined<T>(
             tracing::warn!(%error, "cannot read the saved replicas; using the configured ones")
         }
     }
+    let revoked = directory.read_revocations().unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot read the removed nodes; accepting them until a replica answers");
+        Revocations::new()
+    });
+    identity.set_revocations(revoked.clone());
+    let follower = Follower {
+        directory,
+        identity,
+        replicas,
+        configured,
+        revoked,
+        version: String::new(),
+        failures: 0,
+        connection: None,
+    };
     tokio::select! {
         outcome = node => outcome,
-        never = Follower { directory, replicas, configured, failures: 0, connection: None }.run() => match never {},
+        never = follower.run() => match never {},
     }
 }
 
 struct Follower {
     directory: NodeDirectory,
+    identity: Identity,
     replicas: watch::Sender<Addresses>,
     /// The replicas from the configuration file. Also tried, in case all saved replicas were
     /// replaced while the node was down.
     configured: Addresses,
+    revoked: Revocations,
+    /// The version of the last response; empty after a failure, so that the next one comes at once.
+    version: String,
     /// Consecutive failed polls; selects the next replica.
     failures: usize,
     connection: Option<Connection>,
@@ -105,7 +126,11 @@ impl Follower {
     }
 
     async fn update_replicas(&mut self) -> Result<(), BoxError> {
-        let Replicas { replicas } = self.call(Method::GET, "/v1/replicas", Bytes::new()).await?;
+        let path = format!("/v1/replicas?wait={}", std::mem::take(&mut self.version));
+        let Replicas { replicas, revoked, version } =
+            self.call(Method::GET, &path, Bytes::new(), MEMBERSHIP_WAIT).await?;
+        self.version = version;
+        self.update_revocations(revoked).await?;
         let list: Addresses = replicas.clone().into_iter().collect();
         if list.is_empty() || *self.replicas.borrow() == list {
             return Ok(());
@@ -120,30 +145,57 @@ impl Follower {
         Ok(())
     }
 
+    /// Keeps the known revocations until their certificates expire: the response may come from an
+    /// earlier version, or from a cluster that was restored from an older backup.
+    async fn update_revocations(&mut self, mut revoked: Revocations) -> Result<(), BoxError> {
+        let oldest = sys::wall().saturating_sub(CERTIFICATE_LIFETIME).as_secs();
+        for (name, known) in self.revoked.iter().filter(|(_, until)| **until >= oldest) {
+            let until = revoked.entry(name.clone()).or_default();
+            *until = (*until).max(*known);
+        }
+        if revoked == self.revoked {
+            return Ok(());
+        }
+        self.identity.set_revocations(revoked.clone());
+        self.revoked.clone_from(&revoked);
+        tracing::info!(nodes = revoked.len(), "list of removed nodes changed");
+        let directory = self.directory.clone();
+        if let Err(error) = sys::blocking(move || directory.save_revocations(&revoked)).await? {
+            tracing::error!(%error, "cannot save the list of removed nodes");
+        }
+        Ok(())
+    }
+
     async fn renew_certificate(&mut self) -> Result<(), BoxError> {
         if !self.directory.needs_renewal() {
             return Ok(());
         }
         let body = serde_json::to_vec(&self.directory.read_credentials()?)?;
         let RenewalResponse { certificate } =
-            self.call(Method::POST, "/v1/renewals", body.into()).await?;
+            self.call(Method::POST, "/v1/renewals", body.into(), Duration::ZERO).await?;
         let file = self.directory.certificate();
         Ok(sys::blocking(move || write_text(&file, &certificate)).await??)
     }
 
     /// Calls a replica, reusing the connection while calls succeed. Sends no client certificate,
-    /// because it may have expired.
+    /// because it may have expired. The replica may hold the request for `wait`.
     async fn call<T: DeserializeOwned>(
         &mut self,
         method: Method,
         path: &str,
         body: Bytes,
+        wait: Duration,
     ) -> Result<T, BoxError> {
         let deadline = sys::now() + CALL_TIMEOUT;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let all = [self.replicas.borrow().clone(), self.configured.clone()].concat();
+                // An operator writes the file if a restored cluster has a new address.
+                let saved = self.directory.read_replicas().unwrap_or_default().into_iter();
+                let mut all = [self.replicas.borrow().clone(), self.configured.clone()].concat();
+                all.extend(saved);
+                all.sort_by(|(_, a), (_, b)| a.as_str().cmp(b.as_str()));
+                all.dedup_by(|(_, a), (_, b)| a == b);
                 let (_, address) = all.get(self.failures % all.len().max(1)).ok_or("no replica")?;
                 let trusted = ClusterCa::read(&self.directory.secret("ca.pem"))?;
                 let name = NodeRole::Control.server_name();
@@ -152,7 +204,8 @@ impl Follower {
         };
         let token = read_secret(&self.directory.secret("read-token"))?;
         let request = Request::builder().method(method).uri(path).bearer_auth(Some(&token));
-        let response = connection.call(request.json_body(body)?, MAX_RESPONSE, deadline).await?;
+        let response =
+            connection.call(request.json_body(body)?, MAX_RESPONSE, deadline + wait).await?;
         if !response.status().is_success() {
             return Err(String::from_utf8_lossy(response.body()).into());
         }

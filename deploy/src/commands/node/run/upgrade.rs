@@ -5,6 +5,9 @@
 //! a Unix socket, over which it receives the sockets of the old process (`SCM_RIGHTS`). Both
 //! processes then exchange progress messages over it; [`handover`] lists the steps.
 //!
+//! Only one process can open the data of a replica. So a replica lets the new binary check its
+//! configuration, drains, and then becomes that binary (`exec`).
+//!
 //! # Invariants
 //! - Until the new process is ready, the old one closes nothing. It keeps running if the new one
 //!   exits or times out.
@@ -17,7 +20,8 @@ use std::future::pending;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
-use std::os::unix::process::parent_id;
+use std::os::unix::process::{CommandExt, parent_id};
+use std::path::{Path, PathBuf};
 use std::process::{self, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ use meridian_config::role::Role;
 use meridian_control_node::problem::{Code, Problem};
 use meridian_control_node::sys::handover::{self, Step};
 use meridian_control_node::sys::socket_passing::{MAX_PASSED, receive_sockets, send_sockets};
-use meridian_control_node::upgrade::{self, UpgradeRequest};
+use meridian_control_node::upgrade::{self, START_TIMEOUT, UpgradeRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -51,8 +55,6 @@ const MSG_READY: u8 = b'r';
 /// The old process has stopped accepting connections, and the new one may start.
 const MSG_ACCEPT: u8 = b'e';
 
-/// Timeout for the new process to become ready; it may have to wait for a slow disk.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for receiving the sockets, which are sent before the new process starts.
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the old process to stop acting as this node towards the control plane. Only CPU load
@@ -109,6 +111,8 @@ pub(super) struct Upgrader {
     predecessor: Option<Predecessor>,
     /// The reason why this node cannot be upgraded in place, if any.
     unsupported: Option<&'static str>,
+    /// The configuration file, if this node is a replica.
+    replica_file: Option<PathBuf>,
 }
 
 impl Upgrader {
@@ -116,20 +120,21 @@ impl Upgrader {
     /// replaces.
     pub(super) fn new<C: Role>(
         args: &ProcessArgs,
+        file: Option<&Path>,
         predecessor: Option<Predecessor>,
     ) -> Result<Self, CommandError> {
         let sigusr2 = signal(SignalKind::user_defined2())
             .map_err(|source| CommandError::System { action: "listen to signals", source })?;
-        let unsupported = if C::NAME == Control::NAME {
-            Some("only one process can open its data: restart the replicas one by one")
-        } else if args.supervised {
+        let replica_file = file.filter(|_| C::NAME == Control::NAME).map(Path::to_owned);
+        let unsupported = if args.supervised {
             Some("`meridian up` would lose track of it: restart `meridian up` instead")
         } else if process::id() == 1 {
             Some("the container exits with this process: recreate the container")
         } else {
             None
         };
-        Ok(Self { sigusr2, requests: upgrade::take_requests(), predecessor, unsupported })
+        let requests = upgrade::take_requests();
+        Ok(Self { sigusr2, requests, predecessor, unsupported, replica_file })
     }
 
     /// Takes over from the predecessor, if there is one, and then serves upgrade requests.
@@ -142,6 +147,11 @@ impl Upgrader {
         }
         let _successor = loop {
             let UpgradeRequest { by, outcome } = self.next_request().await;
+            if let Some(file) = &self.replica_file {
+                let restarting = begin_restart(&by, file, stop).await;
+                drop(outcome.send(restarting.map(|()| process::id())));
+                continue;
+            }
             let replaced = self.upgrade(&by, stop).await;
             // The client may have disconnected, and a signal has no client.
             drop(outcome.send(replaced.as_ref().map(Successor::id).map_err(Problem::clone)));
@@ -176,18 +186,49 @@ impl Upgrader {
             return Err(Problem::new(Code::NotOffered, detail));
         }
         tracing::info!(by, "starting a new process in place of this one");
-        let mut successor = Successor::start(stop).await.map_err(|error| {
-            tracing::error!(target: "event", %error, "not upgraded; this process keeps running");
-            let detail = format!("not upgraded: {error}");
-            service_manager::set_status(&detail);
-            Problem::new(Code::Conflict, detail)
-        })?;
+        let mut successor = Successor::start(stop).await.map_err(|error| report_failure(&error))?;
         successor.hand_over(stop).await.map_err(|error| {
             tracing::error!(%error, process = successor.id(), "the new process has exited");
             Problem::new(Code::Internal, "the new process exited after the handover")
         })?;
         Ok(successor)
     }
+}
+
+fn report_failure(error: &UpgradeError) -> Problem {
+    tracing::error!(target: "event", %error, "not upgraded; this process keeps running");
+    let detail = format!("not upgraded: {error}");
+    service_manager::set_status(&detail);
+    Problem::new(Code::Conflict, detail)
+}
+
+/// Starts the drain of a replica, if the binary on disk accepts its configuration `file`.
+async fn begin_restart(by: &str, file: &Path, stop: &CancellationToken) -> Result<(), Problem> {
+    let check = async {
+        let program = env::args_os().next().unwrap_or_default();
+        let mut command = Command::new(&program);
+        command.arg("check").arg(file).stdin(Stdio::null()).kill_on_drop(true);
+        let ended = timeout(START_TIMEOUT, command.status()).await;
+        let ended = ended.map_err(|_elapsed| UpgradeError::Timeout)?;
+        match ended.map_err(|source| UpgradeError::Start { program, source })? {
+            status if !status.success() => Err(UpgradeError::Exited(status)),
+            _ if stop.is_cancelled() => Err(UpgradeError::Stopping),
+            _ => Ok(()),
+        }
+    };
+    check.await.map_err(|error| report_failure(&error))?;
+    tracing::info!(target: "event", by, "upgrading; this replica drains and restarts");
+    upgrade::set_restarting(true);
+    service_manager::notify_reloading(); // the new binary reports that it is ready
+    stop.cancel();
+    Ok(())
+}
+
+/// Becomes the binary on disk, with the same arguments. Returns only if that fails.
+pub(super) fn exec_binary() -> CommandError {
+    let mut arguments = env::args_os();
+    let source = process::Command::new(arguments.next().unwrap_or_default()).args(arguments).exec();
+    CommandError::System { action: "restart the replica", source }
 }
 
 /// Why an upgrade failed.

@@ -28,14 +28,17 @@ pub(crate) fn format_acme(certificates: &[CertificateStatus], all: bool) -> Stri
         .text_col("certificate of")
         .text_col("hosts")
         .text_col("expires")
+        .text_col("last order")
         .text_col("next order");
     for cert in &shown {
         let time = |time: Option<Timestamp>, default: &str| {
             time.map_or_else(|| default.to_owned(), |time| time.to_string())
         };
         let expires = time(cert.expires, "there is none");
-        let next = time(cert.next, "now");
-        table.add_row([cert.site.clone(), format_names(&cert.names), expires, next]);
+        let failed = if cert.failure.is_some() { ", failed" } else { "" };
+        let last = format!("{}{failed}", time(cert.last_order, "-"));
+        let next = if cert.ordering { "running".to_owned() } else { time(cert.next, "now") };
+        table.add_row([cert.site.clone(), format_names(&cert.names), expires, last, next]);
     }
     let failures = shown.iter().filter_map(|cert| {
         Some(format!("\n{}: no new certificate: {}", cert.site, shorten(cert.failure.as_ref()?)))

@@ -29,7 +29,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 
 /// Repeats a call while the control plane is unavailable.
-pub(super) async fn retry_call<T>(
+pub(crate) async fn retry_call<T>(
     mut call: impl AsyncFnMut() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
     let deadline = sys::now() + RETRY_TIMEOUT;
@@ -106,14 +106,14 @@ pub(crate) fn manage_nodes(args: &NodesArgs) -> Result<(), CommandError> {
 }
 
 async fn list_nodes(target: &TargetArgs) -> Result<(), CommandError> {
-    let nodes: Nodes = Target::find(target)?.control.get("/v1/nodes").await?;
+    let nodes: Nodes = Target::discover(target)?.control.get("/v1/nodes").await?;
     write_result(&nodes, Format::from_flag(target.json), |nodes| {
         let mut table = Table::default()
             .text_col("name")
             .text_col("role")
             .text_col("state")
             .text_col("expires");
-        for NodeView { name, role, state, expires } in &nodes.nodes {
+        for NodeView { name, role, state, expires, .. } in &nodes.nodes {
             table.add_row(
                 [name.as_str(), role.as_str(), state, expires.as_deref().unwrap_or("-")]
                     .map(str::to_owned),
@@ -152,7 +152,8 @@ async fn remove_node(args: &NodeNameArgs) -> Result<(), CommandError> {
     retry_call(remove).await?;
     write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
         format!(
-            "removed {name}\nIf it is a node, stop it and delete its directory: its certificate and secrets stay valid."
+            "removed {name}\nIf it is a node, stop it and delete its directory. It still has the \
+             shared secrets: if it was compromised, see `meridian help start/cluster`."
         )
     })
 }

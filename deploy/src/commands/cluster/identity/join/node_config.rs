@@ -9,7 +9,8 @@ use meridian_config::edge::Edge;
 use meridian_config::edge::acme::LETS_ENCRYPT;
 use meridian_config::load::parse;
 use meridian_config::role::Role;
-use meridian_config::units::Address;
+use meridian_config::shared::Peers;
+use meridian_config::units::{Address, NodeName, Region};
 use meridian_control_wire::join::{JoinResponse, JoinRole};
 use serde_json::{Map, Value, json};
 
@@ -97,6 +98,10 @@ pub(super) fn render_first_replica(
     args: &InitArgs,
     address: &Address,
 ) -> Result<String, CommandError> {
+    let networks = match args.origin_networks.as_slice() {
+        [] => json!(["public"]),
+        networks => json!(networks),
+    };
     let specific = json!({
         "region": args.region,
         "listen": choose_listener(address),
@@ -104,7 +109,7 @@ pub(super) fn render_first_replica(
         "encryption_key_file": ENCRYPTION_KEY,
         "replicas": [FIRST_REPLICA],
         "peers": {FIRST_REPLICA: address},
-        "join": {"directory": ".", "origin_networks": args.origin_networks},
+        "join": {"directory": ".", "origin_networks": networks},
         // Timeouts for nodes on different continents.
         "raft": {
             "secret": "secrets/replica-secret",
@@ -114,7 +119,9 @@ pub(super) fn render_first_replica(
             "quorum_timeout": "1s",
             "rpc_timeout": "1s",
         },
-        "health": {"heartbeat_timeout": "3s"},
+        // With the edges' heartbeats every 2 s, a dead edge gets no clients after 5 s.
+        "health": {"heartbeat_timeout": "4s"},
+        "stream": {"heartbeat": "5s"},
         "token": [
             build_token("operator", &["read", "purge", "publish", "config", "operate"], "token"),
             build_token("edges", &["edge"], "edge-token"),
@@ -167,7 +174,9 @@ pub(super) fn render_joined(
                     "encryption_key_file": ENCRYPTION_KEY,
                     "origin_networks": origin_networks,
                     "state": "state",
+                    "heartbeat_interval": "2s",
                 },
+                "access_log": {"to": "access.log", "rotate_size": "100MiB"},
             });
             render::<Edge>(&[build_common(name.as_str()), serving, specific])
         }
@@ -184,22 +193,31 @@ pub(super) fn render_joined(
             render::<Front>(&[build_common(name.as_str()), serving, specific])
         }
         JoinRole::Control => {
-            let leader = toml::from_str(joined.control_file.as_deref().unwrap_or_default())
-                .map_err(to_failure)?;
-            // The new replica goes last, because the first replica in the list bootstraps a new
-            // cluster.
-            let names: Vec<_> = names.into_iter().chain([name]).collect();
-            let mut peers = replicas.clone();
-            peers.insert(name.clone(), address.clone());
-            let specific = json!({
-                "name": name,
-                "region": region,
-                "listen": choose_listener(address),
-                "data": "data",
-                "replicas": names,
-                "peers": peers,
-            });
-            render::<Control>(&[leader, specific])
+            let leader = joined.control_file.as_deref().unwrap_or_default();
+            render_replica(leader, name, region, address, replicas)
         }
     }
+}
+
+/// The configuration of a replica next to `others`, from the file `template` of another replica.
+pub(super) fn render_replica(
+    template: &str,
+    name: &NodeName,
+    region: &Region,
+    address: &Address,
+    others: &Peers,
+) -> Result<String, CommandError> {
+    // The new replica goes last, because the first replica in the list bootstraps a new cluster.
+    let names: Vec<_> = others.keys().filter(|other| *other != name).chain([name]).collect();
+    let mut peers = others.clone();
+    peers.insert(name.clone(), address.clone());
+    let specific = json!({
+        "name": name,
+        "region": region,
+        "listen": choose_listener(address),
+        "data": "data",
+        "replicas": names,
+        "peers": peers,
+    });
+    render::<Control>(&[toml::from_str(template).map_err(to_failure)?, specific])
 }
