@@ -85,6 +85,8 @@ run_release_part() { # PART
             step 'ACME wildcards' tests/acme/run --install --dns
             step 'ACME with etcd' test_acme_with_etcd
             step 'joining' tests/join/run --install
+            step 'alerts for slow failures' tests/monitoring/run --install --all
+            step 'a bad night' tests/join/bad-night --install
             ;;
         profile-release)
             require_build 'build profile release' build_profile release

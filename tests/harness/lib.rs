@@ -4,6 +4,7 @@
 //! - [`binary`] finds the program; [`process`] a child process; [`ports`] reserved ports
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
+//! - [`init_cluster`] a cluster from `meridian init` and `join`
 //! - [`many_sites`] run-time sites in bulk, and a new edge for them
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
 //! - [`variant`] runs in which single edges use TLS to clients or origins
@@ -42,6 +43,7 @@ pub mod cluster;
 pub mod collector;
 pub mod control;
 pub mod edge;
+pub mod init_cluster;
 pub mod many_sites;
 pub mod origin;
 pub mod tls_relay;

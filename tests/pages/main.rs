@@ -8,7 +8,8 @@
 //! A page says to this test what its readers need not see, in a comment:
 //! - `<!-- not run: REASON -->` before a block of commands
 //! - `<!-- file: NAME -->` before a block that is written to a file, for the commands after it
-//! - `<!-- cluster: OPTIONS -->` anywhere: a `meridian up` with these options runs meanwhile
+//! - `<!-- cluster: OPTIONS -->` anywhere: a `meridian up` with these options runs meanwhile.
+//!   Pages in `operate` also run on a cluster from `meridian init`
 //! - `<!-- cluster with default timeouts: OPTIONS -->`: the same, for a page that waits for failures
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a panic is a test's verdict")]
@@ -20,6 +21,8 @@ mod shown;
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use crate::markdown::{Mark, Page};
     use crate::pages::Pages;
     use crate::session;
@@ -161,6 +164,15 @@ mod tests {
         backup_commands_run: "deploy/manual/operate/backup.md",
         front_door_commands_run: "deploy/manual/operate/front-door.md",
         mtls_commands_run: "deploy/manual/operate/mtls.md",
+    }
+
+    #[tokio::test]
+    async fn operating_commands_run_on_a_cluster_from_init() {
+        let pages = Pages::of_workspace();
+        let pages = pages.all().filter(|page| page.path.contains("/operate/"));
+        let pages = pages.filter(|page| page.cluster.is_some());
+        let faults = join_all(pages.map(session::find_faults_on_init_cluster)).await;
+        assert!(faults.len() >= 3 && faults.concat().is_empty(), "{}", faults.concat().join("\n"));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use std::time::Duration;
 use meridian_tests::binary::meridian_binary;
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::edge::{bound_address, reserve_port};
+use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::site::Site;
 use meridian_tests::wait::scaled;
@@ -55,6 +56,25 @@ const CARGO: &str = "#!/usr/bin/env bash\n[[ $1 == run ]] && shift 2 && exec mer
 /// What each session begins with.
 const PREAMBLE: &str = "set -euo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n";
 
+/// Lets a command fail if it names the missing quorum.
+const WITHOUT_QUORUM: &str =
+    "meridian() { command meridian \"$@\" >out 2>&1 || { cat out && grep -q no_quorum out; }; }\n";
+
+/// Runs the `sh` blocks of a page on a cluster from `init`, and again after it has lost its quorum.
+/// Blocks of `console` show the output of `meridian up`, so they do not run.
+pub(crate) async fn find_faults_on_init_cluster(page: &Page) -> Vec<String> {
+    let home = tempfile::tempdir().unwrap();
+    let mut cluster = InitCluster::start().await;
+    let dir = cluster.node("control-1").dir.clone();
+    let script = script(page, false);
+    prepare(home.path(), &script);
+    let healthy = run_script(page, home.path(), Some(&dir)).await;
+    cluster.lose_quorum().await;
+    fs::write(home.path().join("script"), format!("{WITHOUT_QUORUM}{script}")).unwrap();
+    let degraded = run_script(page, home.path(), Some(&dir)).await;
+    [healthy, degraded].into_iter().filter_map(Result::err).collect()
+}
+
 /// Runs the commands of a page. Says where one fails, or prints something else than the page shows.
 pub(crate) async fn faults(page: &Page) -> Vec<String> {
     let home = tempfile::tempdir().unwrap();
@@ -73,24 +93,29 @@ pub(crate) async fn faults(page: &Page) -> Vec<String> {
     if let Some(cluster) = &cluster {
         ports.know_all(cluster);
     }
-    prepare(home.path(), &ports.put_into(&script(page)));
+    prepare(home.path(), &ports.put_into(&script(page, true)));
+    match run_script(page, home.path(), cluster.as_ref().map(Cluster::dir)).await {
+        Ok(printed) => compare(page, &printed),
+        Err(fault) => vec![fault],
+    }
+}
 
+/// Runs the script in `home` for the cluster in `dir`. Returns its output, or where it failed.
+async fn run_script(page: &Page, home: &Path, dir: Option<&Path>) -> Result<String, String> {
     let mut command = Command::new("timeout");
     let seconds = scaled(PATIENCE).as_secs().to_string();
-    command.args([seconds.as_str(), "bash", "script"]).current_dir(home.path());
-    let path = format!("{}:{}", home.path().join("bin").display(), std::env::var("PATH").unwrap());
-    command.env("PATH", path).env("HOME", home.path()).env("PROGRAM", meridian_binary());
+    command.args([seconds.as_str(), "bash", "script"]).current_dir(home);
+    let path = format!("{}:{}", home.join("bin").display(), std::env::var("PATH").unwrap());
+    command.env("PATH", path).env("HOME", home).env("PROGRAM", meridian_binary());
     command.env_remove("MERIDIAN_TOKEN").env_remove("MERIDIAN_DIR").env_remove("XDG_DATA_HOME");
-    if let Some(cluster) = &cluster {
-        command.env("MERIDIAN_DIR", cluster.dir());
-    }
+    command.envs(dir.map(|dir| ("MERIDIAN_DIR", dir)));
     let ended = command.output().await.unwrap();
     let printed = String::from_utf8_lossy(&ended.stdout);
     if !ended.status.success() {
         let last = printed.rsplit(AT).next().unwrap_or_default();
-        return vec![format!("{}, {}: line {last}", page.path, ended.status)];
+        return Err(format!("{}, {}: line {last}", page.path, ended.status));
     }
-    compare(page, &printed)
+    Ok(printed.into_owned())
 }
 
 /// The folder that the session begins in.
@@ -109,14 +134,14 @@ fn prepare(home: &Path, script: &str) {
 }
 
 /// All commands of a page as one script.
-fn script(page: &Page) -> String {
+fn script(page: &Page, has_consoles: bool) -> String {
     let mut script = format!("exec 2>&1\n{PREAMBLE}");
     for block in &page.blocks {
         if let Mark::File(name) = &block.mark {
             script.push_str(&format!("cat >{name} <<'END OF FILE'\n{}END OF FILE\n", block.text));
         } else if block.is_run() && block.language == "sh" {
             script.push_str(&format!("printf '\\n{AT}%s\\n' {}\n{}", block.line, block.text));
-        } else if block.is_run() {
+        } else if block.is_run() && has_consoles {
             for command in shown(block) {
                 let Shown { line, command, .. } = command;
                 script

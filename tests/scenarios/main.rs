@@ -26,6 +26,7 @@ mod functions;
 mod herd;
 mod https_site;
 mod hung;
+mod joined;
 mod links;
 mod load;
 mod lost_replies;

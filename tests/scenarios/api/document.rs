@@ -15,6 +15,7 @@ use crate::api::schema::Document;
 const CONTROL: &str = "\
     GET /healthz, GET /metrics, GET /readyz, POST /ap/copy, POST /ap/exchange, POST /raft/{rpc}, \
     GET /v1/ca, POST /v1/invitations, POST /v1/joins, POST /v1/renewals, GET /v1/replicas, \
+    POST /v1/upgrade, GET /v1/targets, GET /v1/cluster-backup, POST /v1/certificates/{site}/renew, \
     GET /v1/nodes, DELETE /v1/nodes/{name}, PUT /v1/edges/{id}/intent, \
     GET /v1/admin/members, POST /v1/admin/members, POST /v1/admin/snapshot, \
     POST /v1/admin/transfer-leader, GET /v1/config, DELETE /v1/config/{key}, GET /v1/config/{key}, \
@@ -111,7 +112,9 @@ impl Node {
     /// Checks all JSON resources that can be read; `values` completes their paths.
     async fn check_reads(&self, values: &[(&str, &str)]) {
         for (method, path) in self.endpoints() {
-            if method != "GET" || self.document.answer("get", &path).is_none() {
+            // Only a cluster from `init` offers a backup of its identity.
+            let is_offered = path != "/v1/cluster-backup";
+            if method != "GET" || !is_offered || self.document.answer("get", &path).is_none() {
                 continue;
             }
             let value = values.iter().find(|(known, _)| *known == path);

@@ -191,11 +191,16 @@ async fn reload_and_upgrade_work_on_the_files_of_init_and_join() {
         }
 
         let ended = Process::run(&["upgrade", file, "--json"]).await;
+        assert!(ended.status.success(), "{ended:?}");
         if node.role == "control" {
-            assert!(ended.stderr.ends_with("restart it\n"), "{ended:?}");
+            assert_eq!(node.process().stderr().matches(" starting role=").count(), 2);
+            // The new binary would reject the file, so the replica keeps running.
+            node.edit_config("nonsense = true");
+            let refused = Process::run_with(&variables, &["upgrade", &https]).await;
+            assert!(refused.stderr.contains("not upgraded"), "{refused:?}");
+            assert_eq!(node.get_admin("/readyz").await.status, 200);
             continue;
         }
-        assert!(ended.status.success(), "{ended:?}");
         let receipt: Value = serde_json::from_str(&ended.stdout).unwrap();
         let successor = Successor(receipt["process"].as_u64().unwrap().try_into().unwrap());
         assert_ne!(successor.0, node.process().pid());

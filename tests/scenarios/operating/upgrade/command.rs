@@ -39,7 +39,6 @@ async fn nodes_that_cannot_be_replaced_say_what_to_do() {
         ("fra-1", "`meridian up` would lose track of it"),
         ("origin-1", "`meridian up` would lose track of it"),
         ("front", "`meridian up` would lose track of it"),
-        ("control-1", "restart it"),
     ];
     for (node, want) in rows {
         let file = cluster.dir().join(format!("nodes/{node}.toml"));

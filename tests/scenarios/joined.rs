@@ -1,0 +1,17 @@
+//! Operator commands and recovery on a cluster from `meridian init` and `join`.
+//!
+//! - [`commands`] every command, with and without a quorum · [`status`] diagnosis
+//! - [`tokens`] which credential goes where · [`secrets`] sites with secrets
+//! - [`restore`] a new control plane from a backup · [`removal`] revoked nodes
+//! - [`purges`] an edge that restarts without the control plane
+//! - [`metrics`] scrape targets and common series · [`idle`] traffic without clients
+
+mod commands;
+mod idle;
+mod metrics;
+mod purges;
+mod removal;
+mod restore;
+mod secrets;
+mod status;
+mod tokens;
