@@ -318,7 +318,8 @@ pub struct Front {
     #[serde(deserialize_with = "deserialize_listen")]
     pub listen: SocketAddr,
     /// A listener that browsers stay on: it proxies each request to the nearest edge, including
-    /// WebSockets. Browsers that open a page at `listen` are redirected here.
+    /// WebSockets. Browsers that open a page at `listen` are redirected here. With `secret_file`,
+    /// purge requests (`PURGE`, `BAN`) at `listen` are proxied, too.
     /// Example: `"127.0.0.1:8081"`
     #[serde(
         default,
@@ -326,6 +327,14 @@ pub struct Front {
         skip_serializing_if = "Option::is_none"
     )]
     pub site: Option<SocketAddr>,
+    /// A second address for `site`, such as an earlier one that clients still use.
+    /// Example: `"127.0.0.1:8082"`
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_listen",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub site_alias: Option<SocketAddr>,
     /// Number of worker threads. Raise it if `site` keeps them busy.
     /// Range: 1 to 1024.
     #[serde(default = "default_front_cores")]

@@ -322,13 +322,17 @@ impl Role for Front {
         if let Some(file) = &self.token_file {
             check_path(&at.key("token_file"), file, errors);
         }
-        if let Some(site) = self.site {
-            check_listener(at, "site", site, "listen", self.listen, errors);
-            check_listener(at, "site", site, "admin", self.admin, errors);
+        let mut listeners = vec![("listen", self.listen), ("admin", self.admin)];
+        for (key, address) in [("site", self.site), ("site_alias", self.site_alias)] {
+            let Some(address) = address else { continue };
+            for (other, used) in &listeners {
+                check_listener(at, key, address, other, *used, errors);
+            }
+            listeners.push((key, address));
         }
-        let site = self.site.map(|site| ("site", site));
-        let listeners = [Some(("listen", self.listen)), Some(("admin", self.admin)), site];
-        let listeners: Vec<_> = listeners.into_iter().flatten().collect();
+        if let (Some(alias), None) = (self.site_alias, self.site) {
+            errors.push(at.key("site_alias").invalid(&alias, "needs site").with(&at.key("site")));
+        }
         let tls = self.tls.as_ref();
         let has_encryption_key = self.encryption_key_file.is_some();
         tls::check(

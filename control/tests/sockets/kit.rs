@@ -443,6 +443,7 @@ impl Door {
             watch: false,
             listen: any_port(),
             site: None,
+            site_alias: None,
             cores: 2.try_into().unwrap(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: HumanDuration::secs(300),

@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use meridian_config::control::Front;
+use meridian_config::network::ProxyProtocol;
 use meridian_config::tls::{Tls, TlsVersion};
 use meridian_config::units::HumanDuration;
 use meridian_control_node::stream::Stream;
@@ -114,6 +116,10 @@ impl Stage {
 
     /// The same with trusted proxies.
     async fn behind(proxies: &[&str]) -> Self {
+        Self::with_config(proxies, |_| {}).await
+    }
+
+    async fn with_config(proxies: &[&str], change: fn(&mut Front)) -> Self {
         let replica = Replica::start().await;
         let first = Edge::start(replica.address, "fra-1").await;
         let edges = [first, Edge::start(replica.address, "fra-2").await];
@@ -140,6 +146,7 @@ impl Stage {
             config.tls = Some(tls);
             let proxies: Vec<_> = proxies.iter().map(|text| text.parse().unwrap()).collect();
             config.trusted_proxies = proxies.into();
+            change(config);
         })
         .await;
         eventually("both edges are known", async || {
@@ -352,6 +359,19 @@ async fn clients_that_come_by_https_go_on_by_https() {
     }
     assert!(stage.ask_over_tls(https, "shop.example", "").await.is_err(), "has no certificate");
     stage.end().await;
+}
+
+#[tokio::test]
+async fn proxies_purges_only_if_edges_learn_the_client() {
+    let check = async |change: fn(&mut Front), want: u16| {
+        let stage = Stage::with_config(&["127.0.0.0/8"], change).await;
+        assert_eq!(ask(stage.door.address, "PURGE", "/a").send().await.status, want);
+        assert_eq!(ask(stage.door.address, "GET", "/a").send().await.status, 307);
+        stage.end().await;
+    };
+    check(|_| {}, 200).await;
+    check(|config| config.secret_file = None, 307).await;
+    check(|config| config.proxy_protocol = ProxyProtocol::Required, 307).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,8 @@
 //! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;
 //!   `dns_message.rs`: the wire format
 //! - `redirect.rs`: from a request to its `Location`. `admin.rs`: metrics, health and status
-//! - `proxy.rs`: the proxy listener, which forwards requests to edges
+//! - `proxy.rs`: the proxy listener, which forwards requests to edges; also purges at the
+//!   redirecting listener
 //! - `reload.rs`: applies a changed configuration
 //! - `tls.rs`: HTTPS on all client listeners; `acme_certificates.rs`: ACME certificates and
 //!   challenges from the control plane

@@ -5,18 +5,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use http::Request;
+use http::{Method, Request, Response};
 use meridian_config::control::Front;
 use meridian_config::loopback::LoopbackGuard;
+use meridian_config::network::ProxyProtocol;
 use meridian_control_node::error::{NodeError, NodeFuture};
 use meridian_control_node::identity::Identity;
-use meridian_control_node::response::{ApiResponse, Body};
+use meridian_control_node::response::ApiResponse;
 use meridian_control_node::sys::{self, TcpListener, handover};
 use meridian_control_node::tasks::Tasks;
 use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_steering::nearest_edge::{EdgeLoads, LocalHealth};
 use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::plugin_purge;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http3::shared::Http3Shared;
@@ -36,7 +38,7 @@ use crate::acme_certificates::AcmeCertificates;
 use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
 use crate::metrics::{FrontMetrics, RedirectOutcome};
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, ProxyBody};
 use crate::redirect::{redirect, request_host};
 use crate::sockets::Sockets;
 use crate::state::{self, FrontState};
@@ -60,7 +62,7 @@ pub struct BoundFront {
     address: SocketAddr,
     admin_listener: TcpListener,
     admin: SocketAddr,
-    site: Option<(TcpListener, Proxy)>,
+    site: Option<(Vec<TcpListener>, Proxy)>,
     https: Option<HttpsSockets>,
     nameserver: Option<Nameserver>,
     sockets: Sockets,
@@ -108,10 +110,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
     let mut sockets = Sockets::connect(config.holder.as_deref()).await?;
     let (listener, address) = sockets.listen("listen", config.listen).await?;
     let (admin_listener, admin) = listen("admin", config.admin).await?;
-    let site = match config.site {
-        Some(site) => Some(sockets.listen("site", site).await?),
-        None => None,
-    };
+    let site = bind_site(&config, &mut sockets).await?;
     let mut https = None;
     let mut http3 = None;
     let mut tls_state = None;
@@ -152,7 +151,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         metrics: FrontMetrics::new(),
         ready: watch::Sender::new(false),
     });
-    let site = site.map(|(listener, _)| (listener, Proxy::new(&front, secret.as_deref())));
+    let site = site.map(|(listeners, _)| (listeners, Proxy::new(&front, secret.as_deref())));
     Ok(BoundFront {
         front,
         listener,
@@ -164,6 +163,20 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         nameserver,
         sockets,
     })
+}
+
+/// Opens the listeners of `site` and `site_alias`. Also returns the address of the first.
+async fn bind_site(
+    config: &Front,
+    sockets: &mut Sockets,
+) -> Result<Option<(Vec<TcpListener>, SocketAddr)>, NodeError> {
+    let Some(site) = config.site else { return Ok(None) };
+    let (listener, address) = sockets.listen("site", site).await?;
+    let mut listeners = vec![listener];
+    if let Some(alias) = config.site_alias {
+        listeners.push(sockets.listen("site_alias", alias).await?.0);
+    }
+    Ok(Some((listeners, address)))
 }
 
 impl BoundFront {
@@ -273,13 +286,14 @@ impl ClientListeners {
         self,
         listener: TcpListener,
         https: Option<HttpsSockets>,
-        site: Option<(TcpListener, Proxy)>,
+        site: Option<(Vec<TcpListener>, Proxy)>,
         stop: &CancellationToken,
         tasks: &mut Tasks,
     ) {
         let (limits, site_limits) =
             (listener_limits(&self.front.config.limits), Proxy::limits(&self.front.config));
-        let redirector = RedirectService(Arc::clone(&self.front));
+        let proxy = site.as_ref().map(|(_, proxy)| proxy.clone());
+        let redirector = RedirectService { front: Arc::clone(&self.front), proxy };
         match (https, &site) {
             (Some(https), Some((_, site))) => {
                 self.serve_https(https, site_limits.clone(), site, stop, tasks)
@@ -290,9 +304,12 @@ impl ClientListeners {
             (None, _) => {}
         }
         tasks.spawn(self.clone().serve(listener, limits, redirector, stop.clone()));
-        if let Some((listener, site)) = site {
+        if let Some((listeners, site)) = site {
             tasks.spawn(site.clone().close_idle(stop.clone()));
-            tasks.spawn(self.serve(listener, site_limits, site, stop.clone()));
+            for listener in listeners {
+                let limits = site_limits.clone();
+                tasks.spawn(self.clone().serve(listener, limits, site.clone(), stop.clone()));
+            }
         }
     }
 
@@ -337,25 +354,49 @@ impl ClientListeners {
     }
 }
 
-/// Redirects clients to edges.
+/// Redirects clients to edges, and proxies their purges.
 #[derive(Debug, Clone)]
-struct RedirectService(Arc<FrontState>);
+struct RedirectService {
+    front: Arc<FrontState>,
+    /// The service of `site`, if configured.
+    proxy: Option<Proxy>,
+}
 
 impl HttpService for RedirectService {
     const IS_PUBLIC: bool = true;
 
-    type Body = Body;
+    type Body = ProxyBody;
 
-    fn call(
+    async fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
-    ) -> impl Future<Output = ApiResponse> + Send + 'static {
-        self.respond(&request, &connection)
+    ) -> Response<ProxyBody> {
+        let proxy = self.find_purge_proxy(request.method(), &connection);
+        if let Some(proxy) = proxy {
+            return Box::pin(proxy.call(request, connection)).await;
+        }
+        let response = self.respond(&request, &connection);
+        drop(request);
+        response.await.map(ProxyBody::Local)
     }
 }
 
 impl RedirectService {
+    /// The proxy for a purge request, because applications do not follow a redirect of one. Edges
+    /// allow purges by the client's address, so there is none if they would get a wrong address.
+    fn find_purge_proxy(&self, method: &Method, connection: &Connection) -> Option<Proxy> {
+        let config = &self.front.config;
+        let is_purge = plugin_purge::METHODS.contains(&method.as_str());
+        // Without the secret, edges take this node for the client.
+        let proxy = self.proxy.as_ref().filter(|_| is_purge && config.secret_file.is_some())?;
+        // This listener reads no PROXY header, and a TCP load balancer passes on a forged
+        // `X-Forwarded-For`.
+        let is_tcp_balancer = config.proxy_protocol == ProxyProtocol::Required
+            && proxy.trusts_proxy(connection.client_ip());
+        (!is_tcp_balancer).then(|| proxy.clone())
+    }
+
     fn respond<B>(
         self,
         request: &Request<B>,
@@ -364,32 +405,32 @@ impl RedirectService {
         let mut response = self.build_response(request, connection);
         // With a proxy listener, HTTP/3 requests are proxied instead of redirected, so redirects do
         // not advertise HTTP/3.
-        if self.0.site.is_none() {
-            self.0.add_alt_svc(connection, &mut response);
+        if self.front.site.is_none() {
+            self.front.add_alt_svc(connection, &mut response);
         }
         let challenge =
-            self.0.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
+            self.front.acme.as_ref().and_then(|_| AcmeCertificates::challenge_path(request));
         async move {
-            let response = match (&self.0.acme, challenge) {
+            let response = match (&self.front.acme, challenge) {
                 (Some(acme), Some(path)) => acme.serve_challenge(&path).await.unwrap_or(response),
                 _ => response,
             };
-            self.0.metrics.count_response(response.status());
+            self.front.metrics.count_response(response.status());
             response
         }
     }
 
     fn build_response<B>(&self, request: &Request<B>, connection: &Connection) -> ApiResponse {
         let handshake = connection.handshake();
-        let admitted = match (&self.0.tls, handshake) {
+        let admitted = match (&self.front.tls, handshake) {
             (Some((tls, _)), Some(handshake)) => tls.check_host(request_host(request), handshake),
             _ => Ok(()),
         };
         let from = connection.client_ip();
         let is_https = handshake.is_some();
-        match admitted.and_then(|()| redirect(&self.0, request, from, is_https)) {
+        match admitted.and_then(|()| redirect(&self.front, request, from, is_https)) {
             Ok(response) => {
-                self.0.metrics.count_request(RedirectOutcome::Redirected);
+                self.front.metrics.count_request(RedirectOutcome::Redirected);
                 response
             }
             Err(error) => {
@@ -397,7 +438,7 @@ impl RedirectService {
                     ErrorCode::NoEdge => RedirectOutcome::NoEdge,
                     _ => RedirectOutcome::Rejected,
                 };
-                self.0.metrics.count_request(outcome);
+                self.front.metrics.count_request(outcome);
                 error.into_response()
             }
         }

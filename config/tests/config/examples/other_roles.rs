@@ -110,6 +110,7 @@ pub(crate) fn full_front() -> Front {
         watch: true,
         listen: "127.0.0.1:1".parse().unwrap(),
         site: Some("127.0.0.1:4".parse().unwrap()),
+        site_alias: Some("127.0.0.1:14".parse().unwrap()),
         cores: 3.try_into().unwrap(),
         site_timeout: HumanDuration::secs(1),
         probe_timeout: HumanDuration::secs(2),

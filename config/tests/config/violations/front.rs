@@ -46,6 +46,12 @@ fn checks_replicas_of_a_front_door() {
                 "site = '0.0.0.0:9080'",
                 "site = '0.0.0.0:9080': must not be the port of admin = '127.0.0.1:9080'",
             ),
+            ("site = '0.0.0.0:8082' & site_alias = '0.0.0.0:8083'", ""),
+            ("site_alias = '0.0.0.0:8083'", "site_alias = '0.0.0.0:8083': needs site"),
+            (
+                "site = '0.0.0.0:8082' & site_alias = '127.0.0.1:8082'",
+                "site_alias = '127.0.0.1:8082': must not be the port of site = '0.0.0.0:8082'",
+            ),
             ("cores = 1025", "must be at most 1024"),
             ("site_timeout = '61m'", "must be at most 1h"),
             ("probe_timeout = '61m'", "must be at most 1h"),
