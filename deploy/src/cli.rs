@@ -188,11 +188,12 @@ pub(crate) enum Command {
 /// `meridian up`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Ports are assigned from --port upwards, in this order: the front door, its admin listener, the
+The site is at http://127.0.0.1:8079, one port below --port, with any regions and replicas.
+The nodes get ports from --port upwards, in this order: the front door, its admin listener, the
 control replicas, origin-1, its admin listener, each edge and its admin listener, the replication
-ports, the API for `meridian net`, the site for browsers, the console. Only the front door requires
-its port; any other node takes a free port if its own is in use. HTTPS uses 8443 for the site and
-the next ports for the edges, or free ones. With --port 0, all ports are free ones.
+ports, the API for `meridian net`, a second port for the site, the console. Only the front door
+requires its port; the others take a free port if their own is in use. HTTPS uses 8443 for the site
+and the next ports for the edges, or free ones. With --port 0, all ports are free ones.
 
 Files in --dir:
   cluster.json      the addresses; exists only while the cluster is ready
@@ -201,6 +202,7 @@ Files in --dir:
   console-key       the key of the web console
   nodes/NAME.toml   the configuration of each node
   log/NAME.log      the log of each node
+  log/access/       the access log of each edge
   data/             the disk caches and the data of the control plane
 
 Examples:
@@ -238,7 +240,8 @@ pub(crate) struct UpArgs {
     /// merge later (ap). Can be set per class of data: purges=ap,config=cp,health=cp
     #[arg(long, value_name = "cp|ap|CLASS=cp|ap,...", default_value = "cp")]
     pub(crate) consistency: Consistency,
-    /// Port of the front door; the other nodes use the next ports. 0 selects free ports
+    /// Port of the front door. The site uses the port below it, and the other nodes the next ports.
+    /// 0 selects free ports
     #[arg(long, default_value = "8080")]
     pub(crate) port: u16,
     /// Expose the site to the network on this IP address; 0.0.0.0 or :: for all
@@ -313,7 +316,11 @@ pub(crate) struct UpArgs {
     /// Log level of the nodes
     #[arg(long, value_enum, value_name = "LEVEL", default_value = "info")]
     pub(crate) log: LevelArg,
-    /// When ready, print cluster.json instead of a table
+    /// Format of the access logs, which `meridian logs --access` shows: combined, json, a template,
+    /// or off [default: a short line with the cache outcome; off with --trace or --capacity]
+    #[arg(long, value_name = "FORMAT|off")]
+    pub(crate) access_log: Option<String>,
+    /// When ready, print cluster.json instead of the summary
     #[arg(long)]
     pub(crate) json: bool,
     /// Exit when standard input closes, that is, when the parent process exits
@@ -462,10 +469,14 @@ pub(crate) struct DirArgs {
 #[command(after_help = "\
 Examples:
   meridian logs                    the last lines of all nodes
-  meridian logs fra-1 --follow     follow one node, until Ctrl-C")]
+  meridian logs fra-1 --follow     follow one node, until Ctrl-C
+  meridian logs --access --follow  follow the requests at all edges")]
 pub(crate) struct LogsArgs {
     /// A node, a region or a role: `fra-1`, `fra`, `control` [default: all]
     pub(crate) node: Option<String>,
+    /// Show the access logs of the edges: one line per request
+    #[arg(long)]
+    pub(crate) access: bool,
     /// Number of lines to show
     #[arg(long, value_name = "N", default_value = "40")]
     pub(crate) last: usize,
