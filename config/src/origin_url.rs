@@ -1,7 +1,13 @@
-//! How a site refers to an origin: by its name, or by a URL such as `http://127.0.0.1:8000/v2`.
+//! How a site refers to an origin: by its name, by a URL such as `http://127.0.0.1:8000/v2`, or by
+//! a directory such as `./public`.
+//!
+//! # Invariants
+//! - Only an [`OriginRef`] parses as a directory. So no `[[origin]]` of an edge is one, which a
+//!   site from the control plane could name.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::units::{Host, NodeName, serde_as_text};
@@ -18,7 +24,7 @@ pub enum Transport {
     Https,
     /// `h2c://`
     H2c,
-    /// `unix:`
+    /// `unix:`, or a directory
     Unix,
     /// `s3://`
     S3,
@@ -30,13 +36,33 @@ pub struct OriginUrl {
     text: String,
     /// The transport that the scheme selects.
     pub transport: Transport,
-    /// `host:port`, the path of the socket, or the name of the bucket.
+    /// `host:port`, the path of the socket or directory, or the name of the bucket.
     pub address: String,
     /// The prefix of all request paths, without a trailing slash. May be empty.
     pub base_path: String,
+    is_directory: bool,
 }
 
 impl OriginUrl {
+    /// The files below `path`. Edges reach their server over an unnamed Unix socket.
+    fn from_directory(path: &Path) -> Self {
+        // The leading `./` of a relative path tells it from a name or a host.
+        let path: PathBuf = Path::new(".").join(path).components().collect();
+        let text = path.to_string_lossy().into_owned();
+        Self {
+            address: text.clone(),
+            text,
+            transport: Transport::Unix,
+            base_path: String::new(),
+            is_directory: true,
+        }
+    }
+
+    /// The path, if this is a directory.
+    pub fn as_directory(&self) -> Option<&Path> {
+        self.is_directory.then(|| Path::new(&self.address))
+    }
+
     /// The URL as written.
     pub fn as_str(&self) -> &str {
         &self.text
@@ -104,7 +130,8 @@ impl FromStr for OriginUrl {
                 return Err(rule.to_owned());
             }
         };
-        Ok(Self { text: text.to_owned(), transport, address, base_path: parse_base_path(path)? })
+        let base_path = parse_base_path(path)?;
+        Ok(Self { text: text.to_owned(), transport, address, base_path, is_directory: false })
     }
 }
 
@@ -176,11 +203,23 @@ impl fmt::Display for OriginUrl {
 pub enum OriginRef {
     /// An `[[upstream]]` of the site, or else an `[[origin]]` of the edge.
     Name(NodeName),
-    /// A server with default settings.
+    /// A server with default settings, or a directory.
     Url(OriginUrl),
 }
 
 impl OriginRef {
+    pub(crate) fn from_directory(path: &Path) -> Self {
+        Self::Url(OriginUrl::from_directory(path))
+    }
+
+    /// The path, if this is a directory.
+    pub fn as_directory(&self) -> Option<&Path> {
+        match self {
+            Self::Name(_) => None,
+            Self::Url(url) => url.as_directory(),
+        }
+    }
+
     /// The name or URL as written.
     pub fn as_str(&self) -> &str {
         match self {
@@ -194,11 +233,25 @@ impl FromStr for OriginRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.contains([':', '/', '.']) {
+        if matches!(text.split('/').next(), Some("" | "." | "..")) && !text.is_empty() {
+            parse_directory(text)
+        } else if text.contains([':', '/', '.']) {
             text.parse().map(Self::Url)
         } else {
             text.parse().map(Self::Name)
         }
+    }
+}
+
+fn parse_directory(text: &str) -> Result<OriginRef, String> {
+    if text.starts_with("//") {
+        Err(format!("must be a URL: write http:{text}"))
+    } else if text.contains(['$', '*']) || text.contains(char::is_control) {
+        Err("must be a directory without variables or wildcards: see rewrite".to_owned())
+    } else if Path::new(text).file_name().is_none() {
+        Err("would publish the configuration too: name a directory such as ./public".to_owned())
+    } else {
+        Ok(OriginRef::from_directory(Path::new(text)))
     }
 }
 
@@ -246,6 +299,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_reference_can_be_a_directory() {
+        let rows = [("./public/", "./public"), ("../a", "./../a"), ("/srv//www", "/srv/www")];
+        for (text, want) in rows {
+            let origin: OriginRef = text.parse().unwrap();
+            assert_eq!((origin.as_str(), origin.as_directory()), (want, Some(Path::new(want))));
+            assert_eq!(want.parse(), Ok(origin));
+            assert!(text.parse::<OriginUrl>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn names_what_is_wrong() {
         let rows = [
             ("127.0.0.1:8000", "write http://127.0.0.1:8000"),
@@ -262,6 +326,11 @@ mod tests {
             ("http://a/b/../c", "plain"),
             ("unix:app.sock", "absolute"),
             ("unix:/run/a/../docker.sock", "'..'"),
+            (".", "./public"),
+            ("../", "./public"),
+            ("/", "./public"),
+            ("./sites/$host", "rewrite"),
+            ("//app.example", "write http://app.example"),
         ];
         for (text, want) in rows {
             let error = text.parse::<OriginRef>().unwrap_err();

@@ -99,12 +99,17 @@ pub struct SiteRule {
     /// Example: `false`
     #[serde(default)]
     pub bypass: Option<bool>,
-    /// Uses only this origin: a URL, the name of an `[[upstream]]`, or a name in `origins`. It then
-    /// serves no other requests, unless it is the first of `origins` or one of `backup_origins`.
+    /// Uses only this origin: a URL, a directory such as `./public`, the name of an `[[upstream]]`,
+    /// or a name in `origins`. It then serves no other requests, unless it is the first of
+    /// `origins` or one of `backup_origins`.
     /// Default: the other `origins`, in order.
     /// Example: `"origin-1"`
     #[serde(default)]
     pub origin: Option<OriginRef>,
+    /// Like `site.fallback_origin`, for the `origin` of this rule.
+    /// Example: `"http://127.0.0.1:3000"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_origin: Option<OriginRef>,
     /// The query parameters in the cache key, in place of `site.query`. The rule may only depend on
     /// the path, because a purge knows nothing but the URL.
     #[serde(default)]
@@ -188,7 +193,8 @@ pub struct SiteRule {
     /// Example: `["X-Tenant: shop"]`
     #[serde(default)]
     pub request_set: SecretFields,
-    /// Request headers that are not sent to the origin.
+    /// Request headers that are not sent to the origin. `*` matches any text, but no header that
+    /// framing or caching needs.
     /// Example: `["Cookie"]`
     #[serde(default)]
     pub request_remove: Vec<String>,
@@ -197,7 +203,7 @@ pub struct SiteRule {
     /// Example: `["X-Frame-Options: DENY"]`
     #[serde(default)]
     pub response_set: Vec<String>,
-    /// Response headers that are not sent to clients.
+    /// Response headers that are not sent to clients, with wildcards as in `request_remove`.
     /// Example: `["Server"]`
     #[serde(default)]
     pub response_remove: Vec<String>,
@@ -357,6 +363,7 @@ impl fmt::Debug for SiteRule {
             when,
             bypass,
             origin,
+            fallback_origin,
             query,
             key_headers,
             key_cookies,
@@ -415,7 +422,7 @@ impl fmt::Debug for SiteRule {
         macro_rules! add_if_set {
             ($($key:ident),*) => { $(if $key.is_some() { add!($key); })* };
         }
-        add_if_set!(last_resort, image_types, delta);
+        add_if_set!(last_resort, image_types, delta, fallback_origin);
         fields.finish()
     }
 }

@@ -70,9 +70,17 @@ pub struct Site {
     /// Its origin, in place of `origins`: the name of an `[[upstream]]` or of an `[[origin]]` of the
     /// edge, or a URL. That is `http://`, `https://` or `h2c://` with an optional base path, or
     /// `unix:/run/app.sock` with an optional `:/path`, or `s3://BUCKET/PREFIX` with `[s3]`.
+    /// A path such as `./public` serves the files of that directory, except in a site of the
+    /// control plane.
     /// Example: `"http://127.0.0.1:8000"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<OriginRef>,
+    /// The origin for requests that the site's origins answer with 404, like `try_files` in nginx.
+    /// Unless it is a directory or a bucket, it also gets all methods other than GET and HEAD. It
+    /// is not used for requests that a rule sends to another `origin`.
+    /// Example: `"http://127.0.0.1:3000"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_origin: Option<OriginRef>,
     /// Its origins, in order of preference. One that a rule names serves only that rule, unless it
     /// is the first.
     /// Example: `["origin-1"]`
@@ -131,7 +139,8 @@ pub struct Site {
     /// Default: `"1s"` with profile `cdn`, none with `rfc`.
     #[serde(default, alias = "stale_patience", rename(serialize = "stale_patience"))]
     pub serve_stale_after: Option<HumanDuration>,
-    /// Sends the client's `Host` header to the origin. The host is then part of the cache key.
+    /// Sends the client's `Host` header to the origin. The host is then part of the cache key. An
+    /// `[[upstream]]` with an `authority` gets that instead.
     #[serde(default)]
     pub preserve_host: bool,
     /// The `Host` header for requests whose response may be shared. All others (forms, logins,

@@ -8,7 +8,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::edge::Site;
-use crate::origin_url::OriginUrl;
+use crate::origin_url::{OriginRef, OriginUrl};
 
 /// The keys that refer to files which are read together with the site.
 const FILE_KEYS: [&str; 4] = ["key_file", "redirects_file", "htpasswd_file", "roots"];
@@ -51,9 +51,17 @@ pub(crate) fn add_defaults(root: &mut DeTable<'_>, has_acme: bool) {
     }
 }
 
+/// The URL of the first origin that is no directory.
 fn find_first_url(root: &DeTable<'_>) -> Option<OriginUrl> {
     let first = root.get("origin").or_else(|| root.get("origins")?.get_ref().get(0))?;
-    let first = first.get_ref().as_str()?;
+    let rules = root.get("rule").and_then(|list| list.get_ref().as_array());
+    let in_rules = rules.into_iter().flatten().flat_map(|rule| {
+        ["origin", "fallback_origin"].into_iter().filter_map(|key| rule.get_ref().get(key))
+    });
+    let all = [first].into_iter().chain(root.get("fallback_origin")).chain(in_rules);
+    let first = all
+        .filter_map(|origin| origin.get_ref().as_str())
+        .find(|text| text.parse().is_ok_and(|origin: OriginRef| origin.as_directory().is_none()))?;
     let upstreams = root.get("upstream").and_then(|list| list.get_ref().as_array());
     let url = upstreams.into_iter().flatten().find_map(|upstream| {
         let read = |key| upstream.get_ref().get(key)?.get_ref().as_str();

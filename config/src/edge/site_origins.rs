@@ -1,9 +1,10 @@
 //! Which origins a site has, and which of them serve which requests.
 //!
 //! An origin that a rule names usually runs another application. So it is no failover for other paths, unless it is
-//! the site's first origin or one of `backup_origins`.
+//! the site's first origin or one of `backup_origins`. Nor does the site's `fallback_origin` get its 404s.
 
 use std::borrow::Cow;
+use std::path::Path;
 
 use crate::checks::{check_unique, is_token};
 use crate::edge::s3::S3;
@@ -12,6 +13,8 @@ use crate::origin_url::{OriginRef, OriginUrl};
 use crate::site_rule::SiteRule;
 use crate::site_rule::template::{TemplatePart, parse_template};
 use crate::violation::{KeyPath, Violation};
+
+const SAME_FALLBACK: &str = "must differ from the origins that are tried before it";
 
 fn find_auth_service(rule: &SiteRule) -> Option<&OriginRef> {
     Some(&rule.forward_auth.as_ref()?.url.as_ref()?.server)
@@ -23,16 +26,63 @@ impl Site {
         self.origin.iter().chain(self.origins.iter().filter(|name| !self.is_rule_only(name)))
     }
 
-    /// All origins, in this order: primary, backup, rule-only, and auth services.
+    /// All origins, in this order: primary, backup, rule-only, fallback, and auth services.
     pub fn ordered_origins(&self) -> Vec<&OriginRef> {
         let mut all: Vec<_> = self.primary_origins().chain(&self.backup_origins).collect();
         let rule_origins = self.rule.iter().flat_map(|rule| &rule.origin);
-        for origin in self.origins.iter().chain(rule_origins).chain(self.list_auth_services()) {
+        let others = self.origins.iter().chain(rule_origins).chain(self.list_fallback_origins());
+        for origin in others.chain(self.list_auth_services()) {
             if !all.contains(&origin) {
                 all.push(origin);
             }
         }
         all
+    }
+
+    pub(super) fn list_fallback_origins(&self) -> impl Iterator<Item = &OriginRef> {
+        self.fallback_origin.iter().chain(self.rule.iter().flat_map(|rule| &rule.fallback_origin))
+    }
+
+    /// The origins that receive requests whose path no route has rewritten.
+    pub fn list_direct_origins(&self) -> impl Iterator<Item = &OriginRef> {
+        let rule_origins =
+            self.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
+        let general = self.primary_origins().chain(&self.backup_origins);
+        general.chain(rule_origins).chain(self.list_fallback_origins())
+    }
+
+    /// The site's application: its first origin, or `fallback_origin` behind a directory.
+    pub fn find_main_origin(&self) -> Option<&OriginRef> {
+        let mut origins = self.primary_origins().chain(&self.fallback_origin);
+        origins.find(|origin| origin.as_directory().is_none())
+    }
+
+    /// The origins of the site that are directories.
+    pub fn list_directories(&self) -> impl Iterator<Item = &Path> {
+        self.ordered_origins().into_iter().filter_map(OriginRef::as_directory)
+    }
+
+    /// Calls `visit` for each key that may have a directory, with its key path below `at`.
+    pub fn visit_origins(
+        &mut self,
+        at: &KeyPath<'_>,
+        mut visit: impl FnMut(&KeyPath<'_>, &mut OriginRef),
+    ) {
+        let mut visit_pair = |at: &KeyPath<'_>, pair: [&mut Option<OriginRef>; 2]| {
+            for (key, origin) in ["origin", "fallback_origin"].into_iter().zip(pair) {
+                origin.iter_mut().for_each(|origin| visit(&at.key(key), origin));
+            }
+        };
+        visit_pair(at, [&mut self.origin, &mut self.fallback_origin]);
+        for (index, rule) in self.rule.iter_mut().enumerate() {
+            visit_pair(&at.key("rule").index(index), [&mut rule.origin, &mut rule.fallback_origin]);
+        }
+        let lists = [("origins", &mut self.origins), ("backup_origins", &mut self.backup_origins)];
+        for (key, list) in lists {
+            for (index, origin) in list.iter_mut().enumerate() {
+                visit(&at.key(key).index(index), origin);
+            }
+        }
     }
 
     pub(super) fn list_auth_services(&self) -> impl Iterator<Item = &OriginRef> {
@@ -73,10 +123,11 @@ impl Site {
         }
     }
 
-    /// The URLs of all origins that the site defines. For a bucket with an explicit endpoint, the
+    /// The URLs of all servers that the site defines. For a bucket with an explicit endpoint, the
     /// endpoint's URL.
     pub fn list_urls(&self) -> impl Iterator<Item = &OriginUrl> {
-        self.ordered_origins().into_iter().chain(self.fetch_origins()).filter_map(|origin| {
+        let origins = self.ordered_origins().into_iter().chain(self.fetch_origins());
+        origins.filter(|origin| origin.as_directory().is_none()).filter_map(|origin| {
             self.find_bucket(origin).and_then(|s3| s3.endpoint.as_ref()).or(self.find_url(origin))
         })
     }
@@ -102,6 +153,7 @@ impl Site {
     /// Each origin outside of rules, with its key path below `at`.
     pub(super) fn list_origins<'a>(&self, at: &KeyPath<'a>) -> Vec<(KeyPath<'a>, &OriginRef)> {
         let mut all: Vec<_> = self.origin.iter().map(|origin| (at.key("origin"), origin)).collect();
+        all.extend(self.fallback_origin.iter().map(|origin| (at.key("fallback_origin"), origin)));
         for (key, list) in [("origins", &self.origins), ("backup_origins", &self.backup_origins)] {
             all.extend(
                 list.iter().enumerate().map(|(index, entry)| (at.key(key).index(index), entry)),
@@ -128,6 +180,11 @@ impl Site {
                 errors.push(here.index(index).invalid(name, rule).with(&at.key("origins")));
             }
         }
+        if let Some(fallback) = &self.fallback_origin
+            && self.primary_origins().chain(&self.backup_origins).any(|other| other == fallback)
+        {
+            errors.push(at.key("fallback_origin").invalid(fallback, SAME_FALLBACK));
+        }
         if let Some(name) = &self.affinity_cookie {
             let here = at.key("affinity_cookie");
             if !is_token(name) || name.contains('*') {
@@ -145,6 +202,7 @@ impl Site {
         }
         for (index, rule) in self.rule.iter().enumerate() {
             self.check_rule_origin(rule, at, &at.key("rule").index(index), errors);
+            check_rule_fallback(rule, &at.key("rule").index(index), errors);
         }
         self.check_fetch_origins(&at.key("function").key("fetch_origins"), errors);
     }
@@ -224,12 +282,22 @@ impl Site {
         {
             errors.push(at.key("forward_auth").key("url").invalid(service, "cannot be a bucket"));
         }
-        let Some(origin) = &rule.origin else { return };
-        let mut listed = self.origin.iter().chain(&self.origins).chain(&self.backup_origins);
-        if !listed.any(|other| other == origin) && self.find_url(origin).is_none() {
-            let message = "must be one of the site's origins, or a URL";
-            errors.push(at.key("origin").invalid(origin, message).with(&site.key("upstream")));
+        if let Some(service) = find_auth_service(rule).filter(|name| name.as_directory().is_some())
+        {
+            let message = "must be a full URL, such as \"http://127.0.0.1:9091/auth\"";
+            errors.push(at.key("forward_auth").key("url").invalid(service, message));
         }
+        for (key, origin) in [("origin", &rule.origin), ("fallback_origin", &rule.fallback_origin)]
+        {
+            let Some(origin) = origin.as_ref().filter(|name| self.find_url(name).is_none()) else {
+                continue;
+            };
+            if !self.list_origins(site).iter().any(|(_, other)| *other == origin) {
+                let message = "must be one of the site's origins, or a URL";
+                errors.push(at.key(key).invalid(origin, message).with(&site.key("upstream")));
+            }
+        }
+        let Some(origin) = &rule.origin else { return };
         let Some(rewrite) = rule.rewrite.as_ref().filter(|_| rule.is_route()) else { return };
         let has_host =
             parse_template(rewrite).is_ok_and(|parts| parts.contains(&TemplatePart::Host));
@@ -250,9 +318,19 @@ impl Site {
     /// Whether the server of `origin` also receives requests whose path no route has rewritten.
     fn serves_unchanged_paths(&self, origin: &OriginRef) -> bool {
         let server = |origin| self.find_url(origin).map_or(origin.as_str(), |url| &url.address);
-        let rule_origins =
-            self.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
-        let mut direct = self.primary_origins().chain(&self.backup_origins).chain(rule_origins);
-        direct.any(|other| server(other) == server(origin))
+        self.list_direct_origins().any(|other| server(other) == server(origin))
     }
+}
+
+fn check_rule_fallback(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    let Some(fallback) = &rule.fallback_origin else { return };
+    let (other_key, message) = match &rule.origin {
+        None => ("origin", "needs origin in the same rule"),
+        Some(origin) if origin == fallback => ("origin", SAME_FALLBACK),
+        Some(_) if rule.is_route() => {
+            ("rewrite", "cannot be combined with a rewrite to a path that the rule does not match")
+        }
+        Some(_) => return,
+    };
+    errors.push(at.key("fallback_origin").invalid(fallback, message).with(&at.key(other_key)));
 }

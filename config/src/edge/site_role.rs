@@ -3,13 +3,16 @@
 //! # Invariants
 //! - Files of redirects, users, bucket keys and CAs are read with the site, and their content replaces the path. So a reload sees
 //!   their changes, and neither the control plane nor an edge opens a path that came over the network.
+//! - For the same reason, a site for the control plane has no directory as an origin.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, absolute};
 
 use crate::edge::Site;
 use crate::edge::origin_tls::OriginTls;
 use crate::file::read_regular_file;
 use crate::load::parse_role;
+use crate::origin_url::OriginRef;
 use crate::role::{Role, resolve};
 use crate::violation::{KeyPath, Violation, Violations};
 
@@ -35,9 +38,15 @@ impl Role for Site {
         rule_files.chain(function).chain(roots).for_each(|path| resolve(path, dir));
         self.upstream.iter_mut().for_each(|upstream| upstream.resolve(dir));
         self.s3.iter_mut().for_each(|s3| s3.resolve(dir));
+        self.visit_origins(&KeyPath::root(""), |_, origin| {
+            if let Some(path) = origin.as_directory() {
+                *origin = OriginRef::from_directory(&dir.join(path));
+            }
+        });
     }
 
     fn read_files(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        self.visit_origins(at, |here, origin| check_directory(origin, here, errors));
         if let Some(Err(reason)) =
             self.client_certificates.as_mut().map(|table| table.read_roots(read_regular_file))
         {
@@ -84,9 +93,26 @@ impl Role for Site {
     }
 }
 
+/// Checks that `origin` is readable if it is a directory, and makes its path absolute. Links stay,
+/// so that a deployment can switch one.
+fn check_directory(origin: &mut OriginRef, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    let Some(path) = origin.as_directory() else { return };
+    match fs::read_dir(path).and_then(|_entries| absolute(path)) {
+        Ok(path) => *origin = OriginRef::from_directory(&path),
+        Err(error) => {
+            errors.push(at.invalid(origin, format!("must be a readable directory: {error}")));
+        }
+    }
+}
+
 impl Site {
     /// Rejects file paths in a site that is meant for the control plane.
-    pub(super) fn reject_file_paths(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+    pub(super) fn reject_file_paths(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        self.visit_origins(at, |here, origin| {
+            let message = "is a directory, but a site of the control plane cannot read the files \
+                           of edges: serve it with `meridian origin`, and use that URL";
+            errors.extend(origin.as_directory().map(|_| here.invalid(origin, message)));
+        });
         let message =
             "names a file, which edges do not have: `meridian site put` sends its content";
         if self.client_certificates.as_ref().is_some_and(|table| table.roots.is_some()) {

@@ -79,12 +79,14 @@ const HEADER_CONDITIONS: [&str; 9] = [
 ];
 
 /// Keys that [`find_routing_change`] compares by their effect on routing rather than by value.
-pub const ROUTING_KEYS: [&str; 7] = [
+pub const ROUTING_KEYS: [&str; 9] = [
     "hosts",
     "origin",
     "origins",
     "backup_origins",
+    "fallback_origin",
     "rule.origin",
+    "rule.fallback_origin",
     "rule.forward_auth.url",
     "function.fetch_origins",
 ];
@@ -118,6 +120,7 @@ fn find_routing_change(old: &Site, new: &Site) -> Option<&'static str> {
     let keys = [
         ("hosts", BTreeSet::from_iter(&old.hosts) == BTreeSet::from_iter(&new.hosts)),
         ("origins", has_same_origins && is_subset(list_content_origins)),
+        ("fallback_origin", old.fallback_origin == new.fallback_origin),
         ("rule.forward_auth.url", is_subset(|site| site.list_auth_services().collect())),
         ("function.fetch_origins", is_subset(|site| site.fetch_origins().iter().collect())),
     ];
@@ -131,6 +134,7 @@ fn list_content_origins(site: &Site) -> Vec<&OriginRef> {
         .chain(&site.origins)
         .chain(&site.backup_origins)
         .chain(rule_origins)
+        .chain(site.list_fallback_origins())
         .collect()
 }
 
