@@ -17,7 +17,7 @@ async fn lists_edges_with_their_data() {
     let answer = register(replica.address, &registration("fra-1", "fra")).await;
     assert_eq!(answer.status, 201);
     let registered = answer.json();
-    let beat_ms = 75_000; // a quarter of `health.heartbeat_timeout`
+    let beat_ms = 150_000; // half of a long `health.heartbeat_timeout`
     assert_eq!((&registered["id"], &registered["beat_ms"]), (&json!("fra-1"), &json!(beat_ms)));
     let secret = registered["secret"].as_str().unwrap();
     assert_eq!(secret.len(), 64);

@@ -9,7 +9,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use WithoutQuorum::{Refused, Works};
+use self::WithoutQuorum::{Refused, Works};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WithoutQuorum {
