@@ -33,7 +33,7 @@ mod tests {
     const FRONT_PAGE: &str = "README.md";
 
     /// What people look for first: where it is answered, and a word of the answer.
-    const ANSWERS: [(&str, &str, &str); 18] = [
+    const ANSWERS: [(&str, &str, &str); 20] = [
         ("install it on a server", "start/install.md#debian-package", "apt install"),
         ("put it in front of a server", "start/single-edge.md#a-full-configuration", "[[origin]]"),
         ("add a rate limit", "guides/rate-limits.md#rate-limits", "rate_limits"),
@@ -46,6 +46,8 @@ mod tests {
         ("why a page misses", "operate/troubleshooting.md#why-is-my-page-not-cached", "detail"),
         ("what a restart keeps", "operate/disk.md#what-a-restart-keeps", "empty"),
         ("add a header", "guides/headers.md#set-or-remove-a-header", "response_set"),
+        ("a maintenance page", "guides/outages.md#show-a-maintenance-page", "respond"),
+        ("from Cloudflare", "start/from-cloudflare.md#equivalents", "Page Rules"),
         ("add a region", "start/multi-region.md#add-a-region", "region syd add"),
         ("run one test", "project/testing.md#run-one-test", "nextest run"),
         ("the code of a 304", "project/contributing.md#where-is-what", "validate.rs"),
