@@ -60,13 +60,8 @@ fn main() -> ExitCode {
     }
     // Builds the complete help texts only if parsing fails, since that takes longer than most
     // commands.
-    let cli = Cli::try_parse().unwrap_or_else(|_needs_help| {
-        let command = cli::help::build_command();
-        let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
-        let matches = command.get_matches_from(arguments);
-        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
-    });
-    match client::command_trace::run_traced(cli.command, dispatch) {
+    let cli = Cli::try_parse().or_else(|_needs_help| parse_with_help());
+    match cli.and_then(|cli| client::command_trace::run_traced(cli.command, dispatch)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error @ CommandError::Configuration(_)) => {
@@ -78,6 +73,17 @@ fn main() -> ExitCode {
             error.exit_code()
         }
     }
+}
+
+/// Parses the command line again; exits after printing a help text or a usage error of clap.
+fn parse_with_help() -> Result<Cli, CommandError> {
+    let command = cli::help::build_command();
+    let arguments = cli::help::hoist_help(&command, std::env::args_os().collect());
+    if let Some(suggestion) = cli::help::suggest_command(&arguments) {
+        return Err(CommandError::Usage(suggestion));
+    }
+    let matches = command.get_matches_from(arguments);
+    Ok(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
 }
 
 fn dispatch(command: Command) -> Result<(), CommandError> {

@@ -1,4 +1,5 @@
-//! Completes the `--help` texts: examples first, commands grouped by task, pointers to the manual.
+//! Completes the `--help` texts: commands grouped by task, pointers to the manual, examples last.
+//! Also suggests commands for the words that other programs use.
 
 use std::ffi::OsString;
 
@@ -13,15 +14,48 @@ const EXAMPLES: &str = "Examples:\n";
 
 const PLACES_PER_LINE: usize = 5;
 
+/// Commands of other programs: what people type, what it does, and the command for that.
+const EQUIVALENTS: &[(&[&str], &str, &str)] = &[
+    (&["start", "run", "serve", "dev"], "run a CDN on this machine", "up"),
+    (&["down", "quit", "shutdown", "kill", "-s stop", "-s quit"], "stop the local CDN", "stop"),
+    (&["restart", "-s reload", "config reload"], "apply a changed configuration", "reload"),
+    (
+        &["validate", "test", "configtest", "lint", "-t", "config check", "config validate"],
+        "validate a configuration file",
+        "check FILE",
+    ),
+    (
+        &["cache clear", "cache flush", "cache purge", "clear", "clear-cache", "flush"],
+        "clear the whole cache",
+        "purge --all",
+    ),
+    (&["invalidate", "ban"], "remove a URL from the cache", "purge URL"),
+    (&["cache warm", "warm", "prefetch", "preload"], "warm the cache", "seed URL"),
+    (&["cache", "inspect", "debug", "why"], "see whether a URL is cached", "explain URL"),
+    (&["ps", "stats", "health", "info"], "see the nodes and their hit ratios", "status"),
+    (&["tail"], "watch requests", "traffic tail"),
+    (&["top"], "list the top URLs", "traffic top"),
+    (&["deploy"], "deploy a static site", "publish DIR"),
+    (&["bench", "benchmark"], "run a load test", "load"),
+    (&["dashboard", "ui"], "open the web console", "open --console"),
+    (&["sites", "site ls"], "list the sites", "site list"),
+    (&["site create"], "add a site", "site add NAME HOST --origin URL"),
+    (&["site show"], "print a site", "site get NAME"),
+    (&["site update", "site apply"], "change a site", "site put NAME FILE"),
+    (&["site delete", "site rm"], "remove a site", "site remove NAME"),
+    (&["-v"], "print the version", "version"),
+];
+
 /// The command line with its complete help.
 pub(crate) fn build_command() -> Command {
-    let root = Cli::command().mut_subcommands(move_examples_first).mut_subcommand("up", |up| {
+    let root = Cli::command().mut_subcommands(complete_examples).mut_subcommand("up", |up| {
         append_help(up, &format!("Region codes for --regions:\n{}", list_places().trim_end()))
     });
     let root = root.mut_subcommands(|command| match find_page(command.get_name()) {
         Some(page) => append_help(command, &format!("Manual: meridian help {page}")),
         None => command,
     });
+    let root = move_examples_last(root);
     // clap cannot group subcommands. They stay visible to it, for completions and man pages.
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{}\n{{options}}{{after-help}}",
@@ -43,6 +77,18 @@ pub(crate) fn hoist_help(root: &Command, mut arguments: Vec<OsString>) -> Vec<Os
     arguments
 }
 
+/// Names the right command if `arguments` start with a command of another program.
+pub(crate) fn suggest_command(arguments: &[OsString]) -> Option<String> {
+    let starts_with = |typed: &str| {
+        let mut arguments = arguments.iter().skip(1);
+        typed.split(' ').all(|word| arguments.next().is_some_and(|argument| argument == word))
+    };
+    EQUIVALENTS.iter().find_map(|(spellings, purpose, command)| {
+        let typed = spellings.iter().find(|typed| starts_with(typed))?;
+        Some(format!("there is no command `{typed}`; to {purpose}, use `meridian {command}`"))
+    })
+}
+
 fn style_heading(root: &Command, title: &str) -> String {
     let style = root.get_styles().get_header();
     format!("{style}{title}:{style:#}")
@@ -62,34 +108,59 @@ fn list_groups(root: &Command) -> String {
 }
 
 fn append_help(command: Command, paragraph: &str) -> Command {
-    let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let help = read_after_help(&command);
     command.after_help(format!("{help}\n\n{paragraph}").trim_start_matches('\n').to_owned())
 }
 
-/// Moves the examples of a command and its subcommands to the beginning of their help.
-fn move_examples_first(command: Command) -> Command {
-    let command = command.mut_subcommands(move_examples_first);
-    let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    match (split_examples(&help), command.get_name()) {
-        (Some((examples, rest)), _) => command.before_help(examples).after_help(rest),
-        (None, name @ ("edge" | "origin" | "control" | "front")) => {
-            let examples = format!("{EXAMPLES}  meridian {name} --config {name}.toml");
-            command.before_help(examples)
+fn read_after_help(command: &Command) -> String {
+    command.get_after_help().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Adds examples to the commands that share their arguments, and so their text, with others. A
+/// subcommand without examples gets those of its parent that use it.
+fn complete_examples(command: Command) -> Command {
+    let name = command.get_name().to_owned();
+    let (examples, _) = split_examples(&read_after_help(&command));
+    match name.as_str() {
+        "origin" | "control" | "front" => {
+            append_help(command, &format!("{EXAMPLES}  meridian {name} --config {name}.toml"))
         }
-        (None, name @ "stop") => {
-            let examples = format!("{EXAMPLES}  meridian {name}");
-            command.before_help(examples)
+        "stop" if examples.is_empty() => {
+            append_help(command, &format!("{EXAMPLES}  meridian stop"))
         }
-        (None, _) => command,
+        _ => command.mut_subcommands(|subcommand| {
+            if read_after_help(&subcommand).contains(EXAMPLES) {
+                return subcommand;
+            }
+            let path = ["meridian", name.as_str(), subcommand.get_name()];
+            let lines = examples.lines().filter(|line| line.split_whitespace().take(3).eq(path));
+            let paragraph = format!("{EXAMPLES}{}", lines.collect::<Vec<_>>().join("\n"));
+            append_help(subcommand, &paragraph)
+        }),
     }
 }
 
-/// Splits `help` into the paragraph with the examples and the remaining text.
-fn split_examples(help: &str) -> Option<(String, String)> {
-    let (before, after) = help.split_once(EXAMPLES)?;
-    let (examples, after) = after.split_once("\n\n").unwrap_or((after, ""));
-    let rest = format!("{before}{after}").trim_end().to_owned();
-    Some((format!("{EXAMPLES}{examples}"), rest))
+/// Moves the examples of a command and its subcommands to the end of their help.
+fn move_examples_last(command: Command) -> Command {
+    let (examples, notes) = split_examples(&read_after_help(&command));
+    let help = format!("{notes}\n\n{examples}").trim_matches('\n').to_owned();
+    command.mut_subcommands(move_examples_last).after_help(help)
+}
+
+/// Splits `help` into its examples and the remaining text. The examples continue while paragraphs
+/// contain a command line.
+pub(crate) fn split_examples(help: &str) -> (String, String) {
+    let mut examples = Vec::new();
+    let mut notes = Vec::new();
+    for paragraph in help.split("\n\n") {
+        let has_command = paragraph.lines().any(|line| line.starts_with("  meridian "));
+        if paragraph.starts_with(EXAMPLES) || (has_command && !examples.is_empty()) {
+            examples.push(paragraph);
+        } else {
+            notes.push(paragraph);
+        }
+    }
+    (examples.join("\n\n"), notes.join("\n\n"))
 }
 
 /// Lists the region codes with their cities, several per line.
@@ -104,14 +175,19 @@ fn list_places() -> String {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{build_command, hoist_help};
+    use clap::{Command, Parser};
+
+    use super::{
+        EQUIVALENTS, build_command, hoist_help, read_after_help, split_examples, suggest_command,
+    };
+    use crate::cli::Cli;
     use crate::cli::groups::GROUPS;
 
     #[test]
     fn each_command_is_in_exactly_one_group() {
         let root = build_command();
         let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
-        let mut defined: Vec<&str> = visible.map(clap::Command::get_name).collect();
+        let mut defined: Vec<&str> = visible.map(Command::get_name).collect();
         let mut grouped: Vec<&str> =
             GROUPS.iter().flat_map(|group| group.commands).map(|(name, _)| *name).collect();
         defined.sort_unstable();
@@ -143,15 +219,68 @@ mod tests {
         }
     }
 
-    #[test]
-    fn each_command_begins_its_help_with_an_example() {
-        let mut all = build_command();
-        all.build();
-        for command in all.get_subcommands_mut() {
-            let help = command.render_help().to_string();
-            let want = format!("Examples:\n  meridian {}", command.get_name());
-            assert!(help.starts_with(&want), "{help}");
+    /// Splits a line like a shell, up to a redirection, a pipe or the comment after two spaces.
+    fn split_words(line: &str) -> Vec<String> {
+        let mut words = vec![String::new()];
+        let mut quote = None;
+        for c in line.split("  ").next().unwrap().chars() {
+            match (quote, c) {
+                (None, '<' | '>' | '|') => break,
+                (None, ' ') => words.push(String::new()),
+                (None, '\'' | '"') => quote = Some(c),
+                (Some(open), _) if open == c => quote = None,
+                _ => words.last_mut().unwrap().push(c),
+            }
         }
+        words.retain(|word| !word.is_empty());
+        words
+    }
+
+    fn check_help(command: &mut Command, path: &str) {
+        let help = command.render_help().to_string();
+        let flatten = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let about = command.get_about().unwrap().to_string();
+        assert!(flatten(&help).starts_with(&about), "{path}: {help}");
+        let (examples, _) = split_examples(&read_after_help(command));
+        assert!(flatten(&help).ends_with(&flatten(&examples)), "{path}: {help}");
+        // `load` is the short form of `load run`.
+        assert!(examples.contains(path.trim_end_matches(" run")), "{path} has no example");
+        for line in examples.replace("\\\n    ", "").lines().filter(|line| line.starts_with("  ")) {
+            let words = split_words(&line[line.find("meridian ").unwrap()..]);
+            if let Err(error) = Cli::try_parse_from(words) {
+                panic!("{line}: {error}");
+            }
+        }
+        for subcommand in command.get_subcommands_mut() {
+            let path = format!("{path} {}", subcommand.get_name());
+            check_help(subcommand, &path);
+        }
+    }
+
+    #[test]
+    fn each_help_begins_with_the_purpose_and_ends_with_valid_examples() {
+        let mut root = build_command();
+        root.build();
+        check_help(&mut root, "meridian");
+    }
+
+    #[test]
+    fn suggests_valid_commands_for_unknown_ones() {
+        let root = build_command();
+        for (spellings, _, command) in EQUIVALENTS {
+            let valid =
+                format!("meridian {command}").replace("URL", "http://a.example").to_lowercase();
+            assert!(Cli::try_parse_from(split_words(&valid)).is_ok(), "{valid}");
+            for typed in *spellings {
+                let found = typed.split(' ').try_fold(&root, Command::find_subcommand);
+                assert!(found.is_none(), "{typed} is a command");
+                let line = format!("meridian {typed} more");
+                let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
+                let suggestion = suggest_command(&arguments).unwrap();
+                assert!(suggestion.ends_with(&format!("`meridian {command}`")), "{suggestion}");
+            }
+        }
+        assert_eq!(suggest_command(&["meridian".into(), "site".into()]), None);
     }
 
     #[test]

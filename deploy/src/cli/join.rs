@@ -133,6 +133,7 @@ pub(crate) struct JoinArgs {
 Examples:
   meridian node list
   meridian node drain fra-1
+  meridian node undrain fra-1
   meridian node remove control-2")]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]

@@ -48,6 +48,7 @@ Examples:
   meridian up --trace trace.csv          (in another terminal)
   meridian load --objects 10000 --alpha 0.8 --regions fra=2,iad=1 --once 10% --flash-crowd 50%
   meridian load --trace trace.csv --speed 10
+  meridian load compare before.json after.json
 
 Any HTTP cache, here nginx in front of a Meridian origin:
   meridian load --trace trace.csv --target http://127.0.0.1:8000 \\

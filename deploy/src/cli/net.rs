@@ -21,7 +21,11 @@ Examples:
   meridian net delay fra origin 30s
   meridian net loss fra origin 5%            drop some packets
   meridian net freeze fra-1                  stop its process, as in a hang
+  meridian net thaw fra-1
   meridian net rate nrt-1 origin-1 1MiB
+  meridian net slice fra origin 100B
+  meridian net reset fra origin
+  meridian net half-close fra origin
   meridian net heal                          remove all faults")]
 pub(crate) struct NetArgs {
     #[command(subcommand)]

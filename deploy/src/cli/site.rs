@@ -19,8 +19,15 @@ Each edge decides where the origins of these sites may be: see control.origin_ne
 
 Examples:
   meridian site add blog blog.example --origin http://127.0.0.1:8000
+  meridian site list
   meridian site get blog >blog.toml
-  meridian site put blog blog.toml")]
+  meridian site put blog blog.toml
+  meridian site history blog
+  meridian site diff blog
+  meridian site status blog
+  meridian site promote blog
+  meridian site abort blog
+  meridian site remove blog")]
 pub(crate) struct SiteArgs {
     #[command(subcommand)]
     pub(crate) command: SiteCommand,

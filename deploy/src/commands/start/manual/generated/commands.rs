@@ -4,7 +4,7 @@ use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
 use crate::cli::groups::GROUPS;
-use crate::cli::help::build_command;
+use crate::cli::help::{build_command, split_examples};
 use crate::commands::start::manual::generated::markdown::{
     escape_text, format_names, format_sentence, format_table,
 };
@@ -46,7 +46,7 @@ fn describe_command(command: &mut Command, path: &str, topic: Option<&str>) -> S
         text += &format!(" Manual: [{stem}](../{topic}.md).");
     }
     let usage = command.render_usage().to_string();
-    let examples = to_text(command.get_before_help());
+    let (examples, notes) = split_examples(&to_text(command.get_after_help()));
     text += &format!("\n\n```text\n{}\n```\n\n", format!("{usage}\n\n{examples}").trim_end());
     let arguments = command.get_arguments().filter(|argument| {
         !argument.is_hide_set() && !["help", "version"].contains(&argument.get_id().as_str())
@@ -55,7 +55,6 @@ fn describe_command(command: &mut Command, path: &str, topic: Option<&str>) -> S
         arguments.partition(|one| one.is_positional());
     text.extend(positional.into_iter().chain(options).map(describe_argument));
     text = format!("{}\n\n", text.trim_end());
-    let notes = to_text(command.get_after_help());
     for paragraph in
         notes.split("\n\n").filter(|one| !one.is_empty() && !one.starts_with("Manual:"))
     {
