@@ -508,7 +508,7 @@ async fn persist_edge_states(context: &Context, histories: &mut HistoryWriter) {
         match state {
             EdgeState::Healthy => tracing::info!(%edge, %region, "edge is healthy"),
             EdgeState::Unhealthy => {
-                tracing::warn!(%edge, %region, unheard = ?silent_for, "edge is unhealthy");
+                tracing::warn!(%edge, %region, unheard = ?silent_for, "edge is unhealthy; unheard is the time since its last heartbeat");
                 let disk = context.registry.table().member(edge.as_str()).and_then(Member::disk);
                 histories.enqueue(edge.as_str(), disk);
             }

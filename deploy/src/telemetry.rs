@@ -27,6 +27,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
+use crate::numbers::round_durations;
+
 /// Target of events that operators should see, whatever the level.
 pub(crate) const EVENT_TARGET: &str = "event";
 
@@ -124,6 +126,10 @@ where
                 line.push_str(&format!("{{{fields}}}"));
             }
         }
+        // These lines contain the text of clients and functions, which must stay as it is.
+        if ![ACCESS_TARGET, FUNCTION_TARGET].contains(&meta.target()) {
+            line = round_durations(&line);
+        }
         let line = replace_node_ids(&line);
         let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         match (dim, line.split_at_checked(head)) {
@@ -179,6 +185,7 @@ impl<'l> LogLine<'l> {
 mod tests {
     use std::io::Write;
     use std::sync::{Arc, Mutex};
+    use std::time::Duration;
 
     use meridian_config::shared::{Level, Log};
     use tracing_subscriber::layer::SubscriberExt;
@@ -225,6 +232,13 @@ mod tests {
         assert!(parsed.text.starts_with("refused upstream=\"origin-1\""), "{text}");
         assert!(parsed.text.contains("in purge{tag=\"news\"}"), "{text}");
         assert!(parsed.is_important());
+    }
+
+    #[test]
+    fn rounds_durations() {
+        let unheard = Duration::from_nanos(136_124_516);
+        let text = logged(&Log::default(), || tracing::warn!(?unheard, "edge is unhealthy"));
+        assert!(text.ends_with("edge is unhealthy unheard=136ms\n"), "{text}");
     }
 
     #[test]

@@ -418,7 +418,7 @@ impl Machine {
             return Err(OperationError::Compacted { low_water });
         }
         let entries = read.map_err(|error| {
-            tracing::error!(%error, "reading the log broke");
+            tracing::error!(%error, "cannot read the log");
             OperationError::Unreadable
         })?;
         entries.map_err(|error| {

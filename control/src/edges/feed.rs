@@ -335,7 +335,7 @@ impl StreamWriter {
         let Err(end_reason) = self.stream_changes(from).await;
         if let Some(reason) = end_reason {
             self.broadcaster.metrics.count_bye(reason);
-            tracing::info!(edge = %self.edge, reason = reason.as_str(), "change stream ended");
+            tracing::info!(edge = %self.edge, reason = reason.as_str(), "stopped sending purges and sites to an edge");
             let bye = Bye {
                 reason,
                 retry_after_ms: millis(sys::jittered(RECONNECT_DELAY)),
@@ -361,7 +361,7 @@ impl StreamWriter {
                 self.sent_seq = position.seq;
             }
             StreamStart::Foreign(cursor) => {
-                tracing::warn!(edge = %self.edge, "its cursor belongs to another history: it must \
+                tracing::warn!(edge = %self.edge, "the edge has the purges of another log: it must \
                     invalidate its whole cache");
                 self.write_reset(&cursor, &mut first);
             }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use meridian_control_tls::node_role::NodeRole;
 
+use crate::numbers::round_durations;
+
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
@@ -31,7 +33,7 @@ pub(crate) enum ClientError {
         reason: String,
     },
     /// The call timed out.
-    #[error("{url} did not answer within {limit:?}")]
+    #[error("{url} did not answer within {}", round_durations(&format!("{limit:?}")))]
     Timeout { url: String, limit: Duration },
     /// The response was incomplete or invalid.
     #[error("{url} sent an incomplete or invalid response")]

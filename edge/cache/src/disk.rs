@@ -297,7 +297,7 @@ impl Disk {
         self.clock_went_back.store(clock_went_back, Ordering::Relaxed);
         let path = self.dir.config.folder.display();
         let starts = dir.starts();
-        info!(folder = %path, starts, kept = keep_content, "using the disk");
+        info!(folder = %path, starts, kept = keep_content, "disk cache enabled");
         let mut missed = self.missed();
         let is_complete = remove_missed(missed.take());
         if is_complete || !keep_content {

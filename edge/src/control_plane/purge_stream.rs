@@ -206,7 +206,7 @@ impl ChangeStream {
                 Err(error) => {
                     if got_data || !std::mem::replace(&mut has_warned, true) {
                         let replica = replica.name.as_str();
-                        warn!(replica, %error, came = got_data, "change stream failed");
+                        warn!(replica, %error, came = got_data, "cannot receive purges and sites from the replica");
                     }
                     if error.is_identity_rejected() {
                         access.identity_rejected.notify_one();
@@ -226,7 +226,7 @@ impl ChangeStream {
         ring: &mut ReplicaRing,
         bye: &Bye,
     ) -> Duration {
-        info!(reason = bye.reason.as_str(), "the replica ended the change stream");
+        info!(reason = bye.reason.as_str(), "the replica stopped sending purges and sites");
         let index_of = |name: &NodeName| {
             access.replicas.iter().position(|replica| replica.name == name.as_str())
         };
@@ -458,7 +458,7 @@ impl ChangeStream {
 
     fn mark_caught_up(&self) {
         if self.edge.counters.caught_up.swap(1, Ordering::Relaxed) == 0 {
-            info!(target: "event", "the change stream has caught up");
+            info!(target: "event", "purges and sites are up to date");
         }
     }
 
@@ -495,7 +495,7 @@ impl ChangeStream {
                         connection = None;
                     }
                     Err(error) => {
-                        warn!(replica = session.replica.name, %error, "acknowledgement failed");
+                        warn!(replica = session.replica.name, %error, "cannot report applied purges to the replica");
                         connection = None;
                         let delay = rand::rng().random_range(Duration::ZERO..=backoff.next_delay());
                         sleep(delay).await;

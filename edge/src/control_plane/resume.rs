@@ -34,7 +34,7 @@ pub(crate) fn resume(edge: &Edge, registry: &SiteRegistry) {
         edge.cursors.announce(&resumed.cursor, applied);
         edge.cursors.mark_applied(&resumed.cursor, applied);
         edge.staleness().on_delivered(&resumed.cursor);
-        info!(registers = keys.len(), "resuming the change stream from before the restart");
+        info!(registers = keys.len(), "fetching the purges and sites missed during the restart");
     }
     registry.end_resuming(edge);
 }
