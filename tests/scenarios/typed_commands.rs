@@ -40,6 +40,17 @@ async fn purges_say_how_many_responses_they_removed() {
 }
 
 #[tokio::test]
+async fn explain_names_the_real_origin_and_the_rule_behind_a_bypass() {
+    let origin = ScriptedOrigin::start().await;
+    let url = origin.url();
+    let arguments = [&url, "--preset", "wordpress", "--regions", "fra", "--replicas", "1"];
+    let cluster = Cluster::start(&arguments).await;
+    let explained = run(&cluster, &["explain", "/wp-admin/"]).await.stdout;
+    assert!(explained.contains(&format!("origin-1 at {url}:")), "{explained}");
+    assert!(explained.contains("bypass: the rule wordpress-paths skips the cache"), "{explained}");
+}
+
+#[tokio::test]
 async fn config_commands_use_what_the_edges_know() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let site = async || -> Value {
@@ -144,7 +155,11 @@ async fn commands_answer_what_people_type() {
 async fn commands_without_a_cluster_answer_what_people_type() {
     let rows = [
         ("version", 0, "meridian 0."),
-        ("up nowhere", 2, "nowhere: the folder does not exist"),
+        ("start", 2, "use `meridian up`"),
+        ("down", 2, "use `meridian stop`"),
+        ("validate site.toml", 2, "use `meridian check FILE`"),
+        ("cache clear", 2, "use `meridian purge --all`"),
+        ("up nowhere", 2, "nowhere: the directory does not exist"),
         ("up --regions xyz", 2, "similar: "),
         ("up --region fra", 2, "'--regions'"),
         ("edge", 2, "--config <FILE>"),

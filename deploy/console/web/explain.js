@@ -54,7 +54,7 @@ export function reasons(told) {
     ...told.rules.map(({ name, does }) => [`Rule ${name}`, does.join("; ")]),
     told.not_stored && ["Last response", `was not cached ${span(told.not_stored.seconds_ago)} ago: ${told.not_stored.reason}`],
     ["Site", told.site],
-    ["Purges known", told.purges.staleness_seconds == null ? "unknown: no contact with control" : `all but the last ${told.purges.staleness_seconds.toFixed(1)} s`],
+    ["Purges", told.purges.staleness_seconds == null ? "unknown: no contact with control" : `up to date as of ${told.purges.staleness_seconds.toFixed(1)} s ago`],
     ...told.origins.map((origin) => [origin.shield ? "Shield" : "Origin", `${origin.name}, breaker ${origin.breaker.state}`]),
   ].filter(Boolean);
 }

@@ -52,7 +52,7 @@ pub(crate) fn list_remarks(report: &Report) -> Vec<String> {
     let mut lines = Vec::new();
     let stats = &report.total;
     if let Some(predicted) = &report.predicted {
-        lines.push(format!("predicted: {}", describe_prediction(predicted)));
+        lines.push(format!("predicted hit ratio: {}", describe_prediction(predicted)));
     }
     let estimates = [("memory", report.estimated), ("disk", report.estimated_by_disk)];
     for (item, estimate) in estimates {
@@ -97,7 +97,11 @@ pub(crate) fn describe_prediction(predicted: &Prediction) -> String {
     let disk = disk.unwrap_or_default();
     let caches = match predicted.memory {
         Some(memory) => {
-            format!("caches of {}{disk} with the policy {}", format_bytes(memory), predicted.policy)
+            format!(
+                "caches of {}{disk} with the eviction policy {}",
+                format_bytes(memory),
+                predicted.policy
+            )
         }
         None => "caches of unlimited capacity".to_owned(),
     };
@@ -116,7 +120,7 @@ pub(crate) fn describe_prediction(predicted: &Prediction) -> String {
 
 /// Latency by claimed outcome.
 pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
-    let header = ["latency of", "answers", "p50", "p90", "p99", "p99.9", "max"];
+    let header = ["latency of", "requests", "p50", "p90", "p99", "p99.9", "max"];
     let row = |entry: &LatencyDistribution| {
         let all = entry.latency_seconds;
         let times = [all.p50, all.p90, all.p99, all.p99_9, all.max].map(format_duration);
@@ -128,12 +132,14 @@ pub(crate) fn latency_rows(report: &Report) -> Vec<Vec<String>> {
 
 fn describe_counting(counted_by: CountedBy) -> &'static str {
     match counted_by {
-        CountedBy::Origin => "measured: client traffic minus what the origin counted",
+        CountedBy::Origin => {
+            "hit: measured by the origin's request counters; claimed: according to Cache-Status"
+        }
         CountedBy::Edges => {
-            "measured: client traffic minus the upstream traffic that the edges report"
+            "hit: measured by the edges' upstream counters; claimed: according to Cache-Status"
         }
         CountedBy::Nobody => {
-            "measured: no, because neither the origin nor the edges provide counters"
+            "hit: unknown without counters of the origin or edges; claimed: according to Cache-Status"
         }
     }
 }
@@ -149,7 +155,7 @@ pub(crate) fn region_rows(report: &Report) -> Vec<Vec<String>> {
         "claimed",
         "origin req",
         "origin bytes",
-        "distinct",
+        "unique URLs",
         "p50",
         "p90",
         "p99",

@@ -30,7 +30,7 @@ pub fn render_page(plan: &Plan) -> String {
         &render_table(1, &list_ttl_rows(plan)),
     );
     let title =
-        format!("Memory of each cache for {} of the requests", format_percent(plan.goal.hit_ratio));
+        format!("Memory of each cache for a hit ratio of {}", format_percent(plan.goal.hit_ratio));
     body += &render_section(&title, &render_required_memory(plan));
     let policies = plan.total.curves.iter().map(|curve| curve.policy.as_str());
     let policies: Vec<&str> = policies.filter(|policy| *policy != BOUND).collect();

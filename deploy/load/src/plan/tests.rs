@@ -74,7 +74,7 @@ fn a_plan_has_the_hits_of_each_store() {
 
     let text = render(&found);
     assert!(text.contains("\nmemory      lru    bound\n10B      0.00 %"), "{text}");
-    assert!(text.contains("memory for 50.00 % of the requests: lru 20B, bound 1"), "{text}");
+    assert!(text.contains("for a hit ratio of 50.00 %: 20B with lru, 1"), "{text}");
     let page = render_page(&found);
     assert!(page.matches("<figure>").count() == 1, "{page}");
     let json = serde_json::to_string(&found).unwrap();

@@ -221,11 +221,12 @@ pub(super) fn list_policy_rows(
 }
 
 fn describe_goal(plan: &Plan, goal: &Goal) -> String {
-    let need =
-        |need: &RequiredMemory| format!("{} {}", need.policy, format_required(plan.unit, need));
+    let need = |need: &RequiredMemory| {
+        format!("{} with {}", format_required(plan.unit, need), need.policy)
+    };
     let needs: Vec<String> = goal.needs.iter().map(need).collect();
     format!(
-        "\nmemory for {} of the requests: {}\n",
+        "\nmemory needed for a hit ratio of {}: {}\n",
         format_ratio(Some(goal.hit_ratio)),
         needs.join(", ")
     )
@@ -233,7 +234,7 @@ fn describe_goal(plan: &Plan, goal: &Goal) -> String {
 
 /// The memory that a policy needs.
 pub(super) fn format_required(unit: Unit, need: &RequiredMemory) -> String {
-    need.memory.map_or_else(|| "never".to_owned(), |size| format_memory(unit, size))
+    need.memory.map_or_else(|| "no size is enough".to_owned(), |size| format_memory(unit, size))
 }
 
 /// The title of the table for a shield.

@@ -49,7 +49,7 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), CommandError> {
         })?;
     }
     write_result(&UpgradeResult { node: name, receipt }, Format::from_flag(args.json), |done| {
-        let outcome = if done.receipt.restarting { "restarted" } else { "taken over" };
+        let outcome = if done.receipt.restarting { "restarted" } else { "taken over the sockets" };
         format!("{}: process {} has {outcome}", done.node, done.receipt.process)
     })
 }

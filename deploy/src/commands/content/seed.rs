@@ -237,7 +237,7 @@ fn progress_table(edges: &[SeedProgress]) -> Table {
         .num_col("cached")
         .num_col("fetched")
         .num_col("failed")
-        .num_col("left")
+        .num_col("remaining")
         .num_col("bytes")
         .text_col("");
     for edge in edges {
@@ -259,7 +259,7 @@ fn format_seeds(seeds: &[SeedView]) -> String {
     if seeds.is_empty() {
         return "no seeds".to_owned();
     }
-    let titles = ["id", "at", "by", "state"];
+    let titles = ["id", "time", "token", "state"];
     let table = titles.into_iter().fold(Table::default(), Table::text_col);
     let mut table = table.num_col("urls").num_col("edges");
     for seed in seeds {
@@ -284,7 +284,7 @@ fn check_seed(view: &SeedView) -> Result<(), CommandError> {
 }
 
 fn incomplete_error() -> CommandError {
-    let text = "some edges lack responses: see above, and seed again";
+    let text = "some edges did not cache all URLs: see above, and seed again";
     CommandError::Failed(text.to_owned())
 }
 

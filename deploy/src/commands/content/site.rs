@@ -124,7 +124,7 @@ async fn write_site(
     let result = json!({"site": site.name, "edges": edges, "purged": purge});
     write_result(&result, Format::from_flag(args.target.json), |_| {
         if edges.is_empty() {
-            return format!("site {} is written; no edge has confirmed it", site.name);
+            return format!("site {} is saved; no edge has confirmed it", site.name);
         }
         format!("site {} is in use at {}", site.name, format_count(edges.len() as u64, "edge"))
     })
@@ -255,7 +255,7 @@ async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
             .text_col("site")
             .text_col("hosts")
             .text_col("origins")
-            .text_col("from");
+            .text_col("source");
         for ListedSite { name, hosts, origins, source } in &sites {
             table.add_row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
         }

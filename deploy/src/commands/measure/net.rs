@@ -138,8 +138,7 @@ fn map_api_error(error: ClientError) -> CommandError {
 /// Formats all links, with a legend.
 fn format_all(links: &[LinkView]) -> String {
     format!(
-        "{}\nthere: bytes from `from`, which opens the connections. back: bytes to it. -: \
-         unchanged.\n",
+        "{}\nThe node in `from` opens the connections; out and in are seen from it. -: no fault.\n",
         link_table(links)
     )
 }
@@ -172,13 +171,13 @@ fn link_table<'l>(links: impl IntoIterator<Item = &'l LinkView>) -> Table {
     let mut table = Table::default()
         .text_col("from")
         .text_col("to")
-        .text_col("there")
-        .text_col("back")
+        .text_col("faults out")
+        .text_col("faults in")
         .num_col("open")
         .num_col("reset")
-        .num_col("bytes there")
-        .num_col("bytes back")
-        .num_col("lost");
+        .num_col("bytes out")
+        .num_col("bytes in")
+        .num_col("bytes lost");
     for link in links {
         let LinkView { connections, there, back, .. } = link;
         table.add_row([

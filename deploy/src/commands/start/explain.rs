@@ -7,13 +7,14 @@
 use meridian_config::shared::Scope;
 use meridian_control_wire::explain::{
     AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
-    MatchingRule, NextRequest, RejectedTag, StoredVariant,
+    MatchingRule, RejectedTag, StoredVariant,
 };
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::ExplainArgs;
 use crate::client::encode_query;
+use crate::cluster::Cluster;
 use crate::commands::content::function::names::short_name;
 use crate::commands::node::run::runtime;
 use crate::error::{CommandError, error_chain};
@@ -35,26 +36,35 @@ pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
     let headers: String =
         args.headers.iter().map(|header| format!("&header={}", encode_query(header))).collect();
     let path = format!("/v1/explain?url={}{headers}", encode_query(&url));
-    let (responses, failed) = runtime(1)?.block_on(query_edges(args, &path))?;
+    let EdgeResponses { responses, failed, cluster } =
+        runtime(1)?.block_on(query_edges(args, &path))?;
     write_result(&responses, Format::from_flag(args.target.json), |responses| {
-        responses.iter().map(format_response).collect::<Vec<_>>().join("\n")
+        let texts = responses.iter().map(|response| format_response(response, cluster.as_ref()));
+        texts.collect::<Vec<_>>().join("\n")
     })?;
     match failed {
         0 => Ok(()),
-        1 => Err(CommandError::Failed("one edge gave no answer".to_owned())),
-        more => Err(CommandError::Failed(format!("{more} edges gave no answer"))),
+        1 => Err(CommandError::Failed("one edge did not respond".to_owned())),
+        more => Err(CommandError::Failed(format!("{more} edges did not respond"))),
     }
 }
 
-/// The responses to `path`, and the number of edges that did not respond.
-async fn query_edges(args: &ExplainArgs, path: &str) -> Result<(Vec<Value>, usize), CommandError> {
+struct EdgeResponses {
+    responses: Vec<Value>,
+    /// The number of edges that did not respond.
+    failed: usize,
+    /// The local CDN that the edges belong to.
+    cluster: Option<Cluster>,
+}
+
+async fn query_edges(args: &ExplainArgs, path: &str) -> Result<EdgeResponses, CommandError> {
     if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
         if args.region.is_some() {
             return Err(edge.refuse("--region"));
         }
         let response: Value = edge.connect(Scope::Read).await?.get(path).await?;
         edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
-        return Ok((vec![response], 0));
+        return Ok(EdgeResponses { responses: vec![response], failed: 0, cluster: None });
     }
     let target = Target::discover(&args.target)?;
     let mut responses = Vec::new();
@@ -68,41 +78,57 @@ async fn query_edges(args: &ExplainArgs, path: &str) -> Result<(Vec<Value>, usiz
             }
         }
     }
-    Ok((responses, failed))
+    Ok(EdgeResponses { responses, failed, cluster: target.cluster })
 }
 
 /// Formats one edge's response as text, or as JSON if this version cannot parse it.
-fn format_response(response: &Value) -> String {
+fn format_response(response: &Value, cluster: Option<&Cluster>) -> String {
     match Explanation::deserialize(response) {
-        Ok(explanation) => format_explanation(&explanation),
+        Ok(mut explanation) => {
+            if let Some(cluster) = cluster {
+                replace_link_addresses(&mut explanation, cluster);
+            }
+            format_explanation(&explanation)
+        }
         Err(_another_version) => format!("{response:#}\n"),
     }
 }
 
+/// Edges of the local CDN connect through the proxies of `meridian net`, whose ports mean nothing
+/// to the user.
+fn replace_link_addresses(explanation: &mut Explanation, cluster: &Cluster) {
+    let origins = cluster.origins.iter().map(|origin| (&origin.name, &origin.url));
+    let shields = cluster.edges.iter().map(|edge| (&edge.name, &edge.url));
+    let nodes: Vec<_> = origins.chain(shields).collect();
+    for upstream in &mut explanation.origins {
+        if let Some((_, url)) = nodes.iter().find(|(name, _)| name.as_str() == upstream.name) {
+            upstream.address.clone_from(url);
+        }
+    }
+}
+
 fn format_disk(disk: &DiskEntryInfo) -> String {
-    let DiskEntryInfo { segment, stamp, variants, age_seconds, in_memory } = disk;
+    let DiskEntryInfo { variants, age_seconds, in_memory, .. } = disk;
     let location = if *in_memory {
         "also on disk"
     } else {
         "not in memory: the next request loads it from disk"
     };
-    format!(
-        "{location}; variants: {variants}, age {age_seconds} s, segment {segment}, stamp {stamp}"
-    )
+    format!("{location}; variants: {variants}, age {age_seconds} s")
 }
 
 pub(crate) fn format_explanation(explanation: &Explanation) -> String {
     let mut lines = vec![
         format!("{}  {}", explanation.edge, explanation.url),
-        format!("  next    {}", format_next(&explanation.next)),
+        format!("  next    {}", format_next(explanation)),
         format!("  site    {}", explanation.site),
         format!("  key     {}", show_separators(&explanation.key)),
     ];
     let to =
-        explanation.redirected_to.as_ref().map(|to| format!("  sent to {}", show_separators(to)));
+        explanation.redirected_to.as_ref().map(|to| format!("  target  {}", show_separators(to)));
     lines.extend(to);
     let path = explanation.rewritten_to.as_ref();
-    lines.extend(path.map(|path| format!("  path    {}, by a rule", show_separators(path))));
+    lines.extend(path.map(|path| format!("  path    rewritten to {}", show_separators(path))));
     lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", format_rule(rule))));
     lines.extend(
         explanation.function.as_ref().map(|item| format!("  function {}", format_function(item))),
@@ -115,7 +141,9 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         let details = [
             stored.cache_control.as_ref().map(|value| format!("Cache-Control: {value}")),
             stored.etag.as_ref().map(|value| format!("ETag: {value}")),
-            stored.withdrawn.then(|| "withdrawn: not served until the origin confirms it".into()),
+            stored.withdrawn.then(|| {
+                "withdrawn by the origin: not served, even stale, until revalidated".into()
+            }),
             Some(format_age(stored)),
             format_stale(stored),
             stored.rules.as_ref().map(format_applied_rules),
@@ -127,18 +155,18 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
         lines.extend(details.map(|detail| format!("          {detail}")));
     }
     lines.extend(explanation.not_stored.as_ref().map(|uncached| {
-        let description = describe_uncached(&uncached.reason);
+        let description = describe_uncached(&uncached.reason, &explanation.rules);
         format!("  last    a response {} s ago was not cached: {description}", uncached.seconds_ago)
     }));
     lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", format_disk(disk))));
     if explanation.kept_apart {
         lines.push(
-            "  apart   recent responses were not shareable: fetches are not collapsed".into(),
+            "  note    recently uncacheable, so concurrent requests each go to the origin".into(),
         );
     }
     for origin in &explanation.origins {
         lines.push(format!(
-            "  {}  {} at {}: {} in flight, {} waiting{}",
+            "  {}  {} at {}: {} requests in flight, {} queued{}",
             if origin.shield { "shield" } else { "origin" },
             origin.name,
             origin.address,
@@ -185,45 +213,55 @@ fn format_breaker(breaker: &ExplainedBreaker) -> String {
 fn format_age(stored: &StoredVariant) -> String {
     let clock = match stored.clock_behind_seconds {
         0 => String::new(),
-        behind => format!(", but the clock of its origin is {behind} s behind"),
+        behind => format!("; the clock of its origin is {behind} s behind"),
     };
     format!(
-        "age {} s: {} s on arrival ({} s by its Date{clock}), {} s in the cache",
-        stored.age_seconds,
-        stored.initial_age_seconds,
-        stored.apparent_age_seconds,
-        stored.resident_seconds
+        "age {} s: {} s old when fetched, then {} s in the cache{clock}",
+        stored.age_seconds, stored.initial_age_seconds, stored.resident_seconds
     )
 }
 
 /// Describes how long a response may still be served stale, for each reason.
 fn format_stale(stored: &StoredVariant) -> Option<String> {
     let windows = [
-        ("during revalidation", stored.stale_while_revalidate_ends_in_seconds),
-        ("on errors", stored.stale_if_error_ends_in_seconds),
-        ("if no origin is reachable", stored.stale_if_disconnected_ends_in_seconds),
+        ("while revalidating", stored.stale_while_revalidate_ends_in_seconds),
+        ("on origin errors", stored.stale_if_error_ends_in_seconds),
+        ("if the origin is down", stored.stale_if_disconnected_ends_in_seconds),
         ("as a last resort", stored.last_resort_ends_in_seconds),
     ];
     let ttl = u64::try_from(stored.ttl_seconds).unwrap_or(0);
     let parts = windows.iter().filter(|(_, ends)| *ends > ttl);
-    let parts: Vec<_> = parts.map(|(when, ends)| format!("{when} for {ends} s more")).collect();
+    let parts: Vec<_> = parts.map(|(when, ends)| format!("{when} (next {ends} s)")).collect();
     (!parts.is_empty()).then(|| format!("may be served stale {}", parts.join(", ")))
 }
 
 /// Describes the reason token from the `detail` of `Cache-Status`.
-fn describe_uncached(reason: &str) -> &str {
-    match reason {
+fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
+    let bypassing = rules.iter().filter(|rule| find_bypass(rule) == Some(true));
+    let names: Vec<_> = bypassing.map(|rule| rule.name.as_str()).collect();
+    let description = match reason {
+        "rule" if !names.is_empty() => {
+            return format!("the rule {} has bypass", names.join(" or "));
+        }
+        "no-store" => "it has Cache-Control: no-store",
+        "private" => "it has Cache-Control: private",
+        "request-no-store" => "its request had Cache-Control: no-store",
+        "set-cookie" => "it has Set-Cookie",
+        "method" => "its request was not a GET",
+        "status" => "its status is not cacheable without an explicit TTL",
+        "partial" => "it is partial (206)",
+        "provoked" => "an error that its request caused, which other clients must not get",
         "max-body" => "larger than cache.max_body",
         "no-room" => "no memory for it at the time (cache.in_flight, memory.limit)",
-        "rule" => "a rule of the site forbids it",
-        "no-lifetime" => "no TTL, no heuristic TTL, no validator",
-        "no-validator" => "it needs validation and has no validator",
-        "vary-any" => "Vary: *",
+        "rule" => "a rule with bypass matched its request",
+        "no-lifetime" => "it has no TTL: send Cache-Control: max-age, or set default_ttl",
+        "no-validator" => "it must be revalidated, but has no ETag or Last-Modified",
+        "vary-any" => "it has Vary: *",
         "vary-by-edge" => "it varies by a header that only the edge sets",
-        "server-error" => "an error, and a stale response may replace it",
+        "server-error" => "a server error, for which a stale response may be served",
         "incomplete" => "its body was incomplete",
         "coding" => "other clients may not accept its encoding",
-        "authorization" => "its request had Authorization, and the response does not allow sharing",
+        "authorization" => "its request had Authorization, and it has no Cache-Control: public",
         "cookie" => {
             "it has no explicit TTL, and its request had a cookie that is not in harmless_cookies"
         }
@@ -231,14 +269,23 @@ fn describe_uncached(reason: &str) -> &str {
             "its request had a header such as X-Api-Key that is not in key_headers"
         }
         other => other,
-    }
+    };
+    description.to_owned()
+}
+
+/// The value of `bypass` in a rule, from the edge's description of its effects.
+fn find_bypass(rule: &MatchingRule) -> Option<bool> {
+    rule.does.iter().find_map(|effect| match effect.as_str() {
+        "bypass" => Some(true),
+        "no bypass" => Some(false),
+        _ => None,
+    })
 }
 
 fn format_function(function: &ExplainedFunction) -> String {
-    let version =
-        function.version.as_ref().map_or("whose code has not arrived yet", |name| short_name(name));
+    let version = function.version.as_ref().map_or("not loaded yet", |name| short_name(name));
     let fetched = match function.fetched.as_deref() {
-        None => "no recent request of this URL".to_owned(),
+        None => "no recent request for this URL".to_owned(),
         Some([]) => "answered the last request itself".to_owned(),
         Some(urls) => format!("fetched {} last time", urls.join(", ")),
     };
@@ -251,7 +298,7 @@ fn format_rule(rule: &MatchingRule) -> String {
 }
 
 fn format_applied_rules(rules: &AppliedRules) -> String {
-    let changed = if rules.current { "" } else { ", by the rules at that time" };
+    let changed = if rules.current { "" } else { " (the rules have changed since)" };
     format!("rules: {}{changed}", rules.names.join(", "))
 }
 
@@ -260,22 +307,17 @@ fn format_purges(stored: &StoredVariant) -> Vec<String> {
     let removed = stored.selectors.iter().filter_map(|matching| {
         let (purge, action) = match matching.effect.as_deref()? {
             "purged" => (matching.hard.as_ref()?, "purged by"),
-            "outdated" => (matching.soft.as_ref()?, "softly purged by"),
+            "outdated" => (matching.soft.as_ref()?, "marked stale by a soft purge of"),
             _ => return None,
         };
-        let id = purge.id.as_ref().map(|id| format!(" ({id})")).unwrap_or_default();
-        Some(format!(
-            "{action} {}{id}, purge {} of the edge: fetched after purge {}",
-            format_selector(&matching.selector),
-            purge.epoch,
-            stored.stamp
-        ))
+        let id = purge.id.as_ref().map(|id| format!(" (purge id {id})")).unwrap_or_default();
+        Some(format!("{action} {}{id}", format_selector(&matching.selector)))
     });
     let mut parts: Vec<String> = removed.collect();
     if stored.standing == "current" && !stored.selectors.is_empty() {
         let all: Vec<_> =
             stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
-        parts.push(format!("would be purged by {}, or a prefix of its path", all.join(", ")));
+        parts.push(format!("matching purges: {}, or a prefix of its path", all.join(", ")));
     }
     parts
 }
@@ -292,12 +334,11 @@ fn format_selector(selector: &Value) -> String {
 
 fn format_purge_state(purges: &ExplainedPurges) -> String {
     let freshness = match purges.staleness_seconds {
-        Some(seconds) => {
-            format!("includes all that were acknowledged more than {seconds:.1} s ago")
-        }
-        None => "completeness unknown: no contact with the control plane".to_owned(),
+        Some(seconds) => format!("; up to date as of {seconds:.1} s ago"),
+        None if purges.control.is_none() => String::new(),
+        None => "; some may be missing: no contact with the control plane".to_owned(),
     };
-    format!("{} applied; {freshness}", purges.epoch)
+    format!("{} applied{freshness}", purges.epoch)
 }
 
 /// Replaces the control characters that separate the parts of a cache key with `|`.
@@ -305,15 +346,42 @@ fn show_separators(key: &str) -> String {
     key.chars().map(|c| if c.is_control() { '|' } else { c }).collect()
 }
 
-fn format_next(next: &NextRequest) -> String {
-    let mut text = match (&next.fwd, next.decision.as_str()) {
-        (Some(fwd), "forward") => format!("forwarded: {fwd}"),
-        (_, decision) => decision.to_owned(),
+/// Says why the next request bypasses the cache. The last rule that sets `bypass` decides.
+fn describe_bypass(explanation: &Explanation) -> String {
+    let request_rules = explanation.rules.iter().filter(|rule| !rule.asks_response);
+    let deciding = request_rules.rev().find_map(|rule| Some((&rule.name, find_bypass(rule)?)));
+    let control = explanation.purges.control.as_ref();
+    match deciding {
+        Some((name, true)) => format!("the rule {name} skips the cache"),
+        _ if control.is_some_and(|control| control.lagging && control.loss == "fail_closed") => {
+            "the edge may have missed purges, and control_loss is fail_closed".to_owned()
+        }
+        _ => "this request cannot be cached".to_owned(),
+    }
+}
+
+/// The outcome of the next request, as `Cache-Status` names it, and what that means.
+fn format_next(explanation: &Explanation) -> String {
+    let next = &explanation.next;
+    let outcome = next.fwd.as_deref().unwrap_or(&next.decision);
+    let meaning = match outcome {
+        "hit" => "served from the cache",
+        "bypass" => &describe_bypass(explanation),
+        "uri-miss" | "miss" => "not in the cache, so it goes to the origin",
+        "vary-miss" => "only other variants are cached, so it goes to the origin",
+        "stale" => "expired, so it goes to the origin",
+        "partial" => "only some ranges are cached, so it goes to the origin",
+        "request" => "the request's Cache-Control sends it to the origin",
+        "redirect" => "a rule redirects it",
+        "respond" => "a rule sends a fixed response",
+        "unsatisfiable" => "504, because the request has only-if-cached",
+        _ => "see `meridian help caching`",
     };
+    let mut text = format!("{outcome}: {meaning}");
     let more = [
         (next.validates && !next.refreshes, "revalidates the cached response"),
         (next.refreshes, "served stale, and refreshed in the background"),
-        (next.stale_may_stand_in, "a stale response may replace an error"),
+        (next.stale_may_stand_in, "served stale if the origin fails"),
     ];
     for (_, description) in more.iter().filter(|(applies, _)| *applies) {
         text.push_str("; ");
@@ -327,14 +395,10 @@ fn format_variant(stored: &StoredVariant) -> String {
         ttl if ttl > 0 => format!("fresh for {ttl} s"),
         ttl => format!("stale for {} s", ttl.saturating_neg()),
     };
-    let selected = if stored.selected { "" } else { ", another variant than this request's" };
+    let selected = if stored.selected { "" } else { "; a variant for other request headers" };
     format!(
-        "{}, {} bytes, {state}: age {} s of {} s ({}){selected}",
-        stored.status,
-        stored.body_bytes,
-        stored.age_seconds,
-        stored.lifetime_seconds,
-        stored.lifetime_from,
+        "status {}, {} bytes, {state}, TTL {} s ({}){selected}",
+        stored.status, stored.body_bytes, stored.lifetime_seconds, stored.lifetime_from,
     )
 }
 
@@ -376,12 +440,12 @@ mod tests {
         let key = "default\u{1}http\u{1}/a".to_owned();
         let mut answer = json!(Explanation { key, next, ..stored(variant) });
         answer["later"] = json!(1); // a field of a later version
-        let text = format_response(&answer);
+        let text = format_response(&answer, None);
         assert!(
-            text.contains("forwarded: stale; revalidates the cached response; a stale"),
+            text.contains("stale: expired, so it goes to the origin; revalidates the cached"),
             "{text}"
         );
-        assert!(text.contains("200, 12 bytes, stale for 10 s: age 70 s of 60 s"), "{text}");
+        assert!(text.contains("200, 12 bytes, stale for 10 s, TTL 60 s (max-age)"), "{text}");
         assert!(text.contains("tags: news") && text.contains("default|http|/a"), "{text}");
     }
 
@@ -431,21 +495,14 @@ mod tests {
             Explanation { purges, ..stored(variant) }
         };
         let rows = [
-            (
-                "purged",
-                Some("purged"),
-                "purged by tag:news (p7), purge 7 of the edge: fetched after purge 6",
-            ),
-            ("outdated", Some("outdated"), "softly purged by tag:news (p7), "),
-            ("current", None, "would be purged by all, tag:news, or a prefix of its path"),
+            ("purged", Some("purged"), "purged by tag:news (purge id p7)"),
+            ("outdated", Some("outdated"), "marked stale by a soft purge of tag:news"),
+            ("current", None, "matching purges: all, tag:news, or a prefix of its path"),
         ];
         for (standing, effect, want) in rows {
             let text = format_explanation(&answer(standing, effect));
             assert!(text.contains(want), "{text}");
-            assert!(
-                text.contains("8 applied; includes all that were acknowledged more than 0.3 s"),
-                "{text}"
-            );
+            assert!(text.contains("8 applied; up to date as of 0.3 s ago"), "{text}");
         }
     }
 
@@ -463,12 +520,34 @@ mod tests {
         });
         assert!(text.contains("  rule    img: bypass; x\n"), "{text}");
         assert!(text.contains("  rule    404: y, if the response matches"), "{text}");
-        assert!(text.contains("rules: old, by the rules at that time"), "{text}");
+        assert!(text.contains("rules: old (the rules have changed since)"), "{text}");
+    }
+
+    #[test]
+    fn names_the_last_request_rule_that_sets_bypass() {
+        let describe = |rules: &[(&str, bool, &str)]| {
+            let rules = rules.iter().map(|&(name, asks_response, effect)| MatchingRule {
+                name: name.to_owned(),
+                asks_response,
+                does: vec![effect.to_owned()],
+            });
+            let next = NextRequest { fwd: Some("bypass".to_owned()), ..NextRequest::default() };
+            format_explanation(&Explanation {
+                rules: rules.collect(),
+                next,
+                ..Explanation::default()
+            })
+        };
+        let text =
+            describe(&[("a", false, "bypass"), ("b", false, "bypass"), ("c", true, "bypass")]);
+        assert!(text.contains("bypass: the rule b skips the cache"), "{text}");
+        let text = describe(&[("a", false, "bypass"), ("b", false, "no bypass")]);
+        assert!(text.contains("bypass: this request cannot be cached"), "{text}");
     }
 
     #[test]
     fn prints_unknown_answers_as_json() {
-        assert!(format_response(&json!({"stored": "none"})).contains("\"none\""));
+        assert!(format_response(&json!({"stored": "none"}), None).contains("\"none\""));
         assert!(format_explanation(&Explanation::default()).contains("cached  nothing"));
     }
 }

@@ -312,26 +312,32 @@ fn progress_bar(edges: usize) -> ProgressBar {
 /// Formats a summary line, and further lines for edges that have not applied the purge.
 fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
     let receipt = &outcome.receipt;
-    let verb = if request.soft { "softly purged" } else { "purged" };
     let replayed = if receipt.replayed { " (already requested before; not repeated)" } else { "" };
+    let what = format_scoped(&request.selectors, request.site.as_deref()) + replayed;
     let edges = &receipt.edges;
-    let mut lines = vec![format!(
-        "{verb} {}{replayed}, at {} of {} edges{}",
-        format_scoped(&request.selectors, request.site.as_deref()),
-        edges.acked,
-        edges.total,
-        format_latency(&outcome.delivery)
-    )];
+    let purge = if request.soft { "soft purge" } else { "purge" };
+    // Without `--wait`, pending edges are normal, unless they are unreachable.
+    let is_under_way = outcome.wait == PurgeWait::None.to_string()
+        && outcome.delivery.iter().all(|edge| edge.state != DeliveryState::Unreachable);
+    let progress = format!("at {} of {} edges", edges.acked, edges.total);
+    let mut lines = if edges.pending.is_empty() {
+        let verb = if request.soft { "soft-purged" } else { "purged" };
+        vec![format!("{verb} {what}, {progress}{}", format_latency(&outcome.delivery))]
+    } else if is_under_way {
+        vec![format!("{purge} accepted: {what}; to wait for the edges, add --wait effective")]
+    } else {
+        vec![
+            format!("{purge} accepted: {what}; applied {progress} so far"),
+            format!("pending: {}", format_pending(&edges.pending, &outcome.delivery)),
+        ]
+    };
     if let Some(count) = outcome.removed {
         let responses = if count == 1 { "response" } else { "responses" };
         lines.push(format!("removed {count} cached {responses} across all edges"));
     }
-    if !edges.pending.is_empty() {
-        lines.push(format!("pending: {}", format_pending(&edges.pending, &outcome.delivery)));
-    }
     if !edges.lapsed.is_empty() {
         lines.push(format!(
-            "lease expired, so not serving purged content: {}",
+            "cut off from the control plane, and not serving the purged content: {}",
             join_names(&edges.lapsed)
         ));
     }
@@ -380,7 +386,7 @@ fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandErr
         return Ok(());
     }
     Err(CommandError::Failed(format!(
-        "the purge is durable, but `--wait {}` was not reached within {timeout}: it has not been \
+        "the purge is saved and will be applied, but `--wait {}` was not reached within {timeout}: it has not been \
          applied by {}",
         outcome.wait,
         outcome.missing.join(", ")
@@ -532,7 +538,16 @@ mod tests {
         assert!(error.to_string().contains("iad-1"), "{error}");
         assert_eq!(error.exit_code(), 1.into());
         let names_of = format_outcome(&tag(), &outcome);
-        let want = "purged tag:a, at 1 of 2 edges after 3.2 ms\npending: iad-1\nid p1";
+        let want = "purge accepted: tag:a; applied at 1 of 2 edges so far\npending: iad-1\nid p1";
         assert_eq!(names_of, want);
+    }
+
+    #[tokio::test]
+    async fn a_purge_without_a_wait_reads_as_a_success() {
+        let none = edges(0, &["fra-1", "iad-1"], &[]);
+        let control = Scripted::start([receipt(&none), view(&none)]).await;
+        let outcome = send(&control, "none", Duration::from_secs(10)).await.unwrap();
+        let want = "purge accepted: tag:a; to wait for the edges, add --wait effective\nid p1";
+        assert_eq!(format_outcome(&tag(), &outcome), want);
     }
 }

@@ -360,11 +360,12 @@ fn node_table(nodes: &[NodeStatus], all: bool) -> Table {
         .num_col("hit ratio")
         .num_col("cached");
     if all {
-        table = table.num_col("of").num_col("with 1/2, 2, 4 times the memory");
+        table = table.num_col("capacity").num_col("hit ratio at 0.5x, 2x, 4x memory");
     }
     let has_disk = all && nodes.iter().any(|node| disk_status(node).is_some());
     if has_disk {
-        table = table.num_col("on disk").num_col("of").num_col("with 1/2, 2, 4 times the disk");
+        table =
+            table.num_col("on disk").num_col("capacity").num_col("hit ratio at 0.5x, 2x, 4x disk");
     }
     for node in nodes {
         let traffic = node.traffic.as_ref();
@@ -409,7 +410,7 @@ fn format_regions(regions: &[RegionView], all: bool) -> String {
         .text_col("region")
         .text_col("city")
         .text_col("state")
-        .text_col("intent")
+        .text_col("set to")
         .text_col("healthy edges");
     let is_healthy = |region: &RegionView| {
         region.state.as_str() == "active" && region.edges.healthy == region.edges.total
@@ -435,11 +436,11 @@ fn format_breakers(nodes: &[NodeStatus], all: bool) -> String {
         .text_col("edge")
         .text_col("origin")
         .text_col("breaker")
-        .text_col("alive")
+        .text_col("up")
         .num_col("in flight")
-        .num_col("asked")
+        .num_col("requests")
         .num_col("attempts per request")
-        .num_col("refused");
+        .num_col("rejected");
     let views = nodes.iter().flat_map(|node| node.origins.iter().map(move |view| (node, view)));
     let mut rows = 0;
     for (node, view) in views.filter(|(_, view)| all || !is_unrestricted(view)) {
@@ -505,8 +506,11 @@ fn format_estimates(ratios: &BTreeMap<String, f64>) -> String {
 
 /// A table of the edges under memory pressure, or of all edges.
 fn format_memory(nodes: &[NodeStatus], all: bool) -> String {
-    let mut table =
-        Table::default().text_col("edge").num_col("memory").num_col("limit").text_col("from");
+    let mut table = Table::default()
+        .text_col("edge")
+        .num_col("memory")
+        .num_col("limit")
+        .text_col("limit source");
     for (part, _) in MemoryStatus::default().parts() {
         table = table.num_col(part);
     }

@@ -129,7 +129,7 @@ pub(crate) fn format_plan(plan: &PublishPlan) -> String {
     format!(
         "release {}, instead of {}: nothing was sent\n\
          {} files, {} of them with a versioned name, {} references rewritten\n\
-         {} new contents, {} bytes\n{}\n{names}{}{}",
+         {} files to upload, {} bytes\n{}\n{names}{}{}",
         plan.release,
         plan.current.as_deref().unwrap_or("no release"),
         plan.files,
@@ -157,7 +157,12 @@ pub(crate) fn format_rollout(rolled: &RolloutResult) -> String {
                 0 => "everything".to_owned(), // the origin's own content has no list of changes
                 paths => format!("{paths} paths"),
             };
-            format!("purged {what} at {} of {} edges\n", edges.acked, edges.total)
+            let progress = format!("at {} of {} edges", edges.acked, edges.total);
+            if edges.pending.is_empty() {
+                format!("purged {what} {progress}\n")
+            } else {
+                format!("purge accepted: {what}; applied {progress} so far\n")
+            }
         }
     });
     if let Some(verified) = &rolled.verified {
@@ -173,7 +178,7 @@ pub(crate) fn format_releases(releases: &[ReleaseInfo]) -> String {
         return "no release has been published yet\n".to_owned();
     }
     let columns =
-        Table::default().text_col("release").text_col("state").text_col("at").text_col("by");
+        Table::default().text_col("release").text_col("state").text_col("time").text_col("token");
     let mut table = columns.num_col("files").num_col("bytes");
     for info in releases {
         let unreadable = if info.unreadable.is_some() { ", unreadable" } else { "" };
@@ -228,7 +233,7 @@ pub(crate) fn check_rollout(
     let missing: Vec<String> = missing.collect();
     if !missing.is_empty() {
         return Err(CommandError::Failed(format!(
-            "the release is active and the purge is durable, but {} has passed before it was \
+            "the release is active and the purge is saved, but after {} it is still not \
              applied by {}: clients there may still get old pages",
             args.timeout,
             missing.join(", ")
@@ -236,6 +241,8 @@ pub(crate) fn check_rollout(
     }
     match rolled.verified.as_ref().map(|verified| verified.wrong.len()) {
         None | Some(0) => Ok(()),
-        Some(wrong) => Err(CommandError::Failed(format!("{wrong} responses of edges are wrong"))),
+        Some(wrong) => {
+            Err(CommandError::Failed(format!("{wrong} responses of edges differ from the release")))
+        }
     }
 }

@@ -124,11 +124,11 @@ impl<'c> Confirmation<'c> {
                     rejection.filter(|reason| timed_out || Some(reason) != old_rejection.as_ref())
                 {
                     return Err(CommandError::Failed(format!(
-                        "site {site} is written, but {name} rejects it and keeps what it had: {reason}"
+                        "site {site} is saved, but {name} rejects it and keeps the previous configuration: {reason}"
                     )));
                 } else if timed_out {
                     return Err(CommandError::Failed(format!(
-                        "site {site} is written, but {name} does not use it yet"
+                        "site {site} is saved, but {name} does not use it yet"
                     )));
                 }
                 sleep(POLL_INTERVAL).await;

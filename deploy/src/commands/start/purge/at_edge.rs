@@ -92,7 +92,7 @@ fn explain_error(edge: &SingleEdge, error: ClientError) -> CommandError {
 
 fn format_text(request: &PurgeSpec, outcome: &EdgeOutcome) -> String {
     let EdgePurgeResult { receipt, unmatched } = &outcome.result;
-    let verb = if request.soft { "softly purged" } else { "purged" };
+    let verb = if request.soft { "soft-purged" } else { "purged" };
     let mut purged = request.selectors.clone();
     purged.retain(|selector| !unmatched.contains(selector));
     let removed = outcome.removed.map(|count| {

@@ -118,8 +118,8 @@ fn format_history(past: &[PastPurge]) -> String {
     let mut table = Table::default()
         .text_col("position")
         .text_col("id")
-        .text_col("at")
-        .text_col("by")
+        .text_col("time")
+        .text_col("token")
         .text_col("kind")
         .text_col("edges")
         .text_col("selectors");
@@ -137,12 +137,12 @@ fn format_history(past: &[PastPurge]) -> String {
     table.to_string()
 }
 
-/// Formats the progress of a purge, for example `2 of 3, not iad-1`.
+/// Formats the progress of a purge, for example `2 of 3, missing iad-1`.
 fn format_delivery(edges: &Delivery) -> String {
     let missing: Vec<_> =
         edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
     let count = format!("{} of {}", edges.acked, edges.total);
-    if missing.is_empty() { count } else { format!("{count}, not {}", missing.join(" ")) }
+    if missing.is_empty() { count } else { format!("{count}, missing {}", missing.join(" ")) }
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(ids, ["02", "03"], "oldest first");
         let table = format_history(&past);
         assert!(table.contains("soft") && table.contains("url:/a"), "{table}");
-        assert!(table.contains("1 of 2, not iad-1") && table.contains("unknown"), "{table}");
+        assert!(table.contains("1 of 2, missing iad-1") && table.contains("unknown"), "{table}");
         let requests = control.requests();
         let targets: Vec<_> = requests.iter().filter_map(|text| text.split(' ').nth(1)).collect();
         assert_eq!(targets[..2], ["/v1/purges?after=00", "/v1/purges?after=02"]);

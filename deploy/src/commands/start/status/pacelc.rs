@@ -58,7 +58,7 @@ pub(crate) fn format_report(report: &PacelcReport) -> String {
         .text_col("engine")
         .text_col("level")
         .text_col("replicas")
-        .text_col("asked")
+        .text_col("sent to")
         .num_col("requests")
         .num_col("errors")
         .num_col("p50")

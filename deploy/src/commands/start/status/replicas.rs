@@ -20,7 +20,7 @@ pub(crate) fn format_replicas(replicas: &[Replica<'_>]) -> String {
     let mut table = Table::default()
         .text_col("replica")
         .text_col("raft role")
-        .text_col("follows")
+        .text_col("current leader")
         .num_col("term")
         .num_col("applied")
         .num_col("behind");
