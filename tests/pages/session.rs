@@ -203,6 +203,7 @@ impl Ports {
     /// The ports of a cluster, in the order that `meridian up --help` tells.
     fn know_all(&mut self, cluster: &Cluster) {
         let file = cluster.file();
+        self.know(8079, address(&file.site));
         self.know(8080, address(&file.front));
         let mut port = 8082; // after the admin listener of the front door, which the file does not have
         for node in file.controls.iter().chain(&file.origins).chain(&file.edges) {

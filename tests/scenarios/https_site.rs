@@ -56,7 +56,7 @@ async fn clients_of_an_https_site_stay_in_the_cluster() {
     let reply = Client::get(&format!("{site}/old")).await;
     assert_eq!(reply.header("location"), Some("/new"));
     let said = cluster.up().stderr();
-    assert!(!said.contains("nothing answers") && !said.contains("cannot be used"), "{said}");
+    assert!(!said.contains("cannot connect to the origin"), "{said}");
 }
 
 #[tokio::test]

@@ -1,10 +1,12 @@
 //! Presets, advice and the purges of plugins in a cluster.
 
+use std::net::TcpListener;
+
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{PROBE, ScriptedOrigin, ok, status};
-use meridian_tests::process::Process;
+use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 async fn run(cluster: &Cluster, words: &[&str]) -> String {
@@ -31,7 +33,7 @@ async fn wait_for_purges(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
+async fn a_purge_at_the_site_or_the_front_door_reaches_every_edge() {
     for consistency in ["cp", "ap"] {
         let origin = ScriptedOrigin::start().await;
         origin.script_default(
@@ -58,16 +60,18 @@ async fn a_purge_at_the_address_of_the_site_reaches_every_edge() {
                 assert_eq!(find_hits(&cluster, host, path).await, [want; 2], "{host}{path}");
             }
         };
+        let send = async |method: &str, url: &str, headers: &[(&str, &str)]| {
+            let method = Method::from_bytes(method.as_bytes()).unwrap();
+            assert_eq!(Client::request(method, url, headers, "".into()).await.status, 200);
+        };
         let purge = async |target: &str, headers: &[(&str, &str)]| {
-            let method = Method::from_bytes(b"PURGE").unwrap();
-            assert_eq!(
-                Client::request(method, &format!("{site}{target}"), headers, "".into())
-                    .await
-                    .status,
-                200
-            );
+            send("PURGE", &format!("{site}{target}"), headers).await;
         };
         check([false; 3]).await;
+        for method in ["PURGE", "BAN"] {
+            send(method, &format!("{}/about", cluster.file().front), &[]).await;
+            check([true, false, true]).await;
+        }
         purge("/blog/.*", &[("x-purge-method", "regex")]).await;
         check([false, true, true]).await;
         purge("/", &[("xkey", "home")]).await;
@@ -126,16 +130,82 @@ async fn site_get_shows_the_preset_before_the_own_rules() {
     assert_eq!((shown["default_ttl"].as_str(), shown.get("preset")), (Some("7m"), None));
 }
 
+async fn wait_for_advice(cluster: &Cluster, texts: &[&str]) {
+    for text in texts {
+        eventually(text, WAIT_TIMEOUT, async || cluster.up().stderr().contains(text).then_some(()))
+            .await;
+    }
+}
+
 #[tokio::test]
 async fn up_suggests_a_preset_and_notices_a_redirect_out_of_the_cdn() {
     let origin = ScriptedOrigin::start().await;
-    origin.script(
-        PROBE,
-        status(301).header("x-redirect-by", "WordPress").header("location", "http://blog.example/"),
-    );
-    let cluster = Cluster::start(&[&origin.url(), "--regions", "fra", "--replicas", "1"]).await;
-    for text in ["--preset wordpress", "redirects / to blog.example, so visitors leave the CDN"] {
-        eventually(text, WAIT_TIMEOUT, async || cluster.up().stderr().contains(text).then_some(()))
-            .await;
+    let home = format!("{}/", origin.url());
+    let redirect = status(301).header("x-redirect-by", "WordPress").header("location", &home);
+    origin.script(PROBE, redirect.clone());
+    origin.script("/", redirect);
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let site = cluster.file().site;
+    assert_eq!(Client::get(&format!("{site}/")).await.header("location"), Some(home.as_str()));
+    let cause = format!("WordPress redirects / to {}, so visitors leave the CDN", origin.address());
+    let remedy = format!("define('WP_HOME', '{site}');");
+    wait_for_advice(&cluster, &[&cause, &remedy, "--preset wordpress"]).await;
+}
+
+#[tokio::test]
+async fn up_follows_redirects_and_notices_links_out_of_the_cdn() {
+    let origin = ScriptedOrigin::start().await;
+    let url = origin.url();
+    origin.script_fn(PROBE, move |seen| match seen.path.as_str() {
+        "/" => status(301).header("location", &format!("{url}/Main_Page")),
+        _ => ok(format!("<meta content=\"MediaWiki 1.39\"><a href=\"{url}/Help\">"))
+            .header("cache-control", "private, max-age=0"),
+    });
+    let cluster = Cluster::start(&[&origin.url()]).await;
+    let cause = format!("MediaWiki links from /Main_Page to {}", origin.address());
+    let remedy = format!("$wgServer = '{}';", cluster.file().site);
+    wait_for_advice(&cluster, &[&cause, &remedy, "$wgUseCdn"]).await;
+}
+
+#[tokio::test]
+async fn up_prints_the_site_first_and_logs_its_requests() {
+    let cluster = Cluster::start(&[]).await;
+    let site = cluster.file().site;
+    assert!(cluster.up().stdout().starts_with(&format!("Site     {site}/\n")));
+    for _ in 0..2 {
+        Client::get(&format!("{site}/?page=2&token=hunter2")).await;
+    }
+    let want = "127.0.0.1 \"GET /?page=2&token=REDACTED\" 200 hit";
+    eventually("the hit is logged", WAIT_TIMEOUT, async || {
+        run(&cluster, &["logs", "--access"]).await.contains(want).then_some(())
+    })
+    .await;
+}
+
+/// The site's port must not depend on the nodes, and the port that follows them must still work.
+#[tokio::test]
+async fn the_site_has_one_port_with_any_number_of_nodes() {
+    // Below the ephemeral ports of other tests, and above those that unit tests search.
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let mut ports = (30_000..32_700).step_by(20);
+    let fixed = ports.find(|first| (*first..first + 20).all(is_free)).unwrap();
+    let port = (fixed + 1).to_string();
+    for (regions, in_sequence) in [("fra", fixed + 9), ("fra,iad", fixed + 11)] {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("cdn");
+        let words = ["up", "--port", &port, "--regions", regions, "--replicas", "1", "--dir"];
+        let words = [&words[..], &[dir.to_str().unwrap(), "--console", "off"]].concat();
+        // Without a home for the CA there is no HTTPS, whose ports other tests may use.
+        let no_home = [("HOME", "/dev/null"), ("XDG_DATA_HOME", "")];
+        let mut up = Process::start_with(&no_home, home.path(), &words);
+        let is_ready = async || up.stdout().contains("\nReady ").then_some(());
+        eventually("`up` is ready", WAIT_TIMEOUT, is_ready).await;
+        assert!(up.stdout().starts_with(&format!("Site     http://127.0.0.1:{fixed}/\n")));
+        for (port, outcome) in [(fixed, "fwd=uri-miss"), (in_sequence, "hit")] {
+            let reply = Client::get(&format!("http://127.0.0.1:{port}/")).await;
+            assert!(reply.cache_status().contains(outcome), "{reply:?}");
+        }
+        up.signal(Signal::TERM);
+        assert!(up.wait().await.status.success());
     }
 }

@@ -15,6 +15,9 @@ use crate::output::{print_notice, write_text};
 /// The log directory inside a cluster directory.
 const LOG_DIR: &str = "log";
 
+/// The directory of the access logs inside a cluster directory.
+const ACCESS_LOG_DIR: &str = "log/access";
+
 /// Max bytes read from each log per poll.
 const MAX_READ: u64 = 256 << 10;
 
@@ -23,11 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Prints the last lines of one node or of all, even if the cluster has stopped.
 pub(crate) fn print_logs(args: &LogsArgs) -> Result<(), CommandError> {
     let stopped = Some(Path::new(DEFAULT_DIR)).filter(|dir| dir.join(LOG_DIR).exists());
-    let dir = discovery::find_dir(args.dir.as_deref().or(stopped), Search::Machine)?.join(LOG_DIR);
+    let dir = discovery::find_dir(args.dir.as_deref().or(stopped), Search::Machine)?;
+    let dir = dir.join(if args.access { ACCESS_LOG_DIR } else { LOG_DIR });
     let files = list_log_files(&dir);
     let names = Vec::from_iter(files.iter().map(|(name, _)| name.clone())).join(", ");
     if files.is_empty() {
-        return Err(CommandError::Usage(format!("there are no logs in {}", dir.display())));
+        let hint = if args.access { "; see --access-log in `meridian up --help`" } else { "" };
+        return Err(CommandError::Usage(format!("there are no logs in {}{hint}", dir.display())));
     }
     let is_wanted = |name: &str| args.node.as_deref().is_none_or(|node| matches_node(name, node));
     let wanted: Vec<_> = files.into_iter().filter(|(name, _)| is_wanted(name)).collect();
@@ -37,7 +42,7 @@ pub(crate) fn print_logs(args: &LogsArgs) -> Result<(), CommandError> {
     }
     let logs = wanted.into_iter().map(|(node, file)| LogReader { node, file, offset: 0 });
     let mut logs = Vec::from_iter(logs);
-    print_notice(&format!("the last lines; all are in {}", dir.display()));
+    print_notice(&format!("showing the last lines; the full logs are in {}", dir.display()));
     write_text(&merge_lines(&read_all_new(&mut logs)?, args.last))?;
     if !args.follow {
         return Ok(());
@@ -72,15 +77,28 @@ fn read_all_new(logs: &mut [LogReader]) -> Result<Vec<(String, String)>, Command
         let text = log.read_new().map_err(|error| {
             CommandError::Failed(format!("cannot read {}: {error}", log.file.display()))
         })?;
-        Ok((log.node.clone(), text))
+        let lines = text.split_inclusive('\n').filter(|line| !is_probe(line));
+        Ok((log.node.clone(), lines.collect()))
     });
     results.collect()
+}
+
+/// Whether a line of an access log is about a probe from another node, which no visitor sent.
+fn is_probe(line: &str) -> bool {
+    line.split_once('"').is_some_and(|(_, request)| request.starts_with("OPTIONS *"))
 }
 
 impl LogReader {
     /// Reads the complete lines since the last call, limited to the last [`MAX_READ`] bytes.
     fn read_new(&mut self) -> io::Result<String> {
-        let mut file = File::open(&self.file)?;
+        let mut file = match File::open(&self.file) {
+            // Rotation has renamed it, and the new file does not exist yet.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.offset = 0;
+                return Ok(String::new());
+            }
+            opened => opened?,
+        };
         let length = file.metadata()?.len();
         if length < self.offset {
             self.offset = 0; // the log was rotated
@@ -137,7 +155,13 @@ mod tests {
     use std::fs::OpenOptions;
     use std::io::Write;
 
-    use super::{LogReader, matches_node, merge_lines};
+    use super::{LogReader, is_probe, matches_node, merge_lines};
+
+    #[test]
+    fn hides_only_probes() {
+        assert!(is_probe(r#"2026-01-01T00:00:01Z 127.0.0.1 "OPTIONS *" 204 - 0 0.1"#));
+        assert!(!is_probe(r#"127.0.0.1 - - [now] "GET / HTTP/1.1" 200 1 "-" "OPTIONS *""#));
+    }
 
     #[test]
     fn nodes_are_named_one_by_one_or_together() {

@@ -98,23 +98,29 @@ const WORKERS: usize = 2;
 /// Runs the CDN until a signal.
 pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     let started = Instant::now();
-    let options = Options::from_args(args)?;
+    let mut options = Options::from_args(args)?;
     let dir = ClusterDir::open(&options.dir, options.start, &options.to_saved())?;
+    if let Some(last) = dir.last_options() {
+        options.keep_site_address(last);
+    }
     let (mut ports, front) = Ports::starting_at(options.port)?;
     if let SiteSource::Server(server) = &options.site
         && server.is_at(front)
     {
-        let text = format!("{server} has the port of the front door: choose another with --port");
+        let text = format!("the origin {server} and Meridian need different ports: use --port");
         return Err(UpError::Option(text).into());
     }
     let mut plan = Plan::new(&options, &dir, &mut ports, front, ensure_local_ca())?;
     if let Some(error) = ports.udp_error() {
         report::print_event("up", &format!("continuing without HTTP/3: {error}"));
     }
+    if let Some(text) = report::explain_site_port(&options, plan.layout.site.port()) {
+        report::print_event("up", &text);
+    }
     dir.create_dirs(options.start)?;
     dir.ensure_secrets()?;
     resume_last_run(&options, &dir)?;
-    let cache_id = options.disk.map(|_size| disk_cache_id(&options, front.port()));
+    let cache_id = options.disk.map(|_size| disk_cache_id(&options, plan.layout.site.port()));
     let edges = plan.nodes.iter().filter(|node| node.kind == NodeKind::Edge);
     let edges: Vec<_> = edges.map(|node| &node.name).collect();
     dir.prune_disks(cache_id.as_deref(), &edges)?;
@@ -163,7 +169,7 @@ fn ensure_local_ca() -> Option<PathBuf> {
 }
 
 /// Identifies the settings that determine which responses edges cache, and for how long. Disk
-/// caches are kept while it is unchanged. `port` is the front door's port.
+/// caches are kept while it is unchanged. `port` is the site's port.
 fn disk_cache_id(options: &Options, port: u16) -> String {
     let SavedOptions { site, profile, .. } = options.to_saved();
     // A web server that gets this address as `Host` may embed it in its pages.
@@ -188,7 +194,7 @@ fn resume_last_run(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     if !differences.is_empty() {
         report::print_event(
             "up",
-            &format!("continuing with the data of the last run: {differences}"),
+            &format!("reusing the data of the last run, with other options: {differences}"),
         );
     }
     if previous.site == current.site || matches!(options.site, SiteSource::Server(_)) {
@@ -196,7 +202,9 @@ fn resume_last_run(options: &Options, dir: &ClusterDir) -> Result<(), UpError> {
     }
     let releases = dir.releases_dir();
     if let Some(release) = withdraw(&releases, "up").map_err(UpError::file("change", releases))? {
-        let text = format!("release {release} is kept: meridian rollback {release} serves it");
+        let text = format!(
+            "serving the new site; to serve release {release} again: meridian rollback {release}"
+        );
         report::print_event("up", &text);
     }
     Ok(())
@@ -323,7 +331,7 @@ impl Supervisor {
             let listener = AdminSocket::bind(dir.path())?; // commands connect once cluster.json exists
             self.write_addresses(dir)?;
             dir.save_options(&options.to_saved())?;
-            self.print_addresses(options, dir, started.elapsed()).await?;
+            self.print_summary(options, dir, started.elapsed()).await?;
             warn_if_unreachable(&options.site).await;
             function::warn_if_replaced(options.function.as_deref(), &self.cluster, dir).await;
             if let Some(file) = &options.site_file {
@@ -331,7 +339,8 @@ impl Supervisor {
             }
             self.event_loop(listener, &mut topology, &mut signals).await?
         };
-        report::print_event("up", &format!("{signal}: draining (repeat to stop at once)"));
+        let text = format!("{signal} received: stopping gracefully (repeat to stop immediately)");
+        report::print_event("up", &text);
         self.drain(dir, &mut signals).await
     }
 
@@ -373,7 +382,7 @@ impl Supervisor {
         let ready = wait_ready(&front.spec.health, &target);
         timeout_at(deadline.into(), ready).await.map_err(|_elapsed| {
             let within = READY_TIMEOUT.as_secs();
-            startup_error(front, format!("did not learn of all {edges} edges within {within} s"))
+            startup_error(front, format!("did not find all {edges} edges within {within} s"))
         })
     }
 
@@ -433,8 +442,9 @@ impl Supervisor {
         if let SiteSource::Server(server) = &topology.options.site
             && topology.options.bucket.is_none()
         {
-            tasks
-                .spawn(Advisor::new(server, topology.options, topology.layout.site).print_advice());
+            let site = topology.layout.site;
+            let advisor = Advisor::new(server, topology.options, site, topology.dir.path());
+            tasks.spawn(advisor.print_advice());
         }
         let (sender, mut saves) = mpsc::channel(1);
         if let Some(file) = &topology.options.site_file {
@@ -469,22 +479,22 @@ impl Supervisor {
                 );
             }
             EventKind::StillStarting => {
-                report::print_event(&name, "is still not ready; see its log")
+                report::print_event(&name, &format!("still not ready; see `meridian logs {name}`"));
             }
             EventKind::Killed => report::print_event(&name, "did not stop in time and was killed"),
             EventKind::Ready { pid } => {
                 let is_new = state.pid.replace(pid).is_none();
                 let Some(topology) = topology else { return Ok(()) }; // the nodes are draining
                 self.cluster.edges.extend(state.entry.take());
-                let again = if is_new { "" } else { " again" };
-                report::print_event(&name, &format!("is ready{again} (pid {pid})"));
+                let verb = if is_new { "started" } else { "restarted" };
+                report::print_event(&name, &format!("{verb} (pid {pid})"));
                 self.write_addresses(topology.dir)?;
                 self.on_node_change(event.index, topology.net);
             }
             EventKind::Stopped if state.node.kind == NodeKind::Console => {} // it could not start
             EventKind::Stopped => {
                 let Some(topology) = topology else { return Ok(()) }; // the nodes are draining
-                report::print_event(&name, "has stopped as requested");
+                report::print_event(&name, "stopped");
                 self.write_addresses(topology.dir)?;
                 self.on_node_change(event.index, topology.net);
             }
@@ -523,7 +533,7 @@ impl Supervisor {
             Ok(drained) => {
                 for region in drained {
                     let text = format!(
-                        "{region} is drained and gets no clients: meridian region {region} undrain"
+                        "{region} is drained and gets no traffic. To undo: meridian region {region} undrain"
                     );
                     report::print_event("up", &text);
                 }
@@ -531,13 +541,13 @@ impl Supervisor {
             Err(error) => {
                 report::print_event(
                     "up",
-                    &format!("cannot read the edge registry: {}", error_chain(&error)),
+                    &format!("cannot list the registered edges: {}", error_chain(&error)),
                 );
             }
         }
     }
 
-    async fn print_addresses(
+    async fn print_summary(
         &self,
         options: &Options,
         dir: &ClusterDir,
@@ -546,15 +556,12 @@ impl Supervisor {
         if options.format == Format::Json {
             return write_result(&self.cluster, Format::Json, |_| String::new());
         }
-        let nodes: Vec<_> = self.nodes.iter().map(|state| (&state.node, state.pid)).collect();
         let serves = describe_served(&self.cluster).await.unwrap_or_default();
         let console = self.cluster.console.as_ref();
         let key = console.and_then(|_console| read_secret(&dir.console_key_file()).ok());
         let console = console.zip(key).map(|(console, key)| login_link(&console.url, &key));
-        let summary =
-            report::format_addresses(&nodes, &self.cluster, &serves, console, dir.path(), elapsed);
-        let site = self.cluster.site.as_ref().unwrap_or(&self.cluster.front);
-        write_text(&format!("Open {site}/\n\n{summary}"))
+        let cluster = &self.cluster;
+        write_text(&report::format_summary(options, cluster, &serves, console, dir.path(), elapsed))
     }
 
     /// Stops the nodes, stage by stage; a signal kills the rest.

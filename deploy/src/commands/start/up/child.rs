@@ -259,7 +259,7 @@ fn show_line(
     let Some(omitted) = limiter.admit(Instant::now()) else { return };
     let text = match omitted {
         0 => message,
-        more => format!("{message} (after {more} omitted lines, see its log)"),
+        more => format!("{message} ({more} earlier lines suppressed; see `meridian logs`)"),
     };
     // Drop the line if the channel is full because the terminal is slow. It is still in the log
     // file.

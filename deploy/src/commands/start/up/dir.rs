@@ -15,6 +15,7 @@
 //! identity/       the cluster CA and the node certificates: see `meridian identity`
 //! nodes/          NAME.toml, the configuration of each node
 //! log/            NAME.log, the output of each node; NAME.log.1 is older
+//! log/access/     NAME.log, the access log of each edge (*)
 //! data/           NAME/, the data of each node; NAME/disk, the disk cache of an edge
 //!
 //! (*) readable only by its owner
@@ -53,6 +54,7 @@ const ENCRYPTION_KEY: &str = "encryption-key";
 const IDENTITY: &str = "identity";
 const NODES: &str = "nodes";
 const LOG: &str = "log";
+const ACCESS_LOG: &str = "log/access";
 const DATA: &str = "data";
 
 /// The disk cache, inside an edge's data directory.
@@ -108,13 +110,13 @@ impl ClusterDir {
         if start == StartMode::Fresh {
             self.clear()?;
         }
-        for (name, mode) in [(NODES, 0o700), (LOG, 0o755), (DATA, 0o700)] {
+        for (name, mode) in [(NODES, 0o700), (LOG, 0o755), (ACCESS_LOG, 0o700), (DATA, 0o700)] {
             let dir = self.path.join(name);
             fs::DirBuilder::new()
                 .recursive(true)
                 .mode(mode)
                 .create(&dir)
-                .map_err(UpError::file("create the folder", &dir))?;
+                .map_err(UpError::file("create the directory", &dir))?;
         }
         // Edge configurations may contain keys, and earlier releases left them world-readable.
         let nodes = self.path.join(NODES);
@@ -170,6 +172,11 @@ impl ClusterDir {
     /// The log file of a node.
     pub(crate) fn log_file(&self, node: &NodeName) -> PathBuf {
         self.path.join(LOG).join(format!("{node}.log"))
+    }
+
+    /// The access log of an edge.
+    pub(crate) fn access_log_file(&self, edge: &NodeName) -> PathBuf {
+        self.path.join(ACCESS_LOG).join(format!("{edge}.log"))
     }
 
     /// The data directory of a node.

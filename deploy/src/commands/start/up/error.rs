@@ -23,15 +23,15 @@ pub(crate) enum UpError {
     },
     /// The directory contains other files.
     #[error(
-        "{} contains other files; choose an empty or new folder with --dir", dir.display()
+        "{} contains other files; choose an empty or new directory with --dir", dir.display()
     )]
     ForeignDir { dir: PathBuf },
     /// The directory cannot be created, for example inside a system directory.
-    #[error("cannot create the folder {} (--dir names another one)", dir.display())]
+    #[error("cannot create the directory {} (choose another with --dir)", dir.display())]
     CreateDir { dir: PathBuf, source: io::Error },
     /// Another `up` runs in the directory.
     #[error(
-        "another `meridian up` runs in {path} (pid {pid}): `meridian stop --dir {path}` ends it, and \
+        "another `meridian up` runs in {path} (pid {pid}): `meridian stop --dir {path}` stops it, and \
          --port 0 --dir OTHER starts a second one", path = dir.display()
     )]
     InUse {
@@ -41,8 +41,8 @@ pub(crate) enum UpError {
     },
     /// The existing data of the control replicas is incompatible with the requested options.
     #[error(
-        "the control replicas of {} can only restart with {required}: use these, another folder with \
-         --dir, or --fresh, which deletes {data}", dir.display()
+        "the control replicas of {} can only restart with {required}: use these options, another \
+         directory with --dir, or --fresh, which deletes {data}", dir.display()
     )]
     ReplicaMismatch {
         dir: PathBuf,
@@ -56,8 +56,7 @@ pub(crate) enum UpError {
     SavedOptions { file: PathBuf, reason: String },
     /// The port of the front door is in use.
     #[error(
-        "port {port} of the front door is in use; choose another with --port, or --port 0 for free \
-         ones"
+        "port {port} is already in use; choose another with --port, or use --port 0 for free ports"
     )]
     PortTaken { port: u16 },
     /// A port cannot be reserved for another reason.
@@ -78,7 +77,7 @@ pub(crate) enum UpError {
         source: io::Error,
     },
     /// The options lead to an invalid configuration of a node.
-    #[error("the options do not form a valid cluster: {0}")]
+    #[error("invalid options: {0}")]
     Configuration(#[from] Violations),
     #[error("cannot write the configuration of {node}")]
     Serialize { node: NodeName, source: toml::ser::Error },

@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::cluster::Cluster;
 use crate::commands::content::config::fetch_value;
 use crate::commands::start::up::dir::ClusterDir;
+use crate::commands::start::up::log::WARNING_PREFIX;
 use crate::commands::start::up::report;
 use crate::target::Target;
 
@@ -20,8 +21,8 @@ pub(super) async fn warn_if_replaced(file: Option<&Path>, cluster: &Cluster, dir
     {
         let file = file.display();
         let text = format!(
-            "--function {file} has no effect: {SITE_KEY} in the control plane, from an earlier run, replaces it; \
-             use --fresh, or meridian function deploy default {file}"
+            "warning: --function {file} is ignored, because an earlier run stored {SITE_KEY} in the \
+             control plane. Use --fresh, or run: meridian function deploy default {file}"
         );
         report::print_event("up", &text);
     }
@@ -36,7 +37,7 @@ impl LogDedup {
     /// Records `text`. Returns whether it repeats the last message about the function, as when
     /// several edges log the same event.
     pub(super) fn is_repeat(&mut self, text: &str) -> bool {
-        let is_function_log = text.trim_start_matches("warn: ").starts_with("function ");
+        let is_function_log = text.trim_start_matches(WARNING_PREFIX).starts_with("function ");
         if !is_function_log {
             return false;
         }
@@ -58,8 +59,8 @@ mod tests {
             ("function loaded file=\"a.js\" version=\"1\"", true),
             ("sites changed", false),
             ("sites changed", false),
-            ("warn: function not loaded", false),
-            ("warn: function not loaded", true),
+            ("warning: function not loaded", false),
+            ("warning: function not loaded", true),
             ("function loaded file=\"a.js\" version=\"1\"", false),
         ];
         for (line, is_repeated) in lines {

@@ -112,12 +112,18 @@ async fn read_chunk<R: AsyncBufRead + Unpin>(
 /// The prefix of errors on the terminal.
 pub(crate) const ERROR_PREFIX: &str = "error: ";
 
+/// The prefix of warnings on the terminal.
+pub(crate) const WARNING_PREFIX: &str = "warning: ";
+
 /// The part of a line to show on the terminal, if it is important.
 pub(crate) fn terminal_message(line: &str) -> Option<String> {
     match LogLine::parse(line) {
         Some(parsed) if parsed.target == FUNCTION_TARGET => Some(parsed.text.to_owned()),
         Some(parsed) if !parsed.is_important() => None,
         Some(parsed) if parsed.level == "INFO" => Some(truncate_line(parsed.text)),
+        Some(parsed) if parsed.level == "WARN" => {
+            Some(truncate_line(&format!("{WARNING_PREFIX}{}", parsed.text)))
+        }
         Some(parsed) => {
             Some(truncate_line(&format!("{}: {}", parsed.level.to_lowercase(), parsed.text)))
         }
@@ -221,8 +227,8 @@ mod tests {
         assert_eq!(line("INFO", "meridian_edge::fetch"), None);
         assert_eq!(line("DEBUG", "meridian_edge::fetch"), None);
         assert_eq!(line("INFO", "event").as_deref(), Some("it happened"));
-        assert_eq!(line("WARN", "meridian_edge::fetch").as_deref(), Some("warn: it happened"));
-        assert_eq!(line("WARN", "event").as_deref(), Some("warn: it happened"));
+        assert_eq!(line("WARN", "meridian_edge::fetch").as_deref(), Some("warning: it happened"));
+        assert_eq!(line("WARN", "event").as_deref(), Some("warning: it happened"));
         assert_eq!(line("WARN", "openraft::vote"), None, "in the words of a library");
         assert_eq!(line("ERROR", "openraft::vote").as_deref(), Some("error: it happened"));
         assert_eq!(terminal_message("fatal runtime error").as_deref(), Some("fatal runtime error"));

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use meridian_config::control::consistency::Consistency;
 use meridian_config::edge::Profile;
+use meridian_config::edge::access_log::Format as LogFormat;
 use meridian_config::edge::origin_networks::OriginNetwork;
 use meridian_config::edge::s3::S3;
 use meridian_config::loopback::is_address;
@@ -34,6 +35,10 @@ use crate::output::Format;
 /// More control replicas would only make commits slower.
 const MAX_REPLICAS: u16 = 7;
 
+/// The default format of the access log. It starts with the time, by which `meridian logs` merges.
+const ACCESS_LOG_FORMAT: &str =
+    "{timestamp} {client} \"{method} {path}\" {status} {outcome} {bytes} {duration}";
+
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     /// The regions of the edges. The origin is in the first one. Never empty.
@@ -58,6 +63,8 @@ pub(crate) struct Options {
     pub(crate) profile: Profile,
     /// The port of the front door; 0 is any free one.
     pub(crate) port: u16,
+    /// Whether the site's main address has the fixed port, not the one that follows the nodes.
+    pub(crate) has_fixed_port: bool,
     /// The IP address on which the site is exposed to the network, if any.
     pub(crate) listen: Option<IpAddr>,
     /// Where the console listens.
@@ -85,6 +92,8 @@ pub(crate) struct Options {
     pub(crate) links: LinkMode,
     /// The log level of the nodes.
     pub(crate) level: Level,
+    /// The format of the edges' access logs, unless they are off.
+    pub(crate) access_log: Option<LogFormat>,
     /// TTL of the objects of a trace.
     pub(crate) ttl: Option<HumanDuration>,
     /// The region whose edges are shields.
@@ -143,6 +152,9 @@ impl Options {
             None => read_site(args)?,
         };
         check_outside_site(&args.dir, &site)?;
+        for root in site_file.iter().flat_map(|file| file.loaded.site.list_directories()) {
+            check_outside_site(&args.dir, &SiteSource::Dir(root.to_owned()))?;
+        }
         let mut origin_settings =
             args.origin_settings.as_deref().map_or(Ok(Table::new()), read_origin_settings)?;
         apply_tls_options(&mut site, &mut origin_settings, args.origin_ca.as_deref())?;
@@ -176,6 +188,7 @@ impl Options {
                 ProfileArg::Rfc => Profile::Rfc,
             },
             port: args.port,
+            has_fixed_port: true,
             listen: args.listen,
             console: args.console.unwrap_or_default(),
             dir: args.dir.clone(),
@@ -193,14 +206,29 @@ impl Options {
             control_settings: control_settings.transpose()?,
             links: link_mode(args)?,
             level: args.log.level(),
+            access_log: parse_access_log(args)?,
             format: Format::from_flag(args.json),
         })
+    }
+
+    /// The port of the site that depends on no other option. The ports above `--port` belong to the
+    /// nodes.
+    pub(crate) fn fixed_port(&self) -> Option<u16> {
+        self.port.checked_sub(1).filter(|port| *port > 0)
+    }
+
+    /// Keeps the site's address of `last`, if that run had the same options but no fixed port. An
+    /// application that has stored that address would redirect in a loop if it got another `Host`.
+    pub(crate) fn keep_site_address(&mut self, last: &SavedOptions) {
+        let is_same = last.differences(&self.to_saved()).is_empty();
+        self.has_fixed_port = last.has_fixed_port || !is_same || !self.preserve_host;
     }
 
     /// The options to save for comparison with the next run in this directory.
     pub(crate) fn to_saved(&self) -> SavedOptions {
         SavedOptions {
             version: SavedOptions::VERSION,
+            has_fixed_port: self.has_fixed_port,
             regions: self.regions.iter().map(|place| place.code.to_owned()).collect(),
             edges: self.edges_per_region,
             replicas: self.replicas,
@@ -248,7 +276,7 @@ fn read_site(args: &UpArgs) -> Result<(SiteSource, Option<WatchedSite>), Command
 /// otherwise the sample site.
 fn find_first_origin(file: &WatchedSite) -> SiteSource {
     let site = &file.loaded.site;
-    let url = site.primary_origins().next().and_then(|origin| site.find_url(origin));
+    let url = site.find_main_origin().and_then(|origin| site.find_url(origin));
     let server = url.and_then(|url| {
         let scheme = url.as_str().split(':').next()?;
         WebServer::parse(&format!("{scheme}://{}", url.address)).ok()
@@ -281,6 +309,18 @@ fn apply_tls_options(
     ca.map_or(Ok(()), |file| server.set_ca_file(file)).map_err(UpError::Option)
 }
 
+fn parse_access_log(args: &UpArgs) -> Result<Option<LogFormat>, UpError> {
+    let text = match args.access_log.as_deref() {
+        Some("off") => return Ok(None),
+        Some(text) => text,
+        // These options are for load tests, which a log would slow down.
+        None if args.trace.is_some() || args.capacity.is_some() => return Ok(None),
+        None => ACCESS_LOG_FORMAT,
+    };
+    let invalid = |rule| UpError::Option(format!("--access-log {text:?} {rule}; or use off"));
+    text.parse().map(Some).map_err(invalid)
+}
+
 fn link_mode(args: &UpArgs) -> Result<LinkMode, UpError> {
     match (args.direct, args.rtt) {
         (true, RttArg::None) => Ok(LinkMode::Direct),
@@ -310,7 +350,7 @@ fn check_outside_site(dir: &Path, site: &SiteSource) -> Result<(), UpError> {
         return Ok(());
     }
     Err(UpError::Option(format!(
-        "--dir {} lies inside the site {}, which would publish its token: choose another folder",
+        "--dir {} is inside the site {}, which would publish its token: choose another directory",
         real.display(),
         root.display()
     )))
@@ -373,12 +413,13 @@ fn parse_site_arg(text: &str) -> Result<SiteSource, CommandError> {
     let invalid = |rule: String| UpError::Site { site: text.to_owned(), rule };
     let path = fs::canonicalize(text).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => {
-            invalid(format!("the folder does not exist{}", url_hint(text)))
+            invalid(format!("the directory does not exist{}", url_hint(text)))
         }
         _ => invalid(format!("cannot open it: {error}")),
     })?;
     if !path.is_dir() {
-        return Err(invalid("is not a folder; use the folder that contains it".to_owned()).into());
+        let rule = "is not a directory; use the directory that contains it";
+        return Err(invalid(rule.to_owned()).into());
     }
     fs::read_dir(&path).map_err(|error| invalid(format!("cannot list it: {error}")))?;
     Ok(SiteSource::Dir(path))

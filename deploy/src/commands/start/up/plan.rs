@@ -59,7 +59,7 @@ const TOKEN_NAME: &str = "up";
 /// The nodes of a local CDN.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The nodes, in the order of the printed addresses.
+    /// The nodes, in the order of their ports.
     pub(crate) nodes: Vec<Node>,
     /// The console, which is not a CDN node.
     pub(crate) console: Option<Node>,
@@ -85,18 +85,6 @@ pub(crate) struct Node {
     /// Its configuration, as TOML; empty for the console.
     pub(crate) config: String,
     pub(crate) drain_timeout: Duration,
-}
-
-impl Node {
-    /// The URL of its listener.
-    pub(crate) fn url(&self) -> String {
-        http_url(self.listen)
-    }
-
-    /// The URL of its health endpoint, if that is a different listener.
-    pub(crate) fn admin(&self) -> Option<String> {
-        (self.health != self.listen).then(|| http_url(self.health))
-    }
 }
 
 /// The role of a node. Variants are in drain order: nodes that send requests stop before those that
@@ -159,8 +147,8 @@ impl Plan {
         let mut addresses = Addresses::allocate(options, ports, front)?;
         let mut link_plan = addresses.build_links(options)?;
         let links = link_plan.build_spec(ports, node_tokens(dir))?;
-        let site = ports
-            .reserve_next_at(options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into()), "--listen")?;
+        let site_ip = options.listen.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let in_sequence = ports.reserve_next_at(site_ip, "--listen")?;
         let console = match options.console {
             ConsoleListen::Off => None,
             ConsoleListen::Ip(ip) => Some(ports.reserve_next_at(ip, "--console")?),
@@ -176,7 +164,11 @@ impl Plan {
                 Some(Https { listen, ca_dir, http3: ports.udp_error().is_none() })
             }
         };
-        let layout = Layout { addresses, site, https, link_plan, site_file };
+        // Reserved last, so that it takes no port from the console or from HTTPS.
+        let fixed = options.fixed_port().and_then(|port| ports.try_reserve(site_ip, port));
+        let site = fixed.filter(|_| options.has_fixed_port).unwrap_or(in_sequence);
+        let site_alias = fixed.into_iter().chain([in_sequence]).find(|other| *other != site);
+        let layout = Layout { addresses, site, site_alias, https, link_plan, site_file };
         let planner = Planner { options, dir, layout: &layout };
         let mut nodes = vec![planner.plan_front()?];
         for control in &planner.layout.addresses.controls {
@@ -198,9 +190,11 @@ impl Plan {
 #[derive(Debug)]
 pub(crate) struct Layout {
     addresses: Addresses,
-    /// The address at which the front door proxies the site. Its port is assigned after those that
-    /// scripts may depend on.
+    /// The address at which the front door proxies the site.
     pub(crate) site: SocketAddr,
+    /// Its second address. One of the two has the fixed port, and one the port after those of the
+    /// nodes, which earlier releases printed.
+    site_alias: Option<SocketAddr>,
     https: Option<Https>,
     link_plan: LinkPlan,
     /// The last good version of the site file.
@@ -242,6 +236,7 @@ impl Planner<'_> {
             watch: false,
             listen,
             site: Some(self.layout.site),
+            site_alias: self.layout.site_alias,
             cores: choose_front_cores(),
             site_timeout: HumanDuration::secs(300),
             probe_timeout: default_probe_timeout(),

@@ -75,6 +75,14 @@ impl Ports {
         self.reserve_or_any(ip, wanted, option)
     }
 
+    /// Reserves `port` at `ip`, unless it is unavailable or excluded.
+    pub(crate) fn try_reserve(&mut self, ip: IpAddr, port: u16) -> Option<SocketAddr> {
+        let port = Some(port).filter(|port| !self.excluded.contains(port))?;
+        let (address, socket) = reserve_port(ip, port).ok()?;
+        self.reserved.extend(socket);
+        Some(address)
+    }
+
     /// Reserves exactly this address. `option` is the flag to name in errors.
     pub(crate) fn reserve_exact(
         &mut self,

@@ -63,7 +63,7 @@ impl Supervisor {
         }
         let first = self.nodes.len();
         for (node, entry) in nodes.into_iter().zip(entries) {
-            report::print_event(node.name.as_str(), "is started");
+            report::print_event(node.name.as_str(), "starting");
             self.spawn_node(node, Some(entry), topology.dir);
         }
         Ok((first..self.nodes.len()).collect())

@@ -1,4 +1,4 @@
-//! The messages of `up` for the operator: a table of addresses, next steps, and one line per event.
+//! The messages of `up` for the operator: the first screen, and one line per event.
 
 use std::path::Path;
 use std::process::ExitStatus;
@@ -6,68 +6,72 @@ use std::time::{Duration, SystemTime};
 
 use crate::cluster::Cluster;
 use crate::commands::start::up::child::ExitCause;
-use crate::commands::start::up::plan::{Node, NodeKind};
+use crate::commands::start::up::options::Options;
 use crate::numbers::format_count;
 use crate::output::print_notice;
-use crate::table::Table;
 
-/// The addresses of all nodes, and the next steps.
-pub(crate) fn format_addresses(
-    nodes: &[(&Node, Option<u32>)],
+/// The first screen: the addresses that people open, what runs, and three next steps. `console` is
+/// the login link. Scripts wait for the line that starts with `Ready`.
+pub(crate) fn format_summary(
+    options: &Options,
     cluster: &Cluster,
-    serves: &str,
+    content: &str,
     console: Option<String>,
     dir: &Path,
     elapsed: Duration,
 ) -> String {
-    let mut table = Table::default()
-        .text_col("node")
-        .text_col("role")
-        .text_col("region")
-        .text_col("city")
-        .text_col("url")
-        .text_col("admin")
-        .num_col("pid");
-    for (node, pid) in nodes.iter().filter(|(node, _)| node.kind != NodeKind::Console) {
-        table.add_row([
-            node.name.to_string(),
-            node.kind.subcommand().to_owned(),
-            node.place.map_or("-", |place| place.code).to_owned(),
-            node.place.map_or("-", |place| place.city).to_owned(),
-            node.url(),
-            node.admin().unwrap_or_else(|| "-".to_owned()),
-            pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
-        ]);
-    }
-    let front = &cluster.front;
+    let site = cluster.site.as_ref().unwrap_or(&cluster.front);
     let https = cluster
         .https
         .as_ref()
-        .map(|https| format!("  https    {https}: `meridian trust` makes browsers accept it\n"));
-    let console =
-        console.map(|link| format!("  console  {link} to inspect and control the cluster\n"));
-    let edges = nodes.iter().filter(|(node, _)| node.kind == NodeKind::Edge).count();
+        .map(|https| format!("HTTPS    {https}: `meridian trust` makes browsers accept it\n"));
+    let console = console.map(|link| format!("Console  {link}\n"));
+    let regions: Vec<_> = options.regions.iter().map(|place| place.code).collect();
+    let watch = match options.access_log {
+        Some(_) => ("logs --access --follow", "watch requests, with hit or miss"),
+        None => ("status --watch", "watch the traffic"),
+    };
+    let steps = [
+        watch,
+        ("traffic misses", "see why requests miss the cache"),
+        ("status", "list the nodes and their problems"),
+    ];
+    let flag = dir_flag(dir);
+    let width = watch.0.len() + flag.len();
+    let steps = steps.map(|(command, purpose)| {
+        format!("  meridian {:<width$}  {purpose}\n", format!("{command}{flag}"))
+    });
     format!(
-        "{table}\nReady after {:.1} s: {}.\n  serves   {serves}\n  front    {front}/ \
-         sends each client to its edge\n{https}{console}  look     meridian status{flag}\n\
-         {links}  explain  meridian explain /{flag}\n  files    {}\n  Ctrl-C   drains and stops \
-         all nodes\n",
+        "Site     {site}/\n{}{}Serving  {content}\n\n\
+         Ready after {:.1} s, with {} in {}. Press Ctrl-C to stop.\n\n\
+         Next, in another terminal:\n{}",
+        https.unwrap_or_default(),
+        console.unwrap_or_default(),
         elapsed.as_secs_f64(),
-        format_count(edges as u64, "edge"),
-        dir.display(),
-        flag = dir_flag(dir),
-        https = https.unwrap_or_default(),
-        console = console.unwrap_or_default(),
-        links = if cluster.net.is_some() {
-            format!("  links    meridian net show{}\n", dir_flag(dir))
-        } else {
-            String::new()
-        },
+        format_count(cluster.edges.len() as u64, "edge"),
+        regions.join(", "),
+        steps.concat(),
     )
 }
 
+/// Explains why the site is at `port` and not at its fixed port, if that is so.
+pub(crate) fn explain_site_port(options: &Options, port: u16) -> Option<String> {
+    let fixed = options.fixed_port().filter(|fixed| *fixed != port)?;
+    Some(if options.has_fixed_port {
+        format!(
+            "warning: port {fixed} is not available, so the site is at port {port}, which changes \
+             with the number of nodes. For a fixed address, choose another --port"
+        )
+    } else {
+        format!(
+            "the site stays at port {port}, because the application may have stored that address. \
+             With --fresh or other options, it moves to the fixed port {fixed}"
+        )
+    })
+}
+
 /// The `--dir` argument for other commands, unless the directory is the default.
-fn dir_flag(dir: &Path) -> String {
+pub(crate) fn dir_flag(dir: &Path) -> String {
     let default = std::env::current_dir().map(|cwd| cwd.join(".meridian"));
     if default.is_ok_and(|default| default == dir) {
         String::new()
@@ -86,8 +90,8 @@ pub(crate) fn print_event(source: &str, message: &str) {
 /// Describes how a node ended.
 pub(crate) fn format_exit(cause: &ExitCause) -> String {
     match cause {
-        ExitCause::Exit(status) => format!("died ({})", format_status(*status)),
-        ExitCause::SpawnFailed(error) => format!("start failed: {error}"),
+        ExitCause::Exit(status) => format!("exited unexpectedly ({})", format_status(*status)),
+        ExitCause::SpawnFailed(error) => format!("could not be started: {error}"),
     }
 }
 
@@ -98,6 +102,6 @@ fn format_status(status: ExitStatus) -> String {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(9)) => "killed by signal 9".to_owned(),
         (None, Some(signal)) => format!("signal {signal}"),
-        (None, None) => "for no known reason".to_owned(),
+        (None, None) => "unknown cause".to_owned(),
     }
 }

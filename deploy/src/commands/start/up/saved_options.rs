@@ -17,6 +17,9 @@ pub(crate) struct SavedOptions {
     pub(crate) consistency: String,
     pub(crate) profile: String,
     pub(crate) site: String,
+    /// Whether the site's main address had the fixed port. Earlier releases had no such port.
+    #[serde(default)]
+    pub(crate) has_fixed_port: bool,
 }
 
 /// The only field that all format versions share. Parsed first, to detect a newer version.
@@ -41,7 +44,7 @@ impl SavedOptions {
         if version > Self::VERSION {
             return Err(format!(
                 "has version {version}, from a newer meridian; this one reads version {}: use \
-                 the newer one, or another folder with --dir",
+                 the newer one, or another directory with --dir",
                 Self::VERSION
             ));
         }
@@ -82,6 +85,7 @@ mod tests {
         let valid = r#"{"version":1,"regions":["fra"],"edges":1,"replicas":3,
             "consistency":"cp","profile":"cdn","site":"sample"}"#;
         assert_eq!(SavedOptions::parse(valid).unwrap().replicas, 3);
+        assert!(!SavedOptions::parse(valid).unwrap().has_fixed_port);
         let rows = [
             ("", "is empty"),
             (" \n", "is empty"),

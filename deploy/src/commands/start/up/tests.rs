@@ -88,7 +88,7 @@ async fn started_late(first: EventKind) -> Result<(), UpError> {
 #[tokio::test]
 async fn waits_while_a_node_reports_progress() {
     assert!(started_late(EventKind::Progress("opens its data".to_owned())).await.is_ok());
-    let late = started_late(EventKind::Log("warn: something else".to_owned())).await;
+    let late = started_late(EventKind::Log("warning: something else".to_owned())).await;
     assert!(matches!(late, Err(UpError::NotReady { .. })), "{late:?}");
 }
 

@@ -85,19 +85,20 @@ impl WebServer {
     pub(crate) async fn check_reachable(&self) -> Option<String> {
         let address = self.address.as_str();
         let no_response = |reason: String| {
-            format!("nothing answers at {self} yet ({reason}): is the web server running?")
+            format!("warning: cannot connect to the origin {self} ({reason}). Is it running?")
         };
         let connect = async {
             let stream = TcpStream::connect(address).await;
             let stream = stream.map_err(|error| no_response(error.to_string()))?;
             let Some(tls) = &self.tls else { return Ok(()) };
-            let unusable =
-                |reason: &dyn fmt::Display| format!("{self} cannot be used yet: {reason}");
+            let unusable = |reason: &dyn fmt::Display| {
+                format!("warning: cannot connect to the origin {self} over TLS: {reason}")
+            };
             let connector = build_connector(tls, address).map_err(|error| unusable(&error))?;
             match connector.connect(stream).await {
                 Ok(_stream) => Ok(()),
                 Err(reason @ HandshakeError::Certificate(_)) => {
-                    Err(format!("{}; for `up`: --origin-ca FILE", unusable(&reason)))
+                    Err(format!("{}; with `up`, use --origin-ca FILE", unusable(&reason)))
                 }
                 Err(reason) => Err(unusable(&reason)),
             }

@@ -122,6 +122,32 @@ fn checks_settings_of_the_origin() {
 }
 
 #[test]
+fn logs_requests_except_in_load_tests() {
+    let format = |words: &[&str]| options(words).unwrap().access_log.map(|log| log.to_string());
+    assert!(format(&[]).unwrap().contains("{outcome}"));
+    assert_eq!(format(&["--access-log", "off"]), None);
+    assert_eq!(format(&["--capacity", "1GiB"]), None);
+    assert_eq!(format(&["--capacity", "1GiB", "--access-log", "json"]).unwrap(), "json");
+    assert!(refusal(&["--access-log", "{stauts}"]).0.contains("unknown variable"));
+}
+
+#[test]
+fn keeps_an_address_that_the_application_may_have_stored() {
+    let server = "http://127.0.0.1:5000";
+    let has_fixed_port = |before: &[&str], had_fixed_port, now: &[&str]| {
+        let mut last = options(before).unwrap().to_saved();
+        last.has_fixed_port = had_fixed_port;
+        let mut now = options(now).unwrap();
+        now.keep_site_address(&last);
+        now.to_saved().has_fixed_port
+    };
+    assert!(!has_fixed_port(&[server], false, &[server]));
+    assert!(has_fixed_port(&[server], true, &[server]));
+    assert!(has_fixed_port(&[server], false, &[server, "--regions", "fra"]), "it moves anyway");
+    assert!(has_fixed_port(&[], false, &[]), "the sample site stores no address");
+}
+
+#[test]
 fn limits_the_number_of_replicas() {
     assert!(options(&["--direct", "--rtt", "none", "--replicas", "1"]).is_ok());
     assert!(refusal(&["--replicas", "8"]).0.contains("at most 7"));
@@ -196,8 +222,8 @@ fn a_site_is_a_folder_or_an_http_server() {
     assert_eq!(site(path.to_str().unwrap()).unwrap(), SiteSource::Dir(path.clone()));
     assert!(matches!(site("http://a:81/"), Ok(SiteSource::Server(_))));
     let rows = [
-        (file.to_str().unwrap(), "is not a folder"),
-        ("./no/such/folder", "the folder does not exist"),
+        (file.to_str().unwrap(), "is not a directory"),
+        ("./no/such/folder", "the directory does not exist"),
         ("localhost:8000", "write http://localhost:8000"),
         ("http://a/path", "without a path"),
         ("https://a/path", "without a path"),

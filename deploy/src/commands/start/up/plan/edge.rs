@@ -1,5 +1,8 @@
 //! The configuration of an edge.
 
+use std::num::NonZeroU8;
+
+use meridian_config::edge::access_log::{AccessLog, Destination};
 use meridian_config::edge::compression::Compressor;
 use meridian_config::edge::disk::Disk;
 use meridian_config::edge::functions::Functions;
@@ -14,7 +17,7 @@ use meridian_config::edge::{
     Accept, Cache, ControlPlane, Edge, Site as EdgeSite, Upstream, default_admin_connections,
 };
 use meridian_config::shared::traces::Traces;
-use meridian_config::units::{HumanDuration, NodeName, Ratio};
+use meridian_config::units::{ByteSize, HumanDuration, NodeName, Ratio};
 use meridian_edge_function::sys::HAS_SANDBOX;
 
 use crate::commands::start::up::addresses::{
@@ -106,7 +109,7 @@ impl Planner<'_> {
             token: self.tokens(),
             log: self.log(),
             telemetry: Traces::default(),
-            access_log: None,
+            access_log: self.access_log(&edge.name),
         };
         let name = edge.name.clone();
         build_node(NodeKind::Edge, name, Some(edge.place), listen, admin, EDGE_DRAIN, &config)
@@ -140,6 +143,18 @@ impl Planner<'_> {
 
     fn cache(&self) -> Cache {
         self.options.capacity.map(Cache::with_capacity).unwrap_or_default()
+    }
+
+    /// The access log of an edge, with the same size limit as its own log.
+    fn access_log(&self, edge: &NodeName) -> Option<AccessLog> {
+        Some(AccessLog {
+            to: Destination::File(self.dir.access_log_file(edge)),
+            format: self.options.access_log.clone()?,
+            queries: true, // many applications select the page with it; secrets are masked
+            rotate_size: Some(ByteSize::mib(16)),
+            rotate_keep: Some(NonZeroU8::MIN),
+            ..AccessLog::default()
+        })
     }
 
     /// The disk cache of an edge.

@@ -14,6 +14,7 @@ use meridian_links::net::LinkSpec;
 
 use super::{NodeKind, Plan};
 use crate::cli::{Cli, Command};
+use crate::commands::start::up::addresses::http_url;
 use crate::commands::start::up::dir::ClusterDir;
 use crate::commands::start::up::error::UpError;
 use crate::commands::start::up::options::{Options, StartMode};
@@ -127,7 +128,7 @@ fn edges_reach_shields_over_links() {
 }
 
 #[test]
-fn the_address_for_browsers_comes_after_all_others_and_alone_goes_beyond_this_machine() {
+fn listen_exposes_only_the_site() {
     for (words, listen) in [(&[][..], "127.0.0.1"), (&["--listen", "0.0.0.0"], "0.0.0.0")] {
         let (plan, dir, _temp) = plan(words).unwrap();
         let front: Front = read(&plan, &dir, "front");
@@ -243,15 +244,15 @@ fn each_edge_has_a_disk_of_its_own() {
 fn the_description_matches_the_nodes() {
     let (plan, dir, _temp) = plan(&[]).unwrap();
     let (cluster, node) = (&plan.cluster, |at: usize| &plan.nodes[at]);
-    assert_eq!(cluster.front, node(0).url());
+    assert_eq!(cluster.front, http_url(node(0).listen));
     for (entry, node) in cluster.controls.iter().zip(plan.nodes.iter().skip(1)) {
-        assert_eq!((&entry.name, &entry.url), (&node.name, &node.url()));
-        assert_eq!(node.admin(), None, "a control replica has one listener");
+        assert_eq!((&entry.name, &entry.url), (&node.name, &http_url(node.listen)));
+        assert_eq!(node.health, node.listen, "a control replica has one listener");
     }
-    assert_eq!(cluster.origins[0].admin, node(4).admin());
+    assert_eq!(cluster.origins[0].admin, Some(http_url(node(4).health)));
     for (entry, node) in cluster.edges.iter().zip(plan.nodes.iter().skip(5)) {
-        assert_eq!((&entry.name, &entry.url), (&node.name, &node.url()));
-        assert_eq!(Some(&entry.admin), node.admin().as_ref());
+        assert_eq!((&entry.name, &entry.url), (&node.name, &http_url(node.listen)));
+        assert_eq!(entry.admin, http_url(node.health));
     }
     assert!(cluster.token_file.is_absolute() && cluster.token_file == dir.token_file());
     let all: std::collections::BTreeSet<_> =
