@@ -46,6 +46,12 @@ struct HeaderRule {
     surrogate_key: Option<HeaderValue>,
 }
 
+impl Default for CacheHeaders {
+    fn default() -> Self {
+        Self { rules: Vec::new(), default: DEFAULT_CACHE_CONTROL }
+    }
+}
+
 impl CacheHeaders {
     /// `default` is the `Cache-Control` for paths without a rule.
     pub(crate) fn new(rules: &[Rule], default: HeaderValue) -> Result<Self, RunError> {

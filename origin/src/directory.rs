@@ -45,7 +45,7 @@ const OUT_OF_DESCRIPTORS: [i32; 2] = [24, 23];
 /// A directory of files.
 #[derive(Debug)]
 pub(crate) struct Directory {
-    /// The canonical path.
+    /// Its links are followed anew for each request.
     root: Arc<Path>,
     hashes: HashCache,
     /// The private key files for which a warning has been logged.
@@ -85,8 +85,25 @@ impl Directory {
             return Err(RunError::NotADirectory { path: path.to_owned() });
         }
         drop(fs::read_dir(&root).map_err(to_error)?);
+        Ok(Self::new(&root, max_hashed_files, metrics))
+    }
+
+    /// Like [`Self::open`] without its checks: while `root` is missing, so are all files.
+    pub(crate) fn new(root: &Path, max_hashed_files: usize, metrics: Arc<Metrics>) -> Self {
         let hashes = HashCache::new(max_hashed_files, metrics);
-        Ok(Self { root: root.into(), hashes, keys: Arc::default() })
+        Self { root: root.into(), hashes, keys: Arc::default() }
+    }
+
+    /// Like [`Self::find`], for a directory that shares its URLs with an application. Whatever
+    /// names no file is missing: an invalid path, or a directory without an index.
+    pub(crate) async fn find_file(&self, target: &Target) -> Result<Lookup, Problem> {
+        let Ok(Some(relative)) = target.relative_path() else { return Ok(Lookup::Missing(None)) };
+        let found = self.open_representation(&relative).await?;
+        if !matches!(found, Lookup::Redirect) {
+            return Ok(found);
+        }
+        let index = self.open_representation(&RelativePath { is_dir: true, ..relative }).await?;
+        Ok(if matches!(index, Lookup::Found(_)) { found } else { index })
     }
 
     pub(crate) async fn find(&self, target: &Target) -> Lookup {
@@ -178,6 +195,11 @@ fn to_representation(file: Arc<File>, version: FileVersion, info: FileInfo) -> R
 
 /// Opens the file at `relative` in `root`. Blocks.
 fn locate(root: &Path, relative: &RelativePath) -> io::Result<PathTarget> {
+    let root = &match root.canonicalize() {
+        Ok(root) => root,
+        Err(error) if is_not_found(&error) => return Ok(PathTarget::Missing),
+        Err(error) => return Err(error),
+    };
     let Some(path) = resolve_links(root, &root.join(&relative.path))? else {
         return Ok(PathTarget::Missing);
     };

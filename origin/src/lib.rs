@@ -2,6 +2,7 @@
 //!
 //! - [`bind`], [`run`]: start and stop; [`error`]: errors of both
 //! - `request_limits`: converts configured limits
+//! - [`file_server`]: serves a directory inside another process
 //! - `serve`: handles a request; `target`: its path and query; `faults`: delay, 5xx, cut;
 //!   `request_tracker`, `counts`, `metrics`: counters
 //! - `settings`: what a changed configuration replaces
@@ -20,6 +21,8 @@
 //! variants.
 
 mod request_limits;
+
+pub mod file_server;
 
 mod serve;
 

@@ -266,7 +266,7 @@ fn release_response(
     response
 }
 
-fn lookup_response(
+pub(crate) fn lookup_response(
     caching: &CacheHeaders,
     content_request: &ContentRequest<'_>,
     target: &Target,

@@ -111,8 +111,7 @@ pub struct Site {
     pub shows_key: bool,
     /// Whether shields are tried before the origins.
     pub shielded: bool,
-    /// The primary origins in order of preference, then the backups, then the origins that only
-    /// rules use.
+    /// The primary origins in order of preference, then the backups, then all others.
     pub origins: Vec<Arc<Upstream>>,
     /// The route of each rule; empty if no rule has one.
     pub routes: Box<[Option<Route>]>,
@@ -215,6 +214,27 @@ impl Site {
         let only = self.rules.origin(matched).and_then(|index| self.origins.get(index..=index));
         let general = self.resilience.primary_count + self.config.backup_origins.len();
         only.or(self.origins.get(..general)).unwrap_or_default()
+    }
+
+    /// The origin for the requests that [`Self::origins_for`] answer with 404.
+    #[inline]
+    pub fn find_fallback_origin(&self, matched: RuleSet) -> Option<&Arc<Upstream>> {
+        let SiteResilience { fallback, rule_fallbacks, .. } = &self.resilience;
+        if fallback.is_none() && rule_fallbacks.is_empty() {
+            return None;
+        }
+        let has_origin =
+            |index: &usize| self.config.rule.get(*index).is_some_and(|rule| rule.origin.is_some());
+        let index = match matched.indices().rfind(has_origin) {
+            Some(rule) => *rule_fallbacks.get(rule)?,
+            None => *fallback,
+        };
+        self.origins.get(index?)
+    }
+
+    /// All origins that may answer requests that match these rules.
+    pub fn list_reachable_origins(&self, matched: RuleSet) -> impl Iterator<Item = &Arc<Upstream>> {
+        self.origins_for(matched).iter().chain(self.find_fallback_origin(matched))
     }
 
     /// The origin's URL, if this site is one of [`Self::external`].

@@ -148,6 +148,14 @@ impl SiteBuilder<'_> {
                     }
                 });
             };
+            // Parsing has rejected it already. This guards against another way to get a site here.
+            if name.as_directory().is_some() && !is_from_file {
+                return Err(RunError::Config {
+                    key: format!("site {}: origins", site.name),
+                    value: name.to_string(),
+                    rule: "can be a directory only in the files of the edge",
+                });
+            }
             let allowed = (!is_from_file).then(|| AllowedNetworks::from_config(self.file));
             let previous = existing.as_ref().and_then(|(old_site, names)| {
                 let upstream =

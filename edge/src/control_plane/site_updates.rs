@@ -516,6 +516,7 @@ fn list_rekeyed_sites<'s>(
                 || old.function.is_some() && new.function.is_none()
                 || new.preserves_host() != old.preserves_host()
                 || has_other_urls(old, new)
+                || new.fallback_origin != old.fallback_origin
                 || describe_site_buckets(old) != describe_site_buckets(new)
                 || new.harmless_cookies != old.harmless_cookies
                 || !key_affecting_rules(&new.rule).eq(key_affecting_rules(&old.rule))
@@ -547,6 +548,7 @@ fn key_fingerprints<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTre
         text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
         text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
         text.extend(describe_site_buckets(site).bytes());
+        text.extend(site.fallback_origin.iter().flat_map(|origin| origin.as_str().bytes()));
         entries.insert(name.to_string(), xxh3_64(&text));
         // Without a function, URL purges skip custom keys, so these entries must not reappear with
         // a later function.

@@ -5,7 +5,7 @@
 //!   response bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] TLS files · [`networks`] allowed
 //!   origin addresses
-//! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets
+//! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets · [`directory`] local files
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`request_headers`] the headers of a request, as text
 //! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
@@ -16,6 +16,7 @@
 
 pub mod body;
 mod connect;
+pub mod directory;
 pub mod exchange;
 pub mod health_check;
 mod http1;

@@ -46,8 +46,10 @@ pub(super) fn offer_cookie(
     extensions: &mut Extensions,
 ) {
     let Some(name) = &site.config.affinity_cookie else { return };
-    if origin.is_shield
-        || site.origins_for(client.matched).len() < 2
+    let choices = site.origins_for(client.matched);
+    // Neither a shield nor `fallback_origin` is a choice.
+    if choices.len() < 2
+        || !choices.iter().any(|choice| choice.name == origin.name)
         || is_chosen(site, client, withheld, origin)
     {
         return;

@@ -1,7 +1,7 @@
 //! Upstream attempts of a request: failover, retries and the deadline, up to the response head.
 //!
 //! # Invariants
-//! - All attempts and waits share one deadline.
+//! - All attempts and waits share one deadline. That of `fallback_origin` has the same start.
 //! - As long as another attempt is possible, the client has received nothing.
 
 use std::borrow::Cow;
@@ -58,7 +58,9 @@ use crate::fetch::origin_path::{OriginPath, reject_for_bucket};
 use crate::fetch::priority::{Priority, Urgency};
 use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::span;
-use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams, pin_key};
+use crate::fetch::upstream_order::{
+    UpstreamOrder, explain_empty_order, order_upstreams, pin_key, select_fallback_origin,
+};
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, RequestSource};
@@ -121,58 +123,19 @@ pub(super) async fn try_upstreams(
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
     attempts.skip_disagreeing_shields();
-    let first = attempts.order.first().ok_or_else(|| explain_empty_order(site, client))?;
     // The time that a client needs to send its body does not count against the origin.
-    let now = core.mono();
-    let since = if had_body { now } else { priority.since };
-    let limit = first.limits.total.min(site.resilience.total_timeout).min(priority.timeout);
-    let deadline = Deadline::after(since, limit);
-    if deadline.remaining(now).is_zero() {
-        return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });
-    }
-    let mut attempt = attempts.admit_next(0, attempts.order.len(), now)?;
-    attempts.upstream_of(&attempt)?.guard.record_request(core.meters.edge, now);
-    let mut retries = 0;
-    let mut prior_attempts = 0;
+    let since = if had_body { core.mono() } else { priority.since };
     loop {
-        let upstream = Arc::clone(attempts.upstream_of(&attempt)?);
-        let index = attempt.index;
-        let body_copy = body.try_clone();
-        let outcome =
-            attempts.run_attempt(&upstream, attempt, body, deadline, prior_attempts).await;
-        prior_attempts += 1;
-        let (outcome, unsent) = match outcome {
-            Ok(response) => (Ok(response), None),
-            Err(ExchangeFailure { error, unsent }) => (Err(error), unsent),
-        };
-        let result = match &outcome {
-            Ok(response) => AttemptResult::Response(response.status(), response.headers()),
-            Err(error) => AttemptResult::Failed(error),
-        };
-        let with_upstream = |outcome: Result<_, _>| {
-            outcome.map(|response| UpstreamResponse { response, upstream: Arc::clone(&upstream) })
-        };
-        let next =
-            choose_next_step(&upstream, &attempts.retry_context(&upstream, index, retries), result);
-        let Some(retry_body) = body_copy.or(unsent).filter(|_| next != RetryDecision::Stop) else {
-            return with_upstream(outcome);
-        };
-        let left = attempts.order.len() - 1 - index.min(attempts.order.len() - 1);
-        let count = if next == RetryDecision::Failover { left } else { attempts.order.len() };
-        let following = attempts.admit_next(index + 1, count, core.mono());
-        let Ok(mut following) = following else { return with_upstream(outcome) };
-        if next == RetryDecision::Retry {
-            let Some(delay) =
-                attempts.retry_delay(&upstream, &following, &outcome, retries, deadline)
-            else {
-                return with_upstream(outcome);
-            };
-            drop(outcome); // releases the permit and the connection during the pause
-            sleep(delay).await;
-            following.since = core.mono();
-            retries += 1;
-        }
-        (attempt, body) = (following, retry_body);
+        let spare_body = attempts.keep_for_fallback(&mut body);
+        let reply = attempts.try_in_order(body, since).await?;
+        let status = reply.response.status();
+        let fallback = select_fallback_origin(site, client, purpose, &reply.upstream, status);
+        let Some(fallback) = fallback else { return Ok(reply) };
+        // Passing the 404 on instead would withdraw the fallback's cached response.
+        body = spare_body.ok_or(FetchError::HttpRequestError {
+            reason: "its body is too large to send it to fallback_origin too",
+        })?;
+        attempts.order = UpstreamOrder::from_elem(fallback, 1);
     }
 }
 
@@ -219,6 +182,83 @@ fn choose_next_step(
 }
 
 impl<'a> Attempts<'a> {
+    /// Tries the upstreams of `order`, within a timeout that starts at `since`.
+    async fn try_in_order(
+        &self,
+        mut body: RequestBody,
+        since: Instant,
+    ) -> Result<UpstreamResponse, FetchError> {
+        let core = self.core;
+        let first =
+            self.order.first().ok_or_else(|| explain_empty_order(self.site, self.client))?;
+        let now = core.mono();
+        let limit =
+            first.limits.total.min(self.site.resilience.total_timeout).min(self.priority.timeout);
+        let deadline = Deadline::after(since, limit);
+        if deadline.remaining(now).is_zero() {
+            return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });
+        }
+        let mut attempt = self.admit_next(0, self.order.len(), now)?;
+        self.upstream_of(&attempt)?.guard.record_request(core.meters.edge, now);
+        let mut retries = 0;
+        let mut prior_attempts = 0;
+        loop {
+            let upstream = Arc::clone(self.upstream_of(&attempt)?);
+            let index = attempt.index;
+            let body_copy = body.try_clone();
+            let outcome =
+                self.run_attempt(&upstream, attempt, body, deadline, prior_attempts).await;
+            prior_attempts += 1;
+            let (outcome, unsent) = match outcome {
+                Ok(response) => (Ok(response), None),
+                Err(ExchangeFailure { error, unsent }) => (Err(error), unsent),
+            };
+            let result = match &outcome {
+                Ok(response) => AttemptResult::Response(response.status(), response.headers()),
+                Err(error) => AttemptResult::Failed(error),
+            };
+            let with_upstream = |outcome: Result<_, _>| {
+                outcome
+                    .map(|response| UpstreamResponse { response, upstream: Arc::clone(&upstream) })
+            };
+            let next =
+                choose_next_step(&upstream, &self.retry_context(&upstream, index, retries), result);
+            let Some(retry_body) = body_copy.or(unsent).filter(|_| next != RetryDecision::Stop)
+            else {
+                return with_upstream(outcome);
+            };
+            let left = self.order.len() - 1 - index.min(self.order.len() - 1);
+            let count = if next == RetryDecision::Failover { left } else { self.order.len() };
+            let following = self.admit_next(index + 1, count, core.mono());
+            let Ok(mut following) = following else { return with_upstream(outcome) };
+            if next == RetryDecision::Retry {
+                let Some(delay) =
+                    self.retry_delay(&upstream, &following, &outcome, retries, deadline)
+                else {
+                    return with_upstream(outcome);
+                };
+                drop(outcome); // releases the permit and the connection during the pause
+                sleep(delay).await;
+                following.since = core.mono();
+                retries += 1;
+            }
+            (attempt, body) = (following, retry_body);
+        }
+    }
+
+    /// The body for `fallback_origin`: a copy, or else `body` itself if only files are tried first.
+    fn keep_for_fallback(&self, body: &mut RequestBody) -> Option<RequestBody> {
+        let fallback = self.site.find_fallback_origin(self.client.matched)?;
+        let needs_no_body =
+            |upstream: &&Arc<Upstream>| upstream.has_only_files() && upstream.name != fallback.name;
+        body.try_clone().or_else(|| {
+            self.order
+                .iter()
+                .all(needs_no_body)
+                .then(|| std::mem::replace(body, RequestBody::Empty))
+        })
+    }
+
     /// Skips the shields if they would treat the request differently, as their response would not
     /// belong under this edge's key. A shield matches the rules again, on a request that lacks
     /// dropped parameters, checked credentials and more.
@@ -585,6 +625,13 @@ impl<'a> Attempts<'a> {
             && !client.is_signed()
         {
             request.headers.set(&header::ACCEPT_ENCODING, &HeaderValue::from_static("identity"));
+        }
+        // The cached response may be from the other origin, whose dates say nothing about this one's.
+        if self.purpose.is_shared()
+            && site.find_fallback_origin(client.matched).is_some()
+            && request.headers.get("if-none-match").is_some()
+        {
+            request.headers.remove(&header::IF_MODIFIED_SINCE);
         }
         if upstream.bucket.is_some() {
             filter_request_headers(&mut request.headers);

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use http::{Method, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_upstream::pin_key::PinKey;
@@ -32,10 +33,7 @@ pub(super) fn order_upstreams<'a>(
     purpose: Purpose<'_>,
 ) -> UpstreamOrder<'a> {
     let mut origins = order_origins(core, site, client);
-    let excluded = match purpose {
-        Purpose::Part(_, Condition::IfUnchanged(_, excluded)) => excluded,
-        _ => &[],
-    };
+    let excluded = list_excluded(purpose);
     if !excluded.is_empty() {
         origins.retain(|origin| !excluded.contains(&origin.name));
     }
@@ -66,6 +64,34 @@ pub(super) fn order_upstreams<'a>(
     shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
 }
 
+fn list_excluded(purpose: Purpose<'_>) -> &[String] {
+    match purpose {
+        Purpose::Part(_, Condition::IfUnchanged(_, excluded)) => excluded,
+        _ => &[],
+    }
+}
+
+/// The origin that gets the request next, after `upstream` has answered with `status`. A shield has
+/// tried it already.
+pub(super) fn select_fallback_origin<'a>(
+    site: &'a Site,
+    client: &ClientRequest,
+    purpose: Purpose<'_>,
+    upstream: &Upstream,
+    status: StatusCode,
+) -> Option<&'a Arc<Upstream>> {
+    if status != StatusCode::NOT_FOUND || upstream.is_shield || !is_read(client) {
+        return None;
+    }
+    site.find_fallback_origin(client.matched).filter(|fallback| {
+        fallback.name != upstream.name && !list_excluded(purpose).contains(&fallback.name)
+    })
+}
+
+fn is_read(client: &ClientRequest) -> bool {
+    matches!(client.method, Method::GET | Method::HEAD)
+}
+
 /// The error for a request that has no upstream to try. If its site has an origin, the request is a
 /// rehearsal.
 pub(super) fn explain_empty_order(site: &Site, client: &ClientRequest) -> FetchError {
@@ -89,6 +115,12 @@ pub(super) fn pin_key(site: &Site, client: &ClientRequest, purpose: Purpose<'_>)
 
 /// The origins of `site` in the order of the attempts.
 fn order_origins<'a>(core: &Core, site: &'a Site, client: &ClientRequest) -> UpstreamOrder<'a> {
+    if !is_read(client)
+        && let Some(fallback) = site.find_fallback_origin(client.matched)
+        && !fallback.has_only_files()
+    {
+        return UpstreamOrder::from_elem(fallback, 1);
+    }
     let all = site.origins_for(client.matched);
     if all.len() < 2 {
         return all.iter().collect();

@@ -515,7 +515,10 @@ pub(crate) async fn with_deadline<T>(
     waiting: impl Future<Output = T>,
 ) -> Result<T, FetchError> {
     let RequestContext { site, client, .. } = context;
-    let Some(origin) = site.origins_for(client.matched).first() else { return Ok(waiting.await) };
+    let first = site.origins_for(client.matched).first();
+    let origins = site.find_fallback_origin(client.matched).into_iter().chain(first);
+    let slowest = origins.max_by_key(|origin| origin.limits.total);
+    let Some(origin) = slowest else { return Ok(waiting.await) };
     let limit = origin.limits.total.min(site.resilience.total_timeout);
     let end = client.received_at + (limit + GRACE).min(client.child_timeout());
     let limit = limit.min(client.child_timeout());

@@ -14,7 +14,6 @@ use meridian_edge_semantics::decide::{
 };
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_upstream::s3::Bucket;
 use meridian_edge_upstream::s3::object_path::is_directory;
 
 use crate::site::Site;
@@ -22,6 +21,9 @@ use crate::site::function::SiteFunction;
 use crate::site::rules::access_matching::AccessMatches;
 use crate::site::rules::{RuleInput, RuleSet};
 use crate::site::visitor::Visitor;
+
+/// The file that answers for a directory of an origin such as `./public`.
+const DIRECTORY_INDEX: &str = "index.html";
 
 /// The rules of `site` that match a request, before the response is known.
 pub fn match_rules(
@@ -81,7 +83,7 @@ pub(crate) fn has_bucket(site: &Site) -> bool {
 
 /// Whether only buckets serve these requests. They get neither queries nor cookies.
 pub(super) fn is_for_bucket(site: &Site, matched: RuleSet) -> bool {
-    has_bucket(site) && site.origins_for(matched).iter().all(|origin| origin.bucket.is_some())
+    has_bucket(site) && site.list_reachable_origins(matched).all(|origin| origin.bucket.is_some())
 }
 
 /// The query parameters that are part of the key.
@@ -101,7 +103,7 @@ pub fn request_url<'a>(
 }
 
 /// The other URLs of the site whose content a request for `target` reads: the path that a route
-/// sends to a server which clients also reach directly, and a bucket's index document. Their access
+/// sends to a server which clients also reach directly, and an index document. Their access
 /// rules apply to this request too.
 pub(crate) fn list_aliases(
     site: &Site,
@@ -124,12 +126,14 @@ fn list_indexes(site: &Site, matched: RuleSet, target: &Destination<'_>) -> Vec<
     if !is_directory(target.path()) {
         return Vec::new();
     }
-    let buckets = site.origins_for(matched).iter().filter_map(|origin| origin.bucket.as_ref());
-    let names = buckets.filter_map(Bucket::encode_index);
+    let names = site.list_reachable_origins(matched).filter_map(|origin| match &origin.bucket {
+        Some(bucket) => bucket.encode_index(),
+        None => origin.directory.is_some().then(|| DIRECTORY_INDEX.to_owned()),
+    });
     names.filter_map(|name| target.replace_target(&format!("{}{name}", target.path()))).collect()
 }
 
-/// The function of `site`, if its `when` matches the request or the bucket index document that the
+/// The function of `site`, if its `when` matches the request or the index document that the
 /// request reads: the function may protect either.
 pub fn find_function<'s>(
     site: &'s Site,
@@ -146,7 +150,8 @@ pub fn find_function<'s>(
         let indexes = list_indexes(site, matched, target);
         indexes.iter().any(|index| is_for(&Destination::resolve(index)))
     };
-    (is_for(target) || has_bucket(site) && is_for_index()).then_some(function)
+    let has_indexes = || site.origins.iter().any(|origin| origin.has_only_files());
+    (is_for(target) || has_indexes() && is_for_index()).then_some(function)
 }
 
 /// The host for a seed URL with `authority`. An IP address or a bare path names no host, and stands

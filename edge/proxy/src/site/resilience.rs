@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meridian_config::edge::{Profile, Site};
+use meridian_config::origin_url::OriginRef;
 use meridian_config::units::HumanDuration;
 use meridian_edge_upstream::resilience::load_balancing::BalancingPolicy;
 
@@ -15,6 +16,10 @@ const DEFAULT_FAILURE_TTL: Duration = Duration::from_secs(1);
 pub struct SiteResilience {
     /// Number of primary origins; these come first.
     pub(crate) primary_count: usize,
+    /// The index of the site's `fallback_origin` among its origins.
+    pub(crate) fallback: Option<usize>,
+    /// The same for each rule; empty if no rule has a `fallback_origin`.
+    pub(crate) rule_fallbacks: Box<[Option<usize>]>,
     pub(crate) balancing: BalancingPolicy,
     /// Whether retries and breakers are on for origins that do not set them.
     pub is_enabled: bool,
@@ -32,8 +37,14 @@ impl SiteResilience {
             Profile::Cdn => (true, Some(DEFAULT_STALE_TIMEOUT), DEFAULT_FAILURE_TTL),
             Profile::Rfc => (false, None, Duration::ZERO),
         };
+        let origins = site.ordered_origins();
+        let find = |name: Option<&OriginRef>| origins.iter().position(|other| Some(*other) == name);
+        let has_fallbacks = site.rule.iter().any(|rule| rule.fallback_origin.is_some());
+        let rules = site.rule.iter().filter(|_| has_fallbacks);
         Self {
             primary_count: site.primary_origins().count(),
+            fallback: find(site.fallback_origin.as_ref()),
+            rule_fallbacks: rules.map(|rule| find(rule.fallback_origin.as_ref())).collect(),
             balancing: BalancingPolicy {
                 spreads: site.spread,
                 panic_threshold: site.panic_threshold.get(),

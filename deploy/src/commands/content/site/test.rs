@@ -73,7 +73,29 @@ fn read_site(args: &SiteTestArgs) -> Result<Site, CommandError> {
     build_site(file.as_deref(), args.origin.as_ref(), args.preset)
 }
 
-/// The site in `file`, or the default one, with `origin` in place of its primary origins.
+/// Replaces the primary origins, or `fallback_origin` if they are all directories.
+fn replace_application(site: &mut Site, new: &OriginRef) {
+    let has_only_directories = site.primary_origins().all(|origin| origin.as_directory().is_some());
+    let fallback = site.fallback_origin.clone().filter(|_| has_only_directories);
+    let replaced = match &fallback {
+        Some(fallback) => vec![fallback.clone()],
+        None => site.primary_origins().cloned().collect(),
+    };
+    site.visit_origins(&KeyPath::root(""), |_, origin| {
+        if replaced.contains(origin) {
+            origin.clone_from(new);
+        }
+    });
+    if fallback.is_none() {
+        site.origin = Some(new.clone());
+        site.origins.clear();
+        site.backup_origins.clear();
+        site.affinity_cookie = None;
+        site.spread = false;
+    }
+}
+
+/// The site in `file`, or the default one, with `origin` in place of its application.
 pub(crate) fn build_site(
     file: Option<&Path>,
     origin: Option<&OriginUrl>,
@@ -91,15 +113,7 @@ pub(crate) fn build_site(
         }
     };
     if let Some(url) = origin {
-        let replaced = site.primary_origins().cloned().collect::<Vec<_>>();
-        let new = OriginRef::Url(url.clone());
-        for origin in site.rule.iter_mut().flat_map(|rule| &mut rule.origin) {
-            if replaced.contains(origin) {
-                origin.clone_from(&new);
-            }
-        }
-        (site.origin, site.origins, site.backup_origins) = (Some(new), Vec::new(), Vec::new());
-        (site.affinity_cookie, site.spread) = (None, false);
+        replace_application(&mut site, &OriginRef::Url(url.clone()));
         let used: Vec<String> = site.ordered_origins().iter().map(ToString::to_string).collect();
         site.upstream.retain(|upstream| used.iter().any(|name| name == upstream.name.as_str()));
         site.s3 = site.s3.take().filter(|_| site.has_bucket_url());

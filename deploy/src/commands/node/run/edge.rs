@@ -31,6 +31,7 @@ pub(crate) async fn run_edge(
     check_sandbox(&reloader.running()).map_err(|reason| EdgeError(reason.into()))?;
     let Edge { acme, identity, .. } = reloader.running();
     let acme_orders = acme.as_ref().map(EdgeAcmeClient::open).transpose().map_err(wrap_error)?;
+    meridian_edge::set_file_server(meridian_origin::file_server::serve_directory);
     let bound =
         meridian_edge::bind(&reloader.running()).map_err(wrap_error)?.with_reloader(reloader);
     let Some(acme_orders) = acme_orders else {

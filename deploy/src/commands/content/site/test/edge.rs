@@ -84,6 +84,7 @@ impl TestEdge {
         });
         adjust(&mut config);
         check(&config, "the site under test")?;
+        meridian_edge::set_file_server(meridian_origin::file_server::serve_directory);
         let bound = meridian_edge::bind(&config).map_err(|error| failed(&error))?;
         let bench = bound.open_test_bench();
         let addresses = bound.addresses();

@@ -9,6 +9,7 @@ use meridian_config::origin_url::OriginRef;
 use meridian_config::site_function::Function;
 use meridian_config::site_rule::SiteRule;
 use meridian_config::tls::CertificateSource;
+use meridian_config::violation::KeyPath;
 
 use crate::commands::start::up::addresses::{node_name, to_address};
 use crate::commands::start::up::options::SiteSource;
@@ -84,21 +85,16 @@ impl Planner<'_> {
     /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
     fn use_link(&self, site: &mut EdgeSite) {
         let SiteSource::Server(server) = &self.options.site else { return };
-        let first = site.primary_origins().next().cloned();
+        let first = site.find_main_origin().cloned();
         let is_server = |url: &str| {
             WebServer::parse(url).is_ok_and(|parsed| parsed.to_string() == server.to_string())
         };
         let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
-        let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
-        for origin in site
-            .origin
-            .iter_mut()
-            .chain(&mut site.origins)
-            .chain(rule_origins)
-            .filter(|origin| **origin == first)
-        {
-            *origin = OriginRef::Name(node_name("origin-1"));
-        }
+        site.visit_origins(&KeyPath::root(""), |_, origin| {
+            if *origin == first {
+                *origin = OriginRef::Name(node_name("origin-1"));
+            }
+        });
     }
 
     /// Describes what the cluster serves, for display.
