@@ -2,7 +2,12 @@
 
 OFFICE = "127.0.0.2"
 ANNA = "Basic YW5uYTpnZWhlaW0="
-HTPASSWD = "anna:$apr1$D6WXfosV$4Wcei94YngGlFKCE6A9JB1\n"
+FILES = {
+    ".htpasswd": "anna:$apr1$D6WXfosV$4Wcei94YngGlFKCE6A9JB1\n",
+    "public/robots.txt": "User-agent: *\n",
+    "public/assets/a b.css": "body { color: red }\n",
+    "public/media/a.png": "hidden by the route",
+}
 
 
 def get(target, source="127.0.0.1", **headers):
@@ -15,6 +20,29 @@ def post(target, size):
 
 
 CASES = {
+    "Serve static files next to an application": [
+        get("/robots.txt"),
+        get("/assets/a%20b.css?v=1"),
+        get("/assets/a%20b.css", range="bytes=5-9"),
+        get("/"),
+        get("/assets"),
+        get("/assets/"),
+        get("/robots.txt/a"),
+        get("/users/a%2Fb?c=1", cookie="session=1"),
+        get("/private", cookie="session=1"),
+        post("/form", 100_000),
+        get("/media/a.png", cookie="session=1"),
+        get("/media/missing"),
+        get("/missing"),
+    ]
+    * 2,
+    "Serve a directory under a prefix": [
+        get("/downloads/a%20b.css"),
+        get("/downloads/b.css"),
+        post("/downloads/a%20b.css", 1),
+        get("/robots.txt"),
+    ],
+    "Add a header, but not to errors": [get("/assets/plain.css"), get("/assets/plain-missing.css"), get("/plain.css")],
     "Send a prefix to another server": [get("/api/users?a=1"), get("/users?a=1"), get("/apis")] * 2,
     "Use a Unix socket and a base path": [get("/"), get("/a/b?c=1"), post("/form", 10)] * 2,
     "Fail over to a backup": [get("/a"), get("/b"), get("/a")],

@@ -10,7 +10,7 @@ import sys
 import tempfile
 
 import servers
-from cases import CASES, HTPASSWD, OFFICE
+from cases import CASES, FILES, OFFICE
 
 PAGES = {"from-nginx.md": servers.prepare_nginx, "from-varnish.md": servers.prepare_varnish}
 # Compared on responses from a backend. The servers' own errors differ in all but the status.
@@ -37,7 +37,8 @@ def send_request(port, method, target, headers, body, source):
     seen["fetches"] = servers.Backend.requests - before
     if body.startswith(b'{"server"'):
         return seen | json.loads(body) | {name: response.getheader(name) for name in HEADERS}
-    return seen | {"body": body if response.status == 200 else None}
+    seen["content-range"] = response.getheader("content-range")
+    return seen | {"body": body if response.status in {200, 206} else None}
 
 
 def main(program, wanted):
@@ -54,7 +55,9 @@ def main(program, wanted):
 
         def observe(prepare, snippet, requests):
             folder = pathlib.Path(tempfile.mkdtemp(dir=home))
-            (folder / ".htpasswd").write_text(HTPASSWD)
+            for name, text in FILES.items():
+                (folder / name).parent.mkdir(parents=True, exist_ok=True)
+                (folder / name).write_text(text)
             snippet = re.sub("|".join(map(re.escape, addresses)), lambda found: addresses[found[0]], snippet)
             with servers.run_server(folder, prepare, snippet, web) as port:
                 return [send_request(port, **request) for request in requests]

@@ -41,7 +41,7 @@ class Backend(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         Backend.requests += 1
         size = len(self.rfile.read(int(self.headers.get("content-length", 0))))
-        sent = {name: self.headers.get(name) for name in ["cookie", "authorization", "x-real-ip", "x-tenant"]}
+        sent = {name: self.headers.get(name) for name in ["host", "cookie", "authorization", "x-real-ip", "x-tenant"]}
         echo = {"server": self.server.name, "target": self.path, "upload": size} | sent
         body = json.dumps(echo).encode().ljust(2000)
         self.send_response(404 if "missing" in self.path else 200)
