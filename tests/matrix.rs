@@ -17,6 +17,7 @@
 mod buckets;
 mod client;
 mod compare;
+mod directories;
 mod exchange;
 mod generated;
 mod http1;

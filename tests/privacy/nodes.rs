@@ -231,7 +231,7 @@ async fn start_control_plane(edge: &Node) -> ScriptedOrigin {
         "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
     }] });
     let control = ScriptedOrigin::start().await;
-    control.script("/v1/edges", ok(edges.to_string()));
+    control.script("/v1/edges?etag=steering", ok(edges.to_string()));
     control
 }
 
@@ -253,6 +253,7 @@ impl Node {
         )
         .unwrap();
         std::fs::write(home.path().join("secret"), "a-secret-of-the-nodes\n").unwrap();
+        std::fs::create_dir(home.path().join("public")).unwrap();
         std::fs::write(home.path().join("function.js"), include_str!("function.js")).unwrap();
         Self { process: start_process(role, &home), listen, admin, home }
     }

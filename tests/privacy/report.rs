@@ -58,6 +58,7 @@ const OUTCOMES: &[&str] = &[
     "origin api",
     "origin backup",
     "origin bucket",
+    "page of a fallback_origin",
     "error page",
     "routed",
     "address of the client",
@@ -120,6 +121,10 @@ impl Report {
         self.requests += history.exchanges.len();
         for exchange in &history.exchanges {
             self.count(format!("status {}", exchange.response.status));
+            let sources = history.list_sources(&exchange.response);
+            if site.is_behind_files && sources.iter().any(|fetch| fetch.origin == site.origin) {
+                self.count("page of a fallback_origin");
+            }
             list_outcomes(site, exchange).for_each(|outcome| self.count(outcome));
         }
         verdict.outcomes.into_iter().for_each(|outcome| self.count(outcome));

@@ -20,6 +20,8 @@ pub(super) struct Site {
     pub(super) origin: &'static str,
     /// The origin that may replace the first one.
     pub(super) backup: Option<&'static str>,
+    /// An empty directory comes first, and `origin` is its `fallback_origin`.
+    pub(super) is_behind_files: bool,
     /// The cookie that does not keep `default_ttl` from storing a response.
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) preset: Option<&'static str>,
@@ -260,11 +262,13 @@ impl Site {
         let hosts = [self.host(false), second];
         let has_api = self.rules.iter().any(|rule| rule.action.uses_api());
         let is_listed = has_api && self.backup != Some("api");
-        let origins = if is_listed { vec![*origin, "api"] } else { vec![*origin] };
+        let first = if self.is_behind_files { "./public" } else { origin };
+        let origins = if is_listed { vec![first, "api"] } else { vec![first] };
         let mut lines = vec![format!(
             "[[site]]\nname = \"s{number}\"\nhosts = {hosts:?}\norigins = {origins:?}\n\
              shielded = {shielded}\ndisk = {disk}\npreserve_host = {preserve_host}"
         )];
+        lines.extend(self.is_behind_files.then(|| format!("fallback_origin = {origin:?}")));
         lines.extend(self.backup.map(|name| format!("backup_origins = [{name:?}]")));
         lines.extend(self.harmless_cookie.map(|name| format!("harmless_cookies = [{name:?}]")));
         lines.extend(self.preset.map(|name| format!("preset = {name:?}")));

@@ -4,6 +4,7 @@ mod applications;
 mod files;
 mod outage_report;
 mod secrets;
+mod static_files;
 mod test_command;
 mod traffic;
 

@@ -116,6 +116,7 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
         remembers_failures: dice.chance(0.3),
         serves_stale_early: dice.chance(0.15),
         settings: SETTINGS.into_iter().filter(|_| dice.chance(0.4)).collect(),
+        is_behind_files: dice.chance(0.25) && backup.is_none() && !is_bucket,
         rules,
         function,
     }

@@ -1,0 +1,61 @@
+//! The rows for a directory as the origin, and for the `fallback_origin` behind it.
+
+use std::fs::{self, File};
+use std::time::UNIX_EPOCH;
+
+use crate::matrix::compare::format_report;
+use crate::matrix::exchange::{Exchange, Message, Row, make_body};
+use crate::matrix::origin::OriginProtocol;
+use crate::matrix::run_matrix;
+
+/// All cells read one file under URLs of their own.
+const RULES: &str = "
+[[rule]]
+when = { path_regex = ['^/files/[^/]*/(.*)$'] }
+origin = 'DIRECTORY/images'
+rewrite = '/$1'
+response_remove = ['etag']
+
+[[rule]]
+when = { path = ['/app/*'] }
+origin = 'DIRECTORY'
+fallback_origin = 'origin-1'
+";
+
+fn list_rows() -> Vec<Row> {
+    let file = |status| {
+        Message::new(status)
+            .header("accept-ranges", "bytes")
+            .header("cache-control", "max-age=60")
+            .header("content-type", "image/png")
+            .header("last-modified", "Thu, 01 Jan 1970 00:00:00 GMT")
+    };
+    let get_file = || Message::new("GET /files/$ID/a.png");
+    let part = file("206").header("content-range", "bytes 2-4/10").sized("234");
+    let get = || Message::new("GET /app/$ID/x");
+    let page = || Message::new("200").header("cache-control", "max-age=3600").sized("page");
+    let uncached = |status| Message::new(status).header("cache-control", "no-store").sized("app");
+    let forward = |name, request| Row::new(name, [Exchange::forward(request, uncached("200"))]);
+    vec![
+        Row::new("file", [Exchange::hit(get_file(), file("200").sized("0123456789"))]),
+        Row::new("range", [Exchange::hit(get_file().header("range", "bytes=2-4"), part)]),
+        Row::new("cached page", [Exchange::forward(get(), page()), Exchange::hit(get(), page())]),
+        // The origin gets one request, also behind a shield.
+        Row::new("missing page", [Exchange::forward(get(), uncached("404"))]),
+        forward("no file name", Message::new("GET /app/$ID/a%2Fb%00")),
+        forward("form", Message::new("POST /app/$ID/x").sized("a=1")),
+        forward("upload", Message::new("PUT /app/$ID/x").streamed(make_body(100_000))),
+    ]
+}
+
+#[tokio::test]
+async fn a_directory_and_its_fallback_are_the_same_in_all_cells() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("images/a.png");
+    fs::create_dir(path.parent().unwrap()).unwrap();
+    fs::write(&path, "0123456789").unwrap();
+    File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    let rules = RULES.replace("DIRECTORY", directory.path().to_str().unwrap());
+    let differences = run_matrix(&[OriginProtocol::Http1], [&rules, &rules], list_rows()).await;
+    assert!(differences.is_empty(), "{}", format_report(&differences));
+}

@@ -1,0 +1,188 @@
+//! A directory as the origin, and `fallback_origin`.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use bytes::Bytes;
+use http::Method;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::Process;
+use serde_json::json;
+use tempfile::TempDir;
+
+/// Each file contains its own path.
+fn create_files(paths: &[&str]) -> TempDir {
+    let home = tempfile::tempdir().unwrap();
+    for path in paths {
+        let file = home.path().join(path);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, path).unwrap();
+    }
+    home
+}
+
+async fn start_app() -> ScriptedOrigin {
+    let app = ScriptedOrigin::start().await;
+    app.script_default(ok("app").header("cache-control", "max-age=3600"));
+    app
+}
+
+/// An edge that tries `directory` before `app`, with the further site keys `extra`.
+async fn start_edge(directory: &Path, app: &ScriptedOrigin, extra: &str) -> EdgeProcess {
+    let site = format!(
+        "name = 'default'\ndefault = true\nserve_stale_after = '1h'\n\
+         origin = {directory:?}\nfallback_origin = 'origin-1'\n{extra}"
+    );
+    EdgeProcess::start(app, |edge| edge.site = vec![toml::from_str(&site).unwrap()]).await
+}
+
+#[tokio::test]
+async fn the_application_gets_all_that_is_no_public_file() {
+    let home = create_files(&[
+        "secret",
+        "public/a.txt",
+        "public/.env",
+        "public/config.php",
+        "public/config.PHP.bak",
+        "public/404.html",
+        "public/docs/index.html",
+        "public/admin/a.css",
+    ]);
+    symlink("../secret", home.path().join("public/link")).unwrap();
+    let app = start_app().await;
+    let edge = start_edge(&home.path().join("public"), &app, "").await;
+    assert_eq!(edge.get("/a.txt").await.text(), "public/a.txt");
+    assert_eq!(edge.get("/docs/").await.text(), "public/docs/index.html");
+    assert_eq!(edge.get("/docs?a").await.header("location"), Some("/docs/?a"));
+    assert!(app.all_requests().is_empty());
+    let others = "/ /admin /admin/ /.env /link /config.php /config.%70hp /config.PHP.bak \
+                  /..%2Fsecret /%2e%2e/secret /a%22{b}?c=%3C|";
+    for path in others.split_whitespace() {
+        assert_eq!(edge.get(path).await.text(), "app", "{path}");
+    }
+    // The last body is too large to be buffered.
+    let bodies = [(Method::POST, "/a.txt", 3), (Method::GET, "/b", 3), (Method::GET, "/c", 70_000)];
+    for (method, path, size) in bodies {
+        let url = format!("{}{path}", edge.url());
+        let reply = Client::request(method, &url, &[], Bytes::from(vec![1; size])).await;
+        assert_eq!((reply.text(), app.requests(path)[0].body.len()), ("app", size));
+    }
+}
+
+#[tokio::test]
+async fn revalidation_follows_a_file_that_comes_and_goes() {
+    let home = create_files(&["one/other", "two/a"]);
+    let current = home.path().join("current");
+    let deploy = |release: &str| {
+        symlink(release, home.path().join("next")).unwrap();
+        fs::rename(home.path().join("next"), &current).unwrap();
+    };
+    deploy("one");
+    let app = ScriptedOrigin::start().await;
+    app.script_fn("/a", |seen| match seen.header("if-modified-since") {
+        Some(_) => status(304),
+        None => ok("app").header("last-modified", "Sat, 01 Jan 2000 00:00:00 GMT"),
+    });
+    let edge = start_edge(&current, &app, "[[rule]]\nttl = '0s'").await;
+    assert_eq!(edge.get("/a").await.text(), "app");
+    let confirmed = edge.get("/a").await;
+    assert!(confirmed.cache_status().contains("fwd-status=304"), "{confirmed:?}");
+    deploy("two");
+    assert_eq!(edge.get("/a").await.text(), "two/a");
+    deploy("one");
+    assert_eq!(edge.get("/a").await.text(), "app");
+}
+
+#[tokio::test]
+async fn rules_keep_their_origins_and_protect_index_files() {
+    let home = create_files(&["staff/index.html"]);
+    let app = start_app().await;
+    let api = ScriptedOrigin::start().await;
+    api.script_default(status(404).body("api"));
+    api.script("/both/down", status(500));
+    let rules = format!(
+        "[[rule]]\nwhen.path = ['/staff/*.html', '/admin/*']\nnetworks.allow = ['10.0.0.0/8']\n\
+         [[rule]]\nwhen.path = ['/api/*']\norigin = '{0}'\n\
+         [[rule]]\nwhen.path = ['/both/*']\norigin = '{0}'\nfallback_origin = 'origin-1'\n\
+         [[rule]]\nwhen.path = ['/route/*']\norigin = 'origin-1'\nrewrite = '/$1'\n",
+        api.url()
+    );
+    let edge = start_edge(home.path(), &app, &rules).await;
+    for (path, want) in
+        [("/staff/", 403), ("/route/admin/a", 403), ("/api/a", 404), ("/both/down", 500)]
+    {
+        assert_eq!(edge.get(path).await.status, want, "{path}");
+    }
+    assert!(app.all_requests().is_empty());
+    assert_eq!((edge.get("/both/a").await.text(), api.count("/both/a")), ("app", 1));
+}
+
+#[tokio::test]
+async fn up_serves_a_directory_that_the_control_plane_cannot_name() {
+    let home = create_files(&["public/a.txt"]);
+    let app = start_app().await;
+    let file = home.path().join("site.toml");
+    fs::write(&file, format!("origin = './public'\nfallback_origin = '{}'", app.url())).unwrap();
+    let file = file.to_str().unwrap();
+    let cluster = Cluster::start(&[file, "--regions", "fra", "--replicas", "1"]).await;
+    let site = cluster.file().site;
+    let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
+    let run = async |words: &[&str]| {
+        Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
+    };
+    assert_eq!(visit("/a.txt").await.text(), "public/a.txt");
+    assert_eq!(visit("/b.txt").await.text(), "app");
+    assert_eq!(app.requests("/b.txt")[0].header("host"), site.strip_prefix("http://"));
+    fs::write(home.path().join("public/b.txt"), "new").unwrap();
+    assert!(run(&["purge", "/b.txt"]).await.status.success());
+    assert_eq!(visit("/b.txt").await.text(), "new");
+
+    let refused = run(&["site", "put", "default", file]).await;
+    assert!(refused.stderr.contains("cannot read the files of edges"), "{refused:?}");
+    let directory = home.path().join("public");
+    let url = app.url();
+    let sites = [
+        json!({"origin": directory}),
+        json!({"origins": [url, directory]}),
+        json!({"origin": url, "backup_origins": [directory]}),
+        json!({"origin": url, "fallback_origin": directory}),
+        json!({"origin": url, "rule": [{"origin": directory}]}),
+        json!({"origin": url, "rule": [{"origin": url, "fallback_origin": directory}]}),
+        json!({"origin": url, "rule": [{"forward_auth": {"url": directory}}]}),
+        json!({"origin": url, "function": {"fetch_origins": [directory]}}),
+        json!({"origin": "a", "upstream": [{"name": "a", "url": directory}]}),
+        json!({"origin": "s3://a", "s3": {"endpoint": directory}}),
+    ];
+    let control = Control::for_cluster(&cluster);
+    for mut site in sites {
+        site["hosts"] = json!(["files.example"]);
+        let body = json!({ "value": site }).to_string();
+        let reply = control.call(Method::PUT, "/v1/config/site/files", &[], body).await;
+        let names_directory = reply.text().contains(directory.to_str().unwrap());
+        assert!(reply.status.is_client_error() && names_directory, "{site}: {reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn check_rejects_what_cannot_work() {
+    let home = create_files(&["public/a.txt"]);
+    let file = home.path().join("site.toml");
+    let rule = "origin = './public'\n[[rule]]\nwhen.path = ['/a/*']\nfallback_origin = 'http://a'";
+    let rows = [
+        ("origin = './missing'".to_owned(), "must be a readable directory"),
+        ("origin = './public/a.txt'".to_owned(), "must be a readable directory"),
+        ("origin = './public'\nfallback_origin = './public/'".to_owned(), "must differ"),
+        (rule.to_owned(), "needs origin in the same rule"),
+        (format!("{rule}\norigin = './public'\nrewrite = '/$1'"), "cannot be combined"),
+    ];
+    for (text, want) in rows {
+        fs::write(&file, &text).unwrap();
+        let ended = Process::run(&["check", file.to_str().unwrap()]).await;
+        assert!(!ended.status.success() && ended.stdout.contains(want), "{text}: {ended:?}");
+    }
+}
