@@ -53,6 +53,7 @@ pub mod shield;
 mod site;
 mod site_cookies;
 pub mod site_file;
+pub mod site_headers;
 pub mod site_json;
 mod site_origins;
 mod site_preset;

@@ -3,7 +3,7 @@
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
+use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{
@@ -170,4 +170,69 @@ async fn a_head_refreshes_nothing_past_the_rules_for_a_get() {
     })
     .await;
     assert!(origin.all_requests().iter().all(|seen| seen.header("cookie").is_none()));
+}
+
+#[tokio::test]
+async fn a_wildcard_removes_all_request_headers_but_the_essential_ones() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(cacheable("page").header("vary", "cookie"));
+    let text = "[[rule]]\nkey_headers = ['X-Device', 'X-Api-Key']\n".to_owned()
+        + &rule("/third/*", "request_remove = ['*']\nrequest_set = ['X-Tenant: shop']")
+        + &rule("/some/*", "request_remove = ['X-Amz-*']");
+    let [edge, _shield] = start_shielded(&origin, &text).await;
+    let names = |path| {
+        let headers = &origin.requests(path)[0].headers;
+        let mut names: Vec<_> = headers.keys().map(http::HeaderName::as_str).collect();
+        names.retain(|name| !["connection", "te"].contains(name)); // they depend on the protocol
+        names.sort_unstable();
+        names.join(" ")
+    };
+    let private = [ANNA, ("cookie", "s=1"), ("x-api-key", "1"), ("x-device", "phone")];
+    get(&edge, "/third/a", &private).await;
+    assert_eq!(names("/third/a"), "accept-encoding cdn-loop host via x-device x-tenant");
+    get(&edge, "/third/a", &[("x-device", "phone")]).await;
+    assert_eq!(origin.count("/third/a"), 1, "the cache sees what the origin does");
+    let form = [("content-type", "text/plain"), ("cookie", "s=1")];
+    Client::request(Method::POST, &format!("{}/third/b", edge.url()), &form, "a".into()).await;
+    assert_eq!(names("/third/b"), "cdn-loop content-length content-type host via x-tenant");
+    get(&edge, "/some/a", &[("x-amz-id", "1"), ("x_amz_id", "1"), ("x-other", "1")]).await;
+    let seen = names("/some/a");
+    assert!(!seen.contains("amz") && seen.contains("x-other"), "{seen}");
+}
+
+#[tokio::test]
+async fn a_wildcard_removes_all_response_headers_but_the_essential_ones() {
+    let origin = ScriptedOrigin::start().await;
+    let kept = [("content-type", "image/png"), ("etag", "\"1\""), ("vary", "x-device")];
+    for (path, ttl) in [("/all/public", "max-age=3600"), ("/all/private", "private")] {
+        let page = ok("page").header("cache-control", ttl).header("x-amz-id", "1");
+        origin.script(path, kept.iter().fold(page, |page, (name, value)| page.header(name, value)));
+    }
+    let text = "[[rule]]\nresponse_set = ['X-Early: 1', 'X-Client: $client_ip']\n".to_owned()
+        + &rule("/all/*", "response_remove = ['*']\nresponse_set = ['X-Own: 1']");
+    for edge in &start_shielded(&origin, &text).await {
+        for path in ["/all/public", "/all/private"] {
+            let reply = get(edge, path, &[]).await;
+            let names = reply.headers.keys().filter(|name| name.as_str().starts_with("x-"));
+            assert_eq!(names.collect::<Vec<_>>(), ["x-own"], "{path}");
+            assert_eq!(kept.map(|(name, _)| (name, reply.header(name).unwrap())), kept);
+            assert!(reply.header("cache-control").is_some(), "{path}");
+        }
+    }
+    assert_eq!((origin.count("/all/public"), origin.count("/all/private")), (1, 2));
+}
+
+#[tokio::test]
+async fn a_status_condition_keeps_a_long_ttl_off_errors() {
+    let origin = ScriptedOrigin::start().await;
+    let ttl = "max-age=31536000, immutable";
+    let text =
+        format!("[[rule]]\nwhen.status = ['2xx', '3xx']\nresponse_set = ['Cache-Control: {ttl}']");
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    for code in [200, 301, 404, 500] {
+        let path = format!("/{code}");
+        origin.script(&path, status(code));
+        let reply = get(&edge, &path, &[]).await;
+        assert_eq!(reply.header("cache-control") == Some(ttl), code < 400, "{reply:?}");
+    }
 }

@@ -166,3 +166,13 @@ async fn check_refuses_settings_that_would_leave_a_gap() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_wildcard_does_not_remove_the_identity() {
+    let text = "forward_auth = { AUTH, copy_headers = ['Remote-User'] }\nrequest_remove = ['*']";
+    let (origin, _auth, edge) = start(&rule("/*", text)).await;
+    echo_header(&origin, "/me", "remote-user");
+    for (cookie, want) in [(ANNA, "anna"), (BEN, "ben"), (("cookie", "sso=guest"), "none")] {
+        assert_eq!(get(&edge, "/me", &[cookie, ("remote-user", "root")]).await.text(), want);
+    }
+}

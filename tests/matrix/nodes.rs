@@ -60,6 +60,8 @@ rewrite = '/routed/$1'
 [[rule]]
 when = { path = ['/client/*'], network = ['127.0.0.0/8'] }
 cookies = { remove = ['_ga*'] }
+request_remove = ['x-secret-*']
+response_remove = ['x-secret-*']
 request_set = ['x-client: $client_ip']
 response_set = ['x-client: $client_ip']
 
@@ -261,7 +263,7 @@ impl FrontDoor {
             "active_requests": 0, "requests_total": 0, "store_bytes": 0, "store_entries": 0,
         }] });
         let control = ScriptedOrigin::start().await;
-        control.script("/v1/edges", ok(edges.to_string()));
+        control.script("/v1/edges?etag=steering", ok(edges.to_string()));
         let (home, ports) = (
             tempfile::tempdir().unwrap(),
             [reserve_port(), reserve_port(), reserve_port(), reserve_port()],

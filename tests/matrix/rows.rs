@@ -131,11 +131,19 @@ fn list_rule_actions() -> Vec<Row> {
             .client_gets(add_client(page())),
         Exchange::hit(visit("a=1"), add_client(page())),
     ];
+    let add_secret = |message: Message| message.header("x-secret-id", "1");
+    let with_wildcards = [
+        Exchange::forward(add_secret(visit("a=1")), add_secret(page()))
+            .origin_gets(add_client(visit("a=1")))
+            .client_gets(add_client(page())),
+        Exchange::hit(visit("a=1"), add_client(page())),
+    ];
     let upload = |size| Message::new("POST /small/$ID/x").sized(make_body(size));
     let fixed = Message::new("POST /fixed/$ID/x").sized(make_body(100_000));
     vec![
         Row::new("route", routed),
         Row::new("cookies and variables", with_variables),
+        Row::new("wildcards", with_wildcards),
         Row::new(
             "upload limit of a rule",
             [Exchange::forward(upload(1024), ok()), Exchange::refuse(upload(1025), "413")],

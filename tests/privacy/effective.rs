@@ -171,7 +171,8 @@ fn change_headers(action: Action, headers: &mut Headers) -> Option<(&'static str
             headers.set(name, Some(value));
             return Some((name, "set by a rule"));
         }
-        Action::RemoveHeader(name) => {
+        Action::RemoveHeader(pattern) => {
+            let name = if pattern == "cook*" { "cookie" } else { pattern };
             headers.set(name, None);
             return Some((name, "removed by a rule"));
         }

@@ -137,7 +137,12 @@ pub(crate) const RULES: &[Feature] = {
             0.3,
             AREAS_OR_ALL,
             ANY,
-            &[RemoveHeader("cookie"), RemoveHeader("x-user"), RemoveHeader("authorization")],
+            &[
+                RemoveHeader("cookie"),
+                RemoveHeader("cook*"),
+                RemoveHeader("x-user"),
+                RemoveHeader("authorization"),
+            ],
         ),
         feature(
             "key-header",

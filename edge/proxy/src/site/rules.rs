@@ -72,6 +72,8 @@ pub struct SiteRules {
     has_control: bool,
     rewrites_by_header: bool,
     has_signed: bool,
+    /// The `copy_headers` of all auth services.
+    identity_headers: Box<[String]>,
 }
 
 impl SiteRules {
@@ -121,6 +123,12 @@ impl SiteRules {
             has_control,
             rewrites_by_header,
             has_signed: config.iter().any(|rule| rule.signed.is_some()),
+            identity_headers: config
+                .iter()
+                .flat_map(|rule| &rule.forward_auth)
+                .flat_map(|auth| &auth.copy_headers)
+                .map(|name| name.to_ascii_lowercase())
+                .collect(),
         }
     }
 
@@ -265,10 +273,13 @@ impl SiteRules {
     ) {
         for (index, rule) in self.enumerate(matched) {
             let is_final = |name: &HeaderName| {
-                let later = self
+                let mut later = self
                     .enumerate(matched)
                     .filter(|(other, rule)| *other > index && !rule.needs_response);
-                !later.flat_map(|(_, rule)| &rule.response).any(|(other, _)| other == name)
+                !later.any(|(_, rule)| {
+                    rule.response.iter().any(|(other, _)| other == name)
+                        || rule.response_patterns.matches(name.as_str())
+                })
             };
             for (name, template) in
                 rule.response_templates.iter().filter(|(name, _)| is_final(name))
@@ -335,7 +346,7 @@ impl SiteRules {
         effects.edits.rule_set = self.fingerprint;
         let cache_rules = self.select(matched).filter(|rule| !rule.is_access_only);
         for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
-            rule.apply_to_response(&mut effects, status);
+            rule.apply_to_response(&mut effects, status, headers);
         }
         effects
     }

@@ -2,13 +2,15 @@
 //! `image_types`.
 
 use http::header::{ACCEPT, COOKIE};
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_config::pattern::glob_match;
 use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
 
+use crate::site::rules::rule::CompiledRule;
 use crate::site::rules::variables::{KEYED_VALUES, VariableValues};
 use crate::site::rules::{RuleSet, SiteRules};
 
@@ -33,6 +35,13 @@ impl SiteRules {
             self.reduce_accept(matched, headers, &mut withheld);
         }
         for rule in self.request_rules(matched) {
+            if !rule.request_patterns.is_empty() {
+                let names =
+                    headers.keys().filter(|name| self.is_removed(matched, rule, name.as_str()));
+                for name in names.cloned().collect::<Vec<_>>() {
+                    withheld.withhold(headers, &name);
+                }
+            }
             let templates = rule.request_templates.iter().map(|(name, _)| name);
             for name in rule.request.iter().map(|(name, _)| name).chain(templates) {
                 withheld.withhold(headers, name);
@@ -58,6 +67,18 @@ impl SiteRules {
             }
         }
         withheld
+    }
+
+    /// Whether a wildcard of `rule` removes the request header `name`.
+    ///
+    /// Headers that select the cached response stay. A credential stays only if `rule` itself keys
+    /// it: a rule for the whole site must not send it to the third party of one route.
+    fn is_removed(&self, matched: RuleSet, rule: &CompiledRule, name: &str) -> bool {
+        let is_kept = |key: &HeaderName| key == name && !is_credential_header(key);
+        rule.request_patterns.matches(name)
+            && !rule.key_headers.iter().any(|key| key == name)
+            && !self.select(matched).flat_map(|other| &other.key_headers).any(is_kept)
+            && !self.identity_headers.iter().any(|identity| identity == name)
     }
 
     /// Reduces `Accept` according to `image_types`. A request that may be signed stays unchanged.
@@ -109,6 +130,9 @@ impl SiteRules {
             return;
         }
         for rule in self.request_rules(matched) {
+            if !rule.request_patterns.is_empty() {
+                headers.retain(|name| !self.is_removed(matched, rule, name));
+            }
             let fixed = rule.request.iter().map(|(name, value)| (name, value.clone()));
             let filled = rule
                 .request_templates

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use meridian_config::control_loss::ControlLoss;
+use meridian_config::edge::site_headers::HeaderPatterns;
 use meridian_config::origin_url::OriginRef;
 use meridian_config::query::Query;
 use meridian_config::site_rule::condition::Condition;
@@ -53,6 +54,10 @@ pub(super) struct CompiledRule {
     pub(super) set_cookie: Option<SetCookie>,
     pub(super) request: HeaderChanges,
     pub(super) response: HeaderChanges,
+    /// The wildcards of `request_remove` and `response_remove`. They apply before the rule's other
+    /// changes.
+    pub(super) request_patterns: HeaderPatterns,
+    pub(super) response_patterns: HeaderPatterns,
     /// The lines of `request_set` and `response_set` that have variables.
     pub(super) request_templates: Templates,
     pub(super) response_templates: Templates,
@@ -89,7 +94,8 @@ fn compile_changes(remove: &[String], set: Vec<&String>) -> HeaderChanges {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
         Some((name, Some(HeaderValue::from_str(value).ok()?)))
     };
-    let removed = parse_header_names(remove).into_iter().map(|name| (name, None));
+    let exact = parse_header_names(remove).into_iter().filter(|name| !name.as_str().contains('*'));
+    let removed = exact.map(|name| (name, None));
     removed.chain(set.into_iter().filter_map(line)).collect()
 }
 
@@ -157,6 +163,8 @@ impl CompiledRule {
             set_cookie: config.set_cookie,
             request: mark_sensitive(compile_changes(&config.request_remove, request_set)),
             response: compile_changes(&config.response_remove, response_set),
+            request_patterns: HeaderPatterns::new(&config.request_remove),
+            response_patterns: HeaderPatterns::new(&config.response_remove),
             when: When::new(&config.when, &normalize),
             unless: config.unless.as_ref().map(|unless| When::new(unless, &normalize)),
             needs_response,
@@ -198,6 +206,7 @@ impl CompiledRule {
             || self.image_types.is_some()
             || self.bypass.is_some()
             || !self.request.is_empty()
+            || !self.request_patterns.is_empty()
             || !self.key_headers.is_empty()
             || !self.key_cookies.is_empty()
     }
@@ -210,11 +219,18 @@ impl CompiledRule {
             || self.set_cookie.is_some()
             || !self.request.is_empty()
             || !self.response.is_empty()
+            || !self.request_patterns.is_empty()
+            || !self.response_patterns.is_empty()
             || self.cookies.is_some()
             || !self.request_templates.is_empty()
     }
 
-    pub(super) fn apply_to_response(&self, effects: &mut ResponseEffects, status: StatusCode) {
+    pub(super) fn apply_to_response(
+        &self,
+        effects: &mut ResponseEffects,
+        status: StatusCode,
+        headers: &HeaderMap,
+    ) {
         let overrides = &mut effects.policy.overrides;
         effects.edits.rules.push(Arc::clone(&self.name));
         // A lifetime does not apply to errors, unless the rule names their status.
@@ -241,7 +257,14 @@ impl CompiledRule {
             effects.strips_cookie = mode == SetCookie::Strip;
             effects.policy.store_set_cookie = mode != SetCookie::Pass;
         }
-        effects.edits.changes.extend(self.response.iter().cloned());
+        let changes = &mut effects.edits.changes;
+        if !self.response_patterns.is_empty() {
+            let is_removed = |name: &HeaderName| self.response_patterns.matches(name.as_str());
+            changes.retain(|(name, _)| !is_removed(name));
+            let removed = headers.keys().filter(|name| is_removed(name));
+            changes.extend(removed.map(|name| (name.clone(), None)));
+        }
+        changes.extend(self.response.iter().cloned());
     }
 
     pub(super) fn describe_effects(&self) -> Vec<String> {
@@ -281,6 +304,8 @@ impl CompiledRule {
             self.set_cookie.map(|mode| cookie(mode).to_owned()),
             list("request_set", changed(&self.request, true)),
             list("request_remove", changed(&self.request, false)),
+            list("request_remove", self.request_patterns.as_slice().to_vec()),
+            list("response_remove", self.response_patterns.as_slice().to_vec()),
             list("response_set", changed(&self.response, true)),
             list("response_remove", changed(&self.response, false)),
             list("request_set", filled(&self.request_templates)),
