@@ -246,6 +246,19 @@ async fn signs_the_bucket_in_the_host_and_the_headers_of_rules() {
 }
 
 #[tokio::test]
+async fn a_rule_redirects_a_directory_to_its_index() {
+    let s3 = MockS3::start().await;
+    let rule =
+        "[[rule]]\nwhen.path_regex = ['/[^/.]+$']\nredirect = { to = '$path/', status = 301 }";
+    let index = Some("index.html".parse().unwrap());
+    let edge =
+        start_edge(&s3, rule, |edge| edge.origin[0].s3.as_mut().unwrap().index = index).await;
+    assert_eq!(edge.get("/v1.0/docs?a").await.header("location"), Some("/v1.0/docs/?a"));
+    assert_eq!(edge.get("/v1.0/docs/?a").await.text(), "media/public/v1.0/docs/index.html");
+    assert_eq!(edge.get("/docs/a.css").await.text(), "media/public/docs/a.css");
+}
+
+#[tokio::test]
 async fn health_checks_are_signed() {
     let s3 = MockS3::start().await;
     let health = toml::from_str("path = '/ok'\ninterval = '100ms'\ntimeout = '1m'").unwrap();

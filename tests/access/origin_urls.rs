@@ -4,6 +4,7 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpStream, UnixListener};
 
@@ -31,6 +32,85 @@ async fn a_route_and_the_site_use_one_path_at_two_servers() {
         get(&edge, path, &[]).await;
     }
     assert_eq!((api.count("/users"), web.count("/users")), (2, 1));
+}
+
+/// The `[[upstream]]` named `app`, with further keys.
+fn upstream(url: &str, keys: &str) -> String {
+    format!("[[upstream]]\nname = 'app'\nurl = '{url}'\n{keys}\n")
+}
+
+#[tokio::test]
+async fn an_upstream_gets_its_authority_whatever_host_the_site_sends() {
+    for setting in ["preserve_host = true", "default_host = 'shop.example:80'"] {
+        let (web, app) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+        web.script_default(cacheable("web"));
+        app.script_default(cacheable("app"));
+        app.script("/app/new", status(201).header("location", "http://third.example/app/a"));
+        let keys = "authority = 'third.example:80'\nhealth = { path = '/up', interval = '100ms' }";
+        let rule = rule("/app/*", "origin = 'app'");
+        let text =
+            format!("{setting}\nhosts = ['shop.example']\n{rule}{}", upstream(&app.url(), keys));
+        let edge = EdgeProcess::start(&web, site(&text)).await;
+        let host = [("host", "shop.example")];
+        get(&edge, "/a", &host).await;
+        get(&edge, "/app/a", &host).await;
+        let url = format!("{}/app/new", edge.url());
+        let created = Client::request(Method::POST, &url, &host, "a".into()).await;
+        assert_eq!(created.header("location"), Some("/app/a"));
+        get(&edge, "/app/a", &host).await;
+        assert_eq!(app.count("/app/a"), 2, "the link invalidates the page");
+        eventually("a check", WAIT_TIMEOUT, async || (app.count("/up") > 0).then_some(())).await;
+        for seen in app.all_requests() {
+            assert_eq!(seen.header("host"), Some("third.example"), "{setting}: {}", seen.path);
+        }
+        assert_eq!(web.requests("/a")[0].header("host"), Some("shop.example"));
+    }
+}
+
+#[tokio::test]
+async fn serves_an_application_under_a_prefix() {
+    let app = ScriptedOrigin::start().await;
+    app.script("/", cacheable("home"));
+    app.script("/logout", status(302).header("location", "/app"));
+    let text = rule("/app", "redirect = { to = '/app/', status = 308 }")
+        + &rule(
+            "/app/*",
+            "origin = 'app'\nrewrite = '/$1'\nrequest_set = ['X-Forwarded-Prefix: /app']",
+        )
+        + &upstream(&app.url(), "");
+    let edge = EdgeProcess::start(&ScriptedOrigin::start().await, site(&text)).await;
+    let moved = get(&edge, "/app?a=1", &[]).await;
+    assert_eq!((moved.status.as_u16(), moved.header("location")), (308, Some("/app/?a=1")));
+    assert_eq!(get(&edge, "/app/", &[("x-forwarded-prefix", "/other")]).await.text(), "home");
+    let headers = &app.requests("/")[0].headers;
+    assert_eq!(headers.get_all("x-forwarded-prefix").iter().collect::<Vec<_>>(), ["/app"]);
+    assert_eq!(get(&edge, "/app/logout", &[]).await.header("location"), Some("/app"));
+}
+
+#[tokio::test]
+async fn maps_cookie_paths_if_the_upstream_says_so() {
+    let rows = [
+        // the origin's cookie; after the route; after the route and the base path /shop
+        ("a=1; Path=/; HttpOnly", "a=1; Path=/app/; HttpOnly", "a=1; Path=/; HttpOnly"),
+        ("b=1;path=/shop", "b=1;path=/app/shop", "b=1;path=/app"),
+        ("c=1; Path=/shop/cart/", "c=1; Path=/app/shop/cart/", "c=1; Path=/app/cart/"),
+        ("d=1; Path=/app", "d=1; Path=/app", "d=1; Path=/app"),
+        ("path=/shop", "path=/shop", "path=/shop"),
+        ("__Host-e=1; Path=/", "__Host-e=1; Path=/", "__Host-e=1; Path=/"),
+    ];
+    let app = ScriptedOrigin::start().await;
+    app.script_default(rows.iter().fold(ok(""), |script, row| script.header("set-cookie", row.0)));
+    for (base, keys, want) in [
+        ("", "", rows.map(|row| row.0)),
+        ("", "map_cookie_paths = true", rows.map(|row| row.1)),
+        ("/shop", "map_cookie_paths = true", rows.map(|row| row.2)),
+    ] {
+        let text = rule("/app/*", "origin = 'app'\nrewrite = '/$1'")
+            + &upstream(&format!("{}{base}", app.url()), keys);
+        let edge = EdgeProcess::start(&app, site(&text)).await;
+        let reply = get(&edge, "/app/login?next=1", &[]).await;
+        assert_eq!(reply.headers.get_all("set-cookie").iter().collect::<Vec<_>>(), want);
+    }
 }
 
 #[tokio::test]

@@ -31,11 +31,17 @@ pub struct Upstream {
     /// Default: `1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<NonZeroU16>,
-    /// The `Host` header of requests to it.
+    /// The `Host` header of requests to it. In an `[[upstream]]`, it takes precedence over the
+    /// site's `preserve_host` and `default_host`; in an `[[origin]]` of an edge, those do.
     /// Default: its address.
     /// Example: `"origin.example:80"`
     #[serde(default)]
     pub authority: Option<Address>,
+    /// Maps the `Path` of its cookies like `Location`: from its base path, or the `rewrite` of a
+    /// route, back to the client's paths.
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub map_cookie_paths: Option<bool>,
     /// Timeout for opening a connection.
     /// Range: 10ms to 1m.
     #[serde(default = "default_connect")]
@@ -47,7 +53,8 @@ pub struct Upstream {
     /// Default: `"1m"`.
     #[serde(default)]
     pub first_byte_timeout: Option<FirstByte>,
-    /// Timeout between two reads or writes of a body.
+    /// Timeout between two reads or writes of a body. Until the response begins, the origin may
+    /// leave an upload unread for `first_byte_timeout`, if that is longer.
     /// Range: 10ms to 1h.
     #[serde(default = "default_between_bytes")]
     pub between_bytes_timeout: HumanDuration,
@@ -255,12 +262,21 @@ impl Upstream {
     /// The timeout for the response headers. Default: 65s, or 5s more than the first-byte timeout
     /// if that is longer.
     pub fn effective_total_timeout(&self) -> HumanDuration {
-        let first_byte = match self.first_byte() {
+        let max = self.max_first_byte().max(FIRST_BYTE_TIMEOUT).get() + TOTAL_MARGIN;
+        self.total_timeout.unwrap_or_else(|| HumanDuration::from(max))
+    }
+
+    /// How long the origin may leave an upload unread before it responds. A busy application reads
+    /// the body only when a worker takes the request, which is part of the wait for the response.
+    pub fn upload_timeout(&self) -> HumanDuration {
+        self.max_first_byte().max(self.between_bytes_timeout)
+    }
+
+    fn max_first_byte(&self) -> HumanDuration {
+        match self.first_byte() {
             FirstByte::Fixed(time) => time,
             FirstByte::Adaptive => self.adaptive.ceiling,
-        };
-        let max = first_byte.max(FIRST_BYTE_TIMEOUT).get() + TOTAL_MARGIN;
-        self.total_timeout.unwrap_or_else(|| HumanDuration::from(max))
+        }
     }
 }
 

@@ -51,6 +51,7 @@ mod tests {
             ("/a/*", "/b/$1", "/a/x", "/c/y", None),
             ("/api/*", "/$1", "/api/x", "/login", Some("/api/login")),
             ("/api/*", "/$1", "/api/x", "/api/login", None),
+            ("/api/*", "/$1", "/api/x", "/api", None),
             ("/api/*", "/$1", "/api/api", "/api/", Some("/api/api/")),
             ("/*", "/site/$1", "/x", "/site/y", Some("/y")),
             ("/*", "/$1.html", "/x", "/y.html", Some("/y")),

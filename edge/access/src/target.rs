@@ -135,14 +135,14 @@ impl Template {
         }
         let shape: PathPattern = shape.parse().ok()?;
         let (path, query) = split_query(target);
-        // An origin that knows its public URL already writes `/api/a` for `/api/*` -> `/$1`.
+        // An origin that knows its public URL already writes `/api/a` or `/api` for `/api/*` -> `/$1`.
         let prefix_len =
             |pattern: &PathPattern| pattern.as_str().split('*').next().map_or(0, str::len);
-        if self
-            .paths
-            .iter()
-            .any(|candidate| prefix_len(candidate) > prefix_len(&shape) && candidate.matches(path))
-        {
+        let is_public = |candidate: &PathPattern| {
+            prefix_len(candidate) > prefix_len(&shape)
+                && (candidate.matches(path) || candidate.matches(&format!("{path}/")))
+        };
+        if self.paths.iter().any(is_public) {
             return None;
         }
         let full = format!("{path}?{}", query.unwrap_or_default());

@@ -34,7 +34,7 @@ pub async fn run_health_checks(
     let mut was_healthy = true;
     loop {
         let host = upstream.health_check.host.as_ref().map(ToString::to_string);
-        let host = host.or_else(|| find_host(&upstream));
+        let host = host.or_else(|| find_host(&upstream).filter(|_| !upstream.has_fixed_host));
         let host = host.and_then(|host| HeaderValue::from_str(&normalize_authority(&host)).ok());
         let host = host.unwrap_or_else(|| upstream.authority.clone());
         let result = run_check(&upstream, &path, &host).await;

@@ -25,6 +25,7 @@ use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::http1::pool::Pools;
 use tracing::{info, warn};
 
+use crate::directory::{Connector, open_directory};
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
@@ -48,6 +49,8 @@ pub struct Upstream {
     pub base_path: String,
     /// Set if the origin is a private S3 bucket.
     pub bucket: Option<Bucket>,
+    /// Set if the origin is a directory of this machine.
+    pub directory: Option<Connector>,
     /// Load balancing weight among the origins of a site.
     pub weight: u16,
     /// The networks that the address must be in. Set if the origin was defined through the control
@@ -55,6 +58,9 @@ pub struct Upstream {
     pub allowed: Option<AllowedNetworks>,
     /// The `Host` header of requests to this upstream.
     pub authority: HeaderValue,
+    /// Whether `authority` takes precedence over the site's `preserve_host` and `default_host`.
+    pub has_fixed_host: bool,
+    pub maps_cookie_paths: bool,
     /// TLS settings; `None`: plaintext.
     pub tls: Option<OriginTls>,
     /// If set, the client scheme reported to the origin, whichever scheme the client used.
@@ -97,6 +103,8 @@ pub struct UpstreamLimits {
     pub between_bytes: Duration,
     /// Replaces `between_bytes` for a streaming response.
     pub between_events: Duration,
+    /// Replaces `between_bytes` for a request body, until the response begins.
+    pub(crate) upload: Duration,
     pub total: Duration,
     pub(crate) head: HeadLimits,
     /// The minimum transfer rate of bodies.
@@ -110,6 +118,7 @@ impl UpstreamLimits {
             queue: config.queue_timeout.get(),
             between_bytes: config.between_bytes_timeout.get(),
             between_events: config.event_stream_timeout.max(config.between_bytes_timeout).get(),
+            upload: config.upload_timeout().get(),
             total: config.effective_total_timeout().get(),
             head: HeadLimits {
                 headers: usize::from(config.max_headers.get()),
@@ -221,6 +230,8 @@ impl Upstream {
         let name = format!("{site}/{}", name.strip_prefix("http://").unwrap_or(name));
         Ok(Arc::new(Self {
             allowed,
+            // Not so for an origin of the edge, which sites with different hosts share.
+            has_fixed_host: config.authority.is_some(),
             ..Self::new(&name, config, None, None, cores, clock, existing)?
         }))
     }
@@ -229,6 +240,11 @@ impl Upstream {
     /// slash.
     pub fn is_site_defined(&self) -> bool {
         self.name.contains('/')
+    }
+
+    /// Whether this is a directory or a bucket, which only answers reads.
+    pub fn has_only_files(&self) -> bool {
+        self.directory.is_some() || self.bucket.is_some()
     }
 
     /// Whether both are known to be the same server.
@@ -290,10 +306,13 @@ impl Upstream {
             is_unix,
             base_path: if bucket.is_some() { "" } else { base_path }.to_owned(),
             bucket,
+            directory: url.and_then(|url| url.as_directory()).map(open_directory).transpose()?,
             weight: config.weight.map_or(1, u16::from),
             allowed: None,
             authority: HeaderValue::from_str(authority)
                 .map_err(|_invalid| config_error("its authority is not a valid Host"))?,
+            has_fixed_host: false,
+            maps_cookie_paths: config.map_cookie_paths == Some(true),
             tls,
             certificate: certificate.cloned(),
             client_scheme: config
@@ -389,8 +408,8 @@ impl Upstream {
 /// The `Host` for the server at `address`.
 fn format_authority(config: &UpstreamConfig, address: &str) -> String {
     let is_http_url = config.url.is_some() && config.enabled_tls().is_none();
-    let default = address.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(address);
-    let server = config.authority.as_ref().map_or(default, Address::as_str);
+    let server = config.authority.as_ref().map_or(address, Address::as_str);
+    let server = server.strip_suffix(":80").filter(|_| is_http_url).unwrap_or(server);
     let s3 = config.s3.as_ref().filter(|s3| s3.style == BucketStyle::Host);
     s3.and_then(|s3| s3.bucket.as_ref())
         .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))

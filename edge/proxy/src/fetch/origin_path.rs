@@ -4,6 +4,7 @@
 //! only client paths.
 
 use bytes::Bytes;
+use http::header::{Entry, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Response};
 use meridian_edge_access::rewrite::Rewrite;
 use meridian_edge_access::target::{RequestUrl, split_query};
@@ -16,6 +17,8 @@ use meridian_edge_upstream::server::Upstream;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
 use crate::site::origin_links::{is_origin_host, is_site_host};
+
+const HOST_PREFIX: &[u8] = b"__Host-";
 
 /// The edge's own rejection, if `origin` is a bucket and the request is not a read of one of its
 /// objects.
@@ -84,7 +87,7 @@ impl<'a> OriginPath<'a> {
         Ok(format!("{}{routed}", self.origin.base_path))
     }
 
-    /// Maps the links in the response for the client's `target`.
+    /// Maps the links and cookie paths in the response for the client's `target`.
     pub(super) fn map_links(&self, target: &str, headers: &mut HeaderMap) {
         for name in LINK_HEADERS {
             let mapped = headers.get(&name).and_then(|value| {
@@ -96,6 +99,46 @@ impl<'a> OriginPath<'a> {
                 headers.insert(name, mapped);
             }
         }
+        if self.origin.maps_cookie_paths
+            && let Entry::Occupied(mut cookies) = headers.entry(SET_COOKIE)
+        {
+            for cookie in cookies.iter_mut() {
+                if let Some(mapped) = self.map_cookie(target, cookie.as_bytes()) {
+                    *cookie = mapped;
+                }
+            }
+        }
+    }
+
+    /// The value of a `Set-Cookie` with its `Path` mapped. `None`: it is unchanged.
+    fn map_cookie(&self, target: &str, cookie: &[u8]) -> Option<HeaderValue> {
+        // Browsers reject such a cookie unless its path is `/`.
+        if cookie.get(..HOST_PREFIX.len()).is_some_and(|at| at.eq_ignore_ascii_case(HOST_PREFIX)) {
+            return None;
+        }
+        let mut parts = cookie.split(|byte| *byte == b';');
+        let mut mapped = parts.next()?.to_vec();
+        for attribute in parts {
+            let path = self.map_cookie_path(target, attribute);
+            mapped.push(b';');
+            mapped.extend(path.as_ref().map_or(attribute, String::as_bytes));
+        }
+        HeaderValue::from_bytes(&mapped).ok()
+    }
+
+    /// The replacement for a cookie's `attribute`, if it is a `Path` that clients know by another name.
+    fn map_cookie_path(&self, target: &str, attribute: &[u8]) -> Option<String> {
+        let (name, path) = str::from_utf8(attribute).ok()?.split_once('=')?;
+        let path = path.trim();
+        if !name.trim().eq_ignore_ascii_case("path") || !path.starts_with('/') {
+            return None;
+        }
+        // `/a` also covers the paths below `/a/`, and routes are written for those.
+        let directory = format!("{}/", path.trim_end_matches('/'));
+        // With a `;` from its own path, a client could add attributes.
+        let mapped = self.map_link(target, &directory).filter(|mapped| !mapped.contains(';'))?;
+        let bare = mapped.strip_suffix('/').filter(|bare| !bare.is_empty() && !path.ends_with('/'));
+        Some(format!("{name}={}", bare.unwrap_or(&mapped)))
     }
 
     /// `None`: the link is unchanged.

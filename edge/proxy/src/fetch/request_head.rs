@@ -105,6 +105,7 @@ pub(crate) fn build_request_head<'a>(
     }
     let is_shared = purpose.is_shared();
     let host = match &client.authority {
+        _ if upstream.has_fixed_host => None,
         // A shield finds the site by its host, like this edge.
         Some(authority) if proxy.preserve_host || upstream.is_shield => Some(authority.as_str()),
         Some(authority) if proxy.default_host.is_some() && !is_shared => Some(authority.as_str()),

@@ -121,7 +121,8 @@ fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -
         return Vec::new(); // they would all have the request's own key
     }
     let host = client.authority.as_deref().unwrap_or("localhost");
-    let origin = reply.upstream.authority.to_str().ok().filter(|_| !site.preserve_host);
+    let gets_own_host = !site.preserve_host || reply.upstream.has_fixed_host;
+    let origin = reply.upstream.authority.to_str().ok().filter(|_| gets_own_host);
     let scheme = if reply.upstream.tls.is_some() { "https" } else { "http" };
     let client_scheme = reply.upstream.client_scheme.unwrap_or(client.scheme);
     let names = [
