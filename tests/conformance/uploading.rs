@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use meridian_config::edge::Edge;
+use meridian_config::edge::resilience::FirstByte;
 use meridian_config::units::{ByteSize, HumanDuration, Ratio};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -142,6 +143,7 @@ async fn gives_up_on_origins_that_stop_reading() {
     let address = listener.local_addr().unwrap().to_string();
     let edge = EdgeProcess::in_front_of(&address, |edge| {
         edge.origin[0].between_bytes_timeout = HumanDuration::millis(300);
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(HumanDuration::millis(300)));
     })
     .await;
     let length = 64 << 20; // more than all buffers on the way
@@ -158,12 +160,37 @@ async fn gives_up_on_origins_that_stop_reading() {
 }
 
 #[tokio::test]
+async fn a_busy_origin_may_leave_an_upload_unread_as_long_as_a_request() {
+    keep_origins_direct();
+    let length = 24 << 20; // more than all buffers on the way
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
+        edge.origin[0].between_bytes_timeout = HumanDuration::millis(10);
+    })
+    .await;
+    let (mut answers, mut client) = slow(&edge, length, 0).await.into_split();
+    let mut uploading = JoinSet::new();
+    uploading.spawn(async move {
+        drop(client.write_all(&vec![b'x'; length]).await); // the edge may close the connection
+        client
+    });
+    let (mut at_origin, _) = listener.accept().await.unwrap();
+    pause(scaled(Duration::from_millis(300))).await; // the origin is busy
+    at_origin.read_exact(&mut vec![0; length]).await.unwrap();
+    at_origin.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    let mut head = [0; 12];
+    answers.read_exact(&mut head).await.unwrap();
+    assert_eq!(&head, b"HTTP/1.1 204");
+}
+
+#[tokio::test]
 async fn slow_origins_get_the_complete_upload() {
     keep_origins_direct();
     let length = 12 << 20; // much more than the kernel buffers for it
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let edge = EdgeProcess::in_front_of(&listener.local_addr().unwrap().to_string(), |edge| {
         edge.origin[0].between_bytes_timeout = timer(3_000);
+        edge.origin[0].first_byte_timeout = Some(FirstByte::Fixed(timer(3_000)));
     })
     .await;
     let (mut answers, mut client) = slow(&edge, length, 0).await.into_split();

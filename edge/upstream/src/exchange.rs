@@ -454,7 +454,7 @@ async fn send_over_http1(
     let is_grpc = upstream.is_shield && request.begin_grpc_call();
     request.start_sending(conn);
     if is_streaming {
-        if let Some(response) = conn.send_request(interims, upstream.limits.between_bytes).await? {
+        if let Some(response) = conn.send_request(interims, upstream.limits.upload).await? {
             return Ok(response);
         }
         now = upstream.clock.mono();

@@ -91,7 +91,7 @@ pub(crate) async fn send_http2_request(
         early = select! {
             biased;
             result = &mut response_future => Some(result),
-            sent = progress.wait_until_done(upstream.limits.between_bytes) => {
+            sent = progress.wait_until_done(upstream.limits.upload) => {
                 sent.map_err(Http2Error::Exchange)?;
                 None
             }
