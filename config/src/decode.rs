@@ -5,9 +5,15 @@
 //! of the same type, and so do array elements, because later elements must keep their index. Rules
 //! that depend on such a value are not checked afterwards.
 //!
+//! In a file that a person has written, a single value stands for a list of one, and a whole number
+//! and its text stand for each other. The JSON of a site is read strictly: it is stored as written,
+//! and earlier releases must be able to read it.
+//!
 //! # Invariants
 //! - Ends after a bounded number of rounds for any input.
 //! - A placeholder never leaves this crate without a violation.
+
+mod unknown_key;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +27,10 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::decode_error::{DecodeError, find_similar};
+use crate::decode::unknown_key::{describe_unknown_key, find_new_name};
+use crate::decode_error::DecodeError;
 use crate::document::Document;
-use crate::key::{Key, Step};
-use crate::old_names::RENAMED;
+use crate::key::Key;
 use crate::violation::{KeyPath, Violation};
 
 /// Max decoding attempts. Each one records an error or tries another placeholder.
@@ -66,7 +72,8 @@ pub(crate) fn decode<T: DeserializeOwned>(
     let mut unknown = BTreeMap::new();
     let mut value = None;
     for _ in 0..MAX_ROUNDS {
-        let context = Context { repairs: &repairs, unknown: RefCell::default(), max };
+        let is_lenient = document.is_handwritten();
+        let context = Context { repairs: &repairs, unknown: RefCell::default(), max, is_lenient };
         let root =
             Node { value: Source::Root(document.root()), at: Key::default(), context: &context };
         let outcome = T::deserialize(root);
@@ -99,25 +106,6 @@ pub(crate) fn decode<T: DeserializeOwned>(
         SkipReason::OldNameOf(new) => KeyPath::new(file, &key).duplicate_alias(new),
     }));
     Decoded { value, errors, repaired: repairs.into_keys().collect() }
-}
-
-/// The message for an unknown key.
-fn describe_unknown_key(key: &Key, known: &[&str]) -> String {
-    let name = match key.steps().last() {
-        Some(Step::Name(name)) => name.as_str(),
-        Some(Step::Index(_)) | None => "",
-    };
-    if let Some(similar) = find_similar(name, known) {
-        let similar = find_new_name(similar, known).unwrap_or(similar);
-        return format!("unknown key; did you mean `{similar}`?");
-    }
-    let current = known.iter().copied().filter(|name| find_new_name(name, known).is_none());
-    format!("unknown key; expected one of {}", current.collect::<Vec<_>>().join(", "))
-}
-
-/// The new name of `name`, if that is an alias among the `known` keys of a table.
-fn find_new_name(name: &str, known: &[&str]) -> Option<&'static str> {
-    RENAMED.iter().find(|key| key.old == name && known.contains(&key.new)).map(|key| key.new)
 }
 
 /// Why a key is skipped before serde sees it.
@@ -202,6 +190,8 @@ struct Context<'d> {
     /// The skipped keys, at most `max`.
     unknown: RefCell<BTreeMap<Key, SkipReason>>,
     max: usize,
+    /// Whether the short forms of handwritten files are accepted.
+    is_lenient: bool,
 }
 
 impl Context<'_> {
@@ -277,11 +267,11 @@ impl<'d, 't> Node<'d, 't> {
 
     fn visit_elements<'v, V: Visitor<'v>>(
         self,
-        values: &'d [Spanned<DeValue<'t>>],
+        values: Vec<&'d DeValue<'t>>,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         let count = values.len();
-        let mut elements = Elements { remaining: values.iter().enumerate(), node: self };
+        let mut elements = Elements { remaining: values.into_iter().enumerate(), node: self };
         let value = visitor.visit_seq(&mut elements)?;
         match elements.remaining.len() {
             0 => Ok(value),
@@ -289,6 +279,34 @@ impl<'d, 't> Node<'d, 't> {
                 "must have at most {} elements",
                 count - remaining
             ))),
+        }
+    }
+
+    /// The value, if it may be a short form.
+    fn lenient_value(&self) -> Option<&'d DeValue<'t>> {
+        match self.value {
+            Source::Value(value) if self.context.is_lenient => Some(value),
+            Source::Root(_) | Source::Value(_) | Source::Placeholder(_) => None,
+        }
+    }
+
+    /// The elements of an array, or a single value as the only one.
+    fn list_elements(&self, expected: &dyn Expected) -> Result<Vec<&'d DeValue<'t>>, DecodeError> {
+        match (self.value, self.lenient_value()) {
+            (Source::Value(DeValue::Array(array)), _) => {
+                Ok(array.iter().map(Spanned::get_ref).collect())
+            }
+            (Source::Placeholder(Placeholder::Array), _) => Ok(Vec::new()),
+            (_, Some(value @ (DeValue::String(_) | DeValue::Integer(_)))) => Ok(vec![value]),
+            // Includes and the defaults of a site file look into top-level arrays before decoding.
+            (_, Some(DeValue::Table(_))) if self.at.steps().len() == 1 => {
+                Err(DecodeError::custom(format!(
+                    "must be an array, not a table; tables need double brackets: [[{}]]",
+                    self.at
+                )))
+            }
+            (_, Some(value @ DeValue::Table(table))) if !table.is_empty() => Ok(vec![value]),
+            _ => Err(self.reject_type(expected)),
         }
     }
 
@@ -326,7 +344,9 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
             Source::Root(table) | Source::Value(DeValue::Table(table)) => {
                 visitor.visit_map(self.entries(Some(table), None))
             }
-            Source::Value(DeValue::Array(array)) => self.visit_elements(array, visitor),
+            Source::Value(DeValue::Array(_)) | Source::Placeholder(Placeholder::Array) => {
+                self.deserialize_seq(visitor)
+            }
             Source::Value(DeValue::String(text)) => visitor.visit_str(text),
             Source::Value(DeValue::Boolean(value)) => visitor.visit_bool(*value),
             Source::Value(DeValue::Integer(digits)) => {
@@ -345,7 +365,6 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
             Source::Placeholder(Placeholder::Text(text)) => visitor.visit_str(text),
             Source::Placeholder(Placeholder::Number(value)) => visitor.visit_i64(value),
             Source::Placeholder(Placeholder::Bool(value)) => visitor.visit_bool(value),
-            Source::Placeholder(Placeholder::Array) => self.visit_elements(&[], visitor),
             Source::Placeholder(Placeholder::Table) => visitor.visit_map(self.entries(None, None)),
         }
     }
@@ -366,12 +385,37 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        let values: &[_] = match self.value {
-            Source::Value(DeValue::Array(array)) => array,
-            Source::Placeholder(Placeholder::Array) => &[],
-            _ => return Err(self.reject_type(&visitor)),
-        };
+        let values = self.list_elements(&visitor)?;
         self.visit_elements(values, visitor)
+    }
+
+    /// Only free text comes here. Durations and sizes use `deserialize_str`, and need their unit.
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        match self.lenient_value() {
+            Some(DeValue::Integer(digits)) if digits.radix() == 10 => {
+                visitor.visit_str(digits.as_str())
+            }
+            _ => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        match self.lenient_value().and_then(|value| value.as_str()?.parse().ok()) {
+            Some(number) => visitor.visit_i64(number),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        self.deserialize_u64(visitor)
+    }
+
+    fn deserialize_u16<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        self.deserialize_u64(visitor)
+    }
+
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        self.deserialize_u64(visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -402,8 +446,8 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
     }
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
-        unit_struct tuple tuple_struct map identifier ignored_any
+        bool i8 i16 i32 i64 i128 u128 f32 f64 char str bytes byte_buf unit unit_struct
+        tuple tuple_struct map identifier ignored_any
     }
 }
 
@@ -443,7 +487,7 @@ impl<'de> MapAccess<'de> for Entries<'_, '_> {
 
 /// The elements of an array.
 struct Elements<'d, 't> {
-    remaining: std::iter::Enumerate<std::slice::Iter<'d, Spanned<DeValue<'t>>>>,
+    remaining: std::iter::Enumerate<std::vec::IntoIter<&'d DeValue<'t>>>,
     node: Node<'d, 't>,
 }
 
@@ -458,7 +502,7 @@ impl<'de> SeqAccess<'de> for &mut Elements<'_, '_> {
         let at = self.node.at.index(index);
         let value = match self.node.context.placeholder(&at) {
             Some(placeholder) => Source::Placeholder(placeholder),
-            None => Source::Value(value.get_ref()),
+            None => Source::Value(value),
         };
         let node = Node { value, at: at.clone(), context: self.node.context };
         seed.deserialize(node).map(Some).map_err(|error| error.with_key(&at))

@@ -29,6 +29,8 @@ pub(crate) struct Document<'t> {
     root: DeTable<'t>,
     /// The path of the root table in a node's file: empty, or `site` for a site on its own.
     base: &'static str,
+    /// The text is a file that a person has written, rather than one that was generated from JSON.
+    is_handwritten: bool,
 }
 
 #[derive(Clone)]
@@ -50,7 +52,7 @@ impl<'t> Document<'t> {
                 ..KeyPath::root(file).error(rule)
             }]);
         }
-        Self::parse(file, text, MAX_VIOLATIONS)
+        Ok(Self { is_handwritten: true, ..Self::parse(file, text, MAX_VIOLATIONS)? })
     }
 
     /// Parses `text`, or returns at most `max` syntax errors.
@@ -62,7 +64,7 @@ impl<'t> Document<'t> {
             let root = root.into_inner();
             let included = Vec::new();
             let sources = Sources::default();
-            return Ok(Self { main, included, sources, root, base: "" });
+            return Ok(Self { main, included, sources, root, base: "", is_handwritten: false });
         }
         let violation = |error: toml::de::Error| {
             let line = error.span().map(|span| lines.line_at(span.start));
@@ -76,6 +78,11 @@ impl<'t> Document<'t> {
     /// The root table.
     pub(crate) fn root(&self) -> &DeTable<'t> {
         &self.root
+    }
+
+    /// Whether the document may use the short forms that [`crate::decode`] describes.
+    pub(crate) fn is_handwritten(&self) -> bool {
+        self.is_handwritten
     }
 
     /// The size of the main file in bytes.
@@ -264,6 +271,7 @@ impl<'t> Document<'t> {
                     let value = array.get(*index)?;
                     (value.span(), value)
                 }
+                (Step::Index(0), _) => current, // a single value in place of a list
                 _ => return None,
             };
         }

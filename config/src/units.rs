@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
+use humantime::DurationError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -67,10 +68,33 @@ impl FromStr for HumanDuration {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        humantime::parse_duration(text)
+        parse_duration(text)
             .map(Self)
             .map_err(|error| format!("is not a duration such as \"250ms\" or \"30s\": {error}"))
     }
+}
+
+/// Counts a year as 365 days and a month as 30, as nginx does. The averages of humantime would put
+/// `"1y"` above the maximum TTL.
+fn parse_duration(text: &str) -> Result<Duration, DurationError> {
+    humantime::parse_duration(text)?; // its errors have offsets into the whole text
+    let mut total = Duration::ZERO;
+    let mut rest = text.trim();
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic).unwrap_or(rest.len()));
+        let unit_length = tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_length);
+        let (unit, factor) = match unit {
+            "y" | "yr" | "yrs" | "year" | "years" => ("d", 365),
+            "M" | "month" | "months" => ("d", 30),
+            unit => (unit, 1),
+        };
+        let part = humantime::parse_duration(&format!("{number}{unit}"))?.checked_mul(factor);
+        let sum = part.and_then(|part| total.checked_add(part));
+        total = sum.ok_or(DurationError::NumberOverflow)?;
+        rest = tail;
+    }
+    Ok(total)
 }
 
 /// A number of bytes, written `"64MiB"`, `"1KiB"` or `"1500B"`.

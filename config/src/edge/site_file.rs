@@ -53,7 +53,8 @@ pub(crate) fn add_defaults(root: &mut DeTable<'_>, has_acme: bool) {
 
 /// The URL of the first origin that is no directory.
 fn find_first_url(root: &DeTable<'_>) -> Option<OriginUrl> {
-    let first = root.get("origin").or_else(|| root.get("origins")?.get_ref().get(0))?;
+    let first = root.get("origin").or_else(|| root.get("origins"))?;
+    let first = first.get_ref().get(0).unwrap_or(first); // a single value may stand for the list
     let rules = root.get("rule").and_then(|list| list.get_ref().as_array());
     let in_rules = rules.into_iter().flatten().flat_map(|rule| {
         ["origin", "fallback_origin"].into_iter().filter_map(|key| rule.get_ref().get(key))

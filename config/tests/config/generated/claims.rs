@@ -96,6 +96,33 @@ fn stated_ranges_are_those_of_the_checks() {
 }
 
 #[test]
+fn every_unit_works_up_to_the_stated_maximum() {
+    let sizes = [("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40)];
+    let sizes = sizes.map(|(unit, bits)| (unit, 1_u128 << bits));
+    let days = [("d", 1), ("w", 7), ("M", 30), ("y", 365)];
+    let days = days.map(|(unit, days)| (unit, days * 86_400_000));
+    let durations = [[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)], days].concat();
+    let mut checked = 0;
+    for (file, key) in list_keys() {
+        let Some(Range::Between(_, max) | Range::AtMost(max)) = key.range().map(Range::parse)
+        else {
+            continue;
+        };
+        let (amount, units) = match key.scalar().map(|scalar| scalar.name) {
+            Some("size") => (max.parse::<ByteSize>().unwrap().get().into(), &sizes[..]),
+            Some("integer" | "number") => continue,
+            _ => (max.parse::<HumanDuration>().unwrap().get().as_millis(), &durations[..]),
+        };
+        for (unit, length) in units.iter().filter(|(_, length)| amount >= *length) {
+            let value = format!("{}{unit}", amount / length);
+            assert!(!is_out_of_range(file, key, json!(value)), "{} = {value}", key.path);
+            checked += 1;
+        }
+    }
+    assert!(checked > 500, "{checked}");
+}
+
+#[test]
 fn detects_a_wrong_or_missing_range() {
     let key = FILES[0].find("disk.capacity");
     let rows =

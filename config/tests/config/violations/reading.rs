@@ -6,7 +6,7 @@ use std::path::Path;
 use meridian_config::cluster_check::check_cluster;
 use meridian_config::control::Control;
 use meridian_config::edge::Edge;
-use meridian_config::load::{AnyRole, check, load, parse, parse_any};
+use meridian_config::load::{AnyRole, check, load, parse, parse_any, parse_site};
 use meridian_config::origin::Origin;
 use meridian_config::units::ByteSize;
 
@@ -30,7 +30,8 @@ fn wrong_types_name_the_expected_value() {
                 "listen = 'a:80'",
                 &format!("listen = 'a:80': {listen}: invalid socket address syntax"),
             ),
-            ("cores = '1'", "must be a whole number from 1 to 65535, not a string"),
+            ("cores = '1'", ""),
+            ("cores = 'one'", "must be a whole number from 1 to 65535, not a string"),
             ("cores = 1.5", "must be a whole number from 1 to 65535, not a number with a fraction"),
             ("cores = -1", "must be a whole number from 1 to 65535"),
             ("accept = 1", "must be a table, not a whole number"),
@@ -59,6 +60,39 @@ fn unknown_keys_suggest_known_ones() {
             ("log.xyz = 1", "unknown key; expected one of level, access"),
         ],
     );
+}
+
+#[test]
+fn unknown_keys_of_sites_get_a_short_hint() {
+    let rows = [
+        ("host = ['a']", "did you mean `hosts`?"),
+        ("Default_TTL = '1s'", "did you mean `default_ttl`?"),
+        ("gzip = true", "see `compression`"),
+        ("gzip_level = 5", "did you mean `compression.gzip_level`?"),
+        ("root = '/srv'", "`origin = \"./public\"`"),
+        ("ssl_certificate = 'a.pem'", "use `certificate`"),
+        ("ttl = '1s'", "it belongs directly in [[rule]]"),
+        ("connect_timeout = '1s'", "it belongs directly in [[upstream]]"),
+        ("path = '/a'", "it belongs in [[rule]], as `when.path`"),
+        ("timeouts_total = '1s'", "`meridian help configuration` lists all keys"),
+        ("read_timeout = '1s'", "did you mean `total_timeout`?"),
+        ("[[rule]]\nbypass = true\npath = '/a'", "did you mean `when.path`?"),
+        ("[[rule]]\nbypass = true\npaths = '/a'", "did you mean `when.path`?"),
+        ("[[rule]]\nbypass = true\ncookie = 'a'", "`when.cookie` or "),
+        (
+            "[[rule]]\nbypass = true\ndefault_ttl = '1s'",
+            "in the site itself, above its first table",
+        ),
+        ("[[rule]]\nbypass = true\nwhen.ttl = '1s'", "it belongs directly in [[rule]]"),
+        ("[[rule]]\nbypass = true\nexpires = '1d'", "use `browser_ttl`"),
+    ];
+    for (text, want) in rows {
+        let found = parse_site(&format!("origin = 'http://app'\n{text}"), Path::new("f"));
+        let found = found.unwrap_err().to_string();
+        assert!(found.contains(want) && found.len() < 160, "{text}: {found}");
+    }
+    let found = parse_any(&format!("hosts = ['a']\n{EDGE}"), Path::new("f")).unwrap_err();
+    assert!(found.to_string().contains("it belongs in a [[site]]"), "{found}");
 }
 
 #[test]
