@@ -17,6 +17,7 @@ use crate::edge::site_file::{SiteFile, is_site_file};
 use crate::edge::{Edge, Site};
 use crate::file::read_text;
 use crate::include::{INCLUDE, read_included};
+use crate::key::{Key, Step};
 use crate::old_names::SITE;
 use crate::origin::Origin;
 use crate::role::Role;
@@ -86,13 +87,48 @@ pub fn load_site(path: &Path) -> Result<SiteFile, Violations> {
 
 /// Like [`load_site`], for `text` instead of the file at `path`, which need not exist.
 pub fn parse_site(text: &str, path: &Path) -> Result<SiteFile, Violations> {
+    decode_site(text, path).map(|(file, _)| file)
+}
+
+/// Like [`parse_site`], but also returns the site's warnings, with the keys and lines of `text`.
+pub fn parse_site_with_warnings(
+    text: &str,
+    path: &Path,
+) -> Result<(Site, Vec<Violation>), Violations> {
+    let (SiteFile { site, explicit_keys }, document) = decode_site(text, path)?;
+    let file = path.display().to_string();
+    let root = KeyPath::root(&file);
+    let mut warnings = site.warnings(&root);
+    // Only the file shows whether `false` was written or is the default.
+    if explicit_keys.contains("preserve_host") && site.preserve_host != site.preserves_host() {
+        let text = "has no effect: with a wildcard in hosts, the origin gets the client's Host";
+        warnings.push(root.key("preserve_host").error(text));
+    }
+    let rules = document.root().get("rule").and_then(|rules| rules.get_ref().as_array());
+    let preset_rules = site.rule.len().saturating_sub(rules.map_or(0, |rules| rules.len()));
+    let locate = |warning: Violation| {
+        let at = match warning.at.steps() {
+            [Step::Name(name), Step::Index(index), rest @ ..] if name == "rule" => {
+                Key::default().name(name).index(index.checked_sub(preset_rules)?).join(rest)
+            }
+            _ => warning.at.clone(),
+        };
+        let at = document.respell(&at);
+        Some(document.locate(Violation { key: at.to_string(), at, ..warning }))
+    };
+    let mut warnings: Vec<_> = warnings.into_iter().filter_map(locate).collect();
+    warnings.sort_by_key(|warning| warning.line);
+    Ok((site, warnings))
+}
+
+fn decode_site<'t>(text: &'t str, path: &Path) -> Result<(SiteFile, Document<'t>), Violations> {
     let file = path.display().to_string();
     let mut document = parse_document(&file, text)?.rooted_at(SITE);
     let explicit_keys = document.root().keys().map(|key| key.get_ref().to_string()).collect();
     document.add_site_defaults(false);
     let (site, _) =
         decode_role::<Site>(&file, path, &document).map_err(|errors| to_error(&file, errors))?;
-    Ok(SiteFile { site, explicit_keys })
+    Ok((SiteFile { site, explicit_keys }, document))
 }
 
 /// The configuration of a node of any role.

@@ -3,7 +3,7 @@
 use meridian_tests::client::Client;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::ScriptedOrigin;
-use meridian_tests::process::Signal;
+use meridian_tests::process::{Process, Signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -102,6 +102,45 @@ async fn check_reads_the_files_that_a_node_reads() {
         assert_eq!(ended.status.success(), error.is_none(), "{table} with {content:?}: {ended:?}");
         assert!(ended.stdout.contains(error.unwrap_or("ok")), "{ended:?}");
         assert!(check_edge(folder.path(), &text, &["--skip-files"]).await.status.success());
+    }
+}
+
+#[tokio::test]
+async fn check_loads_the_function() {
+    let folder = tempfile::tempdir().unwrap();
+    let edge = format!("[functions]\nallow_unsandboxed = true\n{SITE}function.file = 'a.js'");
+    let site = folder.path().join("site.toml");
+    std::fs::write(&site, "origin = 'http://127.0.0.1:1'\nfunction.file = 'a.js'").unwrap();
+    let site = site.to_str().unwrap();
+    let rows = [
+        ("export default { fetch() { return new Response('a'); } }", None),
+        ("export default {\n fetch( }", Some("function.file: a.js:2:")),
+        ("throw new Error('at the top')", Some("at the top")),
+    ];
+    for (code, error) in rows {
+        std::fs::write(folder.path().join("a.js"), code).unwrap();
+        for ended in
+            [check_edge(folder.path(), &edge, &[]).await, Process::run(&["check", site]).await]
+        {
+            assert_eq!(ended.status.code(), Some(error.map_or(0, |_| 78)), "{code}: {ended:?}");
+            assert!(ended.stdout.contains(error.unwrap_or(": ok")), "{code}: {ended:?}");
+        }
+    }
+    assert!(Process::run(&["check", "--skip-files", site]).await.status.success());
+}
+
+#[tokio::test]
+async fn the_longest_ttls_are_not_shortened() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/a", cacheable("a"));
+    let times = "ttl = '1y'\nbrowser_ttl = '1y'\nstale_if_error = '1y'\nlast_resort = '1y'";
+    let text = format!("stale_max = '1y'\n{}", rule("/a", times));
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    let reply = get(&edge, "/a", &[]).await;
+    let max_age = reply.header("cache-control").unwrap().strip_prefix("max-age=").unwrap();
+    let ttl = reply.cache_status().split("ttl=").nth(1).unwrap().split(';').next().unwrap();
+    for seconds in [max_age, ttl] {
+        assert!(seconds.parse::<u64>().unwrap().abs_diff(365 * 86_400) < 3_600, "{reply:?}");
     }
 }
 

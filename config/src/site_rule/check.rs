@@ -8,7 +8,7 @@ use crate::site_rule::forward_auth::AuthScope;
 use crate::site_rule::header_template::{Variable, find_nginx_variable_error, list_variables};
 use crate::site_rule::image_types::check_image_types;
 use crate::site_rule::rate_limits::check_rate_limits;
-use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when};
+use crate::site_rule::when::{MAX_ENTRIES, check_unless, check_when, status_range};
 use crate::site_rule::{MAX_RULES, SiteRule, error_pages, rewrite, split_header};
 use crate::units::HumanDuration;
 use crate::violation::{KeyPath, Violation};
@@ -155,7 +155,7 @@ fn check_actions(
 }
 
 fn has_effect(rule: &SiteRule) -> bool {
-    cache_keys(rule).iter().chain(&pre_cache_keys(rule)).any(|(_, is_set)| *is_set)
+    list_keys(rule).next().is_some()
 }
 
 /// The settings that apply before the cache lookup, and whether each is set.
@@ -399,20 +399,44 @@ pub(crate) fn is_reserved(name: &str) -> bool {
         || name.starts_with("meridian-")
 }
 
+/// The keys that `rule` sets, other than its name and conditions.
+pub(crate) fn list_keys(rule: &SiteRule) -> impl Iterator<Item = &'static str> + use<> {
+    let keys = cache_keys(rule).into_iter().chain(pre_cache_keys(rule));
+    keys.filter_map(|(key, is_set)| is_set.then_some(key))
+}
+
+/// The keys that `rule` sets for requests that reach the cache.
+pub(crate) fn list_cache_keys(rule: &SiteRule) -> impl Iterator<Item = &'static str> + use<> {
+    cache_keys(rule).into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+}
+
+/// Whether `later` replaces the value of `key` in `rule` wherever both rules match.
+pub(crate) fn replaces_key(later: &SiteRule, rule: &SiteRule, key: &str) -> bool {
+    let is_error = |status: &String| status_range(status).is_some_and(|(_, last)| last >= 400);
+    let has_auth = |rule: &SiteRule, scope| {
+        rule.forward_auth.as_ref().is_some_and(|auth| auth.replaces(scope))
+    };
+    let is_replaceable = match key {
+        "cookies" | "redirects" => false,
+        "rate_limits" => later.rate_limits.as_ref().is_some_and(Vec::is_empty), // others add up
+        // A TTL applies to errors only if its rule names statuses.
+        "ttl" | "browser_ttl" => {
+            !later.when.status.is_empty() || !rule.when.status.iter().any(is_error)
+        }
+        "forward_auth" => [AuthScope::All, AuthScope::Misses]
+            .into_iter()
+            .all(|scope| has_auth(later, scope) || !has_auth(rule, scope)),
+        key => header_lists(rule).iter().all(|(list, _)| *list != key),
+    };
+    is_replaceable && list_keys(later).any(|other| other == key)
+}
+
 /// The first of the `later` rules that always overrides all settings of `rule`.
 pub(crate) fn find_overriding<'r>(rule: &SiteRule, later: &'r [SiteRule]) -> Option<&'r SiteRule> {
-    let is_additive = header_lists(rule).iter().any(|(_, list)| !list.is_empty())
-        || rule.cookies.is_some()
-        || rule.redirects.is_some()
-        || rule.redirects_file.is_some();
-    if is_additive || !has_effect(rule) {
-        return None;
-    }
     let covers = |later: &&SiteRule| {
-        let keys = |rule| cache_keys(rule).into_iter().chain(pre_cache_keys(rule));
         (later.conditions().next().is_none()
             || (&later.when, &later.unless) == (&rule.when, &rule.unless))
-            && keys(rule).zip(keys(later)).all(|(own, other)| !own.1 || other.1)
+            && list_keys(rule).all(|key| replaces_key(later, rule, key))
     };
-    later.iter().find(covers)
+    if has_effect(rule) { later.iter().find(covers) } else { None }
 }

@@ -198,6 +198,17 @@ impl When {
         all.into_iter().filter(|condition| condition.entry_count() > 0)
     }
 
+    /// The keys that were written without entries, and so are no condition. Returns none for the
+    /// serialized form, which has all of the oldest keys.
+    pub(crate) fn list_empty_keys(&self) -> &[&'static str] {
+        let empty = &self.form.empty_lists;
+        let is_written = |key: &&str| {
+            empty.contains(key) || self.conditions().any(|condition| condition.name() == *key)
+        };
+        let oldest = ["path", "host", "method", "header", "query", "status", "response_header"];
+        if oldest.iter().all(is_written) { &[] } else { empty }
+    }
+
     /// Whether there is a condition on the path.
     pub fn has_path(&self) -> bool {
         !self.path.is_empty() || !self.path_regex.is_empty()

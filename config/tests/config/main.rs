@@ -7,6 +7,8 @@ mod guards;
 mod include;
 mod laws;
 mod renamed;
+mod short_forms;
 mod site_files;
 mod site_tokens;
 mod violations;
+mod warnings;

@@ -231,6 +231,10 @@ fn reports_rules_that_never_have_an_effect() {
             (&rules("ttl = '1s'", &format!("{path}, ttl = '2s'")), ""),
             (&rules(&format!("{path}, bypass = true"), "ttl = '2s'"), ""),
             (&rules("response_set = ['a: b']", "response_set = ['a: c']"), ""), // lists are combined
+            (&rules("rate_limits = [{ rate = '1/s' }]", "rate_limits = [{ rate = '9/h' }]"), ""),
+            (&rules("rate_limits = [{ rate = '1/s' }]", "rate_limits = []"), undone),
+            (&rules("when.status = ['404'], ttl = '1s'", "ttl = '2s'"), ""), // not for errors
+            (&rules("when.status = ['200'], ttl = '1s'", "ttl = '2s'"), undone),
         ],
     );
     let same = rules("bypass = true", "bypass = true").replace("'b'", "'a'");

@@ -1,12 +1,17 @@
-//! `meridian check`: validates configuration files without starting anything.
+//! `meridian check`: validates configuration files without starting a node.
 
+mod function;
 mod start;
 
 use std::path::{Path, PathBuf};
 
 use meridian_config::cluster_check::check_cluster;
 use meridian_config::edge::Site;
-use meridian_config::load::{AnyRole, is_site, load_any, load_any_with_sources, load_site};
+use meridian_config::edge::functions::Functions;
+use meridian_config::file::read_text;
+use meridian_config::load::{
+    AnyRole, is_site, load_any, load_any_with_sources, parse_site_with_warnings,
+};
 use meridian_config::sources::Sources;
 use meridian_config::tls::CertificateFiles;
 use meridian_config::violation::{KeyPath, Violation, Violations};
@@ -19,6 +24,7 @@ use serde::Serialize;
 
 use crate::cli::CheckArgs;
 use crate::client::Client;
+use crate::commands::cluster::check::function::check_function;
 use crate::commands::cluster::check::start::check_start;
 use crate::commands::node::run::edge::list_acme_warnings;
 use crate::commands::node::run::runtime;
@@ -43,6 +49,9 @@ struct CheckedFile {
     /// The role, inferred from the file's keys; `None` if the file is invalid.
     role: Option<&'static str>,
     name: Option<String>,
+    /// The number of warnings about it and the files that it includes.
+    #[serde(skip)]
+    warnings: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -94,58 +103,73 @@ fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
     let mut warnings = Vec::new();
     let mut valid: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
-        let file = path.display().to_string();
-        if is_site(path) {
-            let at = KeyPath::root(&file);
-            let site = load_site(path).and_then(|file| {
-                Violations::check_empty(check_roots(&file.site, &at)).map(|()| file.site)
-            });
-            let name = site.as_ref().ok().map(|site| site.name.to_string());
-            files.push(CheckedFile {
-                file: path.clone(),
-                role: name.as_ref().map(|_| "site"),
-                name,
-            });
-            match site {
-                Ok(site) => warnings.extend(to_findings(&site.warnings(&at))),
-                Err(found) => violations.extend(to_findings(&found)),
-            }
-            continue;
-        }
-        let checked = load_any_with_sources(path).and_then(|(role, sources)| {
-            if read_referenced {
-                check_certificates(path, &role, &sources)?;
-                check_start(&file, &role)?;
-            }
-            if let AnyRole::Edge(edge) = &role {
-                let at = KeyPath::root(&file).key("site");
-                let found = edge
-                    .site
-                    .iter()
-                    .enumerate()
-                    .flat_map(|(index, site)| check_roots(site, &at.index(index)));
-                Violations::check_empty(
-                    found.map(|violation| sources.relocate(violation)).collect(),
-                )?;
-            }
-            Ok((role, sources))
-        });
-        match checked {
-            Ok((role, sources)) => {
-                files.push(checked_file(path, Some(&role)));
-                warnings.extend(to_findings(&collect_warnings(&file, &role, &sources)));
-                valid.push((file, role));
+        let checked = if is_site(path) {
+            check_site_file(path, read_referenced)
+                .map(|(site, found)| ("site", site.name.to_string(), found))
+        } else {
+            check_node_file(path, read_referenced).map(|(node, found)| {
+                let summary = (node.role(), name_node(&node), found);
+                valid.push((path.display().to_string(), node));
+                summary
+            })
+        };
+        let file = path.clone();
+        files.push(match checked {
+            Ok((role, name, found)) => {
+                warnings.extend(to_findings(&found));
+                CheckedFile { file, role: Some(role), name: Some(name), warnings: found.len() }
             }
             Err(found) => {
-                files.push(checked_file(path, None));
                 violations.extend(to_findings(&found));
+                CheckedFile { file, role: None, name: None, warnings: 0 }
             }
-        }
+        });
     }
     if let Err(found) = check_cluster(&valid) {
         violations.extend(to_findings(&found));
     }
     CheckReport { ok: violations.is_empty(), files, violations, warnings }
+}
+
+/// Returns the site in the file at `path`, and its warnings.
+fn check_site_file(
+    path: &Path,
+    read_referenced: bool,
+) -> Result<(Site, Vec<Violation>), Violations> {
+    let (site, warnings) = parse_site_with_warnings(&read_text(path)?, path)?;
+    let file = path.display().to_string();
+    let functions = read_referenced.then(Functions::default);
+    Violations::check_empty(check_site(&site, functions.as_ref(), &KeyPath::root(&file)))?;
+    Ok((site, warnings))
+}
+
+/// Returns the node in the file at `path`, and its warnings.
+fn check_node_file(
+    path: &Path,
+    read_referenced: bool,
+) -> Result<(AnyRole, Vec<Violation>), Violations> {
+    let (role, sources) = load_any_with_sources(path)?;
+    let file = path.display().to_string();
+    if read_referenced {
+        check_certificates(path, &role, &sources)?;
+        check_start(&file, &role)?;
+    }
+    if let AnyRole::Edge(edge) = &role {
+        let at = KeyPath::root(&file).key("site");
+        let functions = read_referenced.then_some(&edge.functions);
+        let sites = edge.site.iter().enumerate();
+        let found = sites.flat_map(|(index, site)| check_site(site, functions, &at.index(index)));
+        Violations::check_empty(found.map(|violation| sources.relocate(violation)).collect())?;
+    }
+    let warnings = collect_warnings(&file, &role, &sources);
+    Ok((role, warnings))
+}
+
+/// Checks the CA certificates of a site and, given the limits for `functions`, loads its function.
+fn check_site(site: &Site, functions: Option<&Functions>, at: &KeyPath<'_>) -> Vec<Violation> {
+    let mut violations = check_roots(site, at);
+    violations.extend(functions.and_then(|config| check_function(site, config, at)));
+    violations
 }
 
 fn collect_warnings(file: &str, role: &AnyRole, sources: &Sources) -> Vec<Violation> {
@@ -193,14 +217,13 @@ fn check_certificates(path: &Path, role: &AnyRole, sources: &Sources) -> Result<
     Violations::check_empty(invalid.collect())
 }
 
-fn checked_file(path: &Path, role: Option<&AnyRole>) -> CheckedFile {
-    let name = role.map(|role| match role {
+fn name_node(role: &AnyRole) -> String {
+    match role {
         AnyRole::Edge(edge) => edge.name.to_string(),
         AnyRole::Origin(origin) => origin.name.to_string(),
         AnyRole::Control(control) => control.name.to_string(),
         AnyRole::Front(front) => front.name.to_string(),
-    });
-    CheckedFile { file: path.to_owned(), role: role.map(AnyRole::role), name }
+    }
 }
 
 fn to_findings<'v>(
@@ -217,13 +240,18 @@ fn to_findings<'v>(
 }
 
 fn format_report(checked: &CheckReport) -> String {
-    let mut lines: Vec<String> = Vec::new();
+    let mut lines: Vec<String> =
+        checked.warnings.iter().map(|warning| format!("warning: {}", warning.text)).collect();
     for file in &checked.files {
         if let (Some(role), Some(name)) = (file.role, &file.name) {
-            lines.push(format!("{}: {role} {name}, ok", file.file.display()));
+            let result = match file.warnings {
+                0 => "ok".to_owned(),
+                1 => "ok with 1 warning".to_owned(),
+                count => format!("ok with {count} warnings"),
+            };
+            lines.push(format!("{}: {result} ({role} {name})", file.file.display()));
         }
     }
-    lines.extend(checked.warnings.iter().map(|warning| format!("warning: {}", warning.text)));
     lines.extend(checked.violations.iter().map(|violation| violation.text.clone()));
     lines.join("\n")
 }
@@ -256,7 +284,7 @@ mod tests {
 
         let alone = check_files(std::slice::from_ref(&good), true);
         assert!(
-            alone.ok && format_report(&alone).ends_with("origin origin-1, ok"),
+            alone.ok && format_report(&alone).ends_with("good.toml: ok (origin origin-1)"),
             "{}",
             format_report(&alone)
         );

@@ -68,7 +68,12 @@ impl Module {
 
     /// Checks locally that the code loads, before it is sent to any edge.
     pub(crate) async fn check(&self) -> Result<(), CommandError> {
-        let functions = FunctionPool::new(Options::new(Limits::default()));
+        self.check_within(Limits::default()).await
+    }
+
+    /// Like [`Self::check`], with the `limits` of a particular edge.
+    pub(crate) async fn check_within(&self, limits: Limits) -> Result<(), CommandError> {
+        let functions = FunctionPool::new(Options::new(limits));
         let loaded = functions.check(&self.code(BTreeMap::new())).await;
         loaded.map_err(|error| CommandError::Usage(format_script_error(&self.file, &error)))
     }
