@@ -184,6 +184,9 @@ async fn open_stream(
             FetchError::ConnectionRefused { upstream: name(), source }
         }
     };
+    if let Some(connect) = &upstream.directory {
+        return connect().map(Stream::Unix).map_err(connect_error);
+    }
     let allowed = upstream.allowed.as_ref();
     if upstream.is_unix {
         allowed

@@ -23,14 +23,7 @@ pub fn build_routes(site: &SiteConfig, origins: &[Arc<Upstream>]) -> Box<[Option
     }
     let names = site.ordered_origins();
     let find = |name| origins.get(names.iter().position(|candidate| *candidate == name)?);
-    let rule_origins =
-        site.rule.iter().filter(|rule| !rule.is_route()).flat_map(|rule| &rule.origin);
-    let direct: Vec<_> = site
-        .primary_origins()
-        .chain(&site.backup_origins)
-        .chain(rule_origins)
-        .filter_map(find)
-        .collect();
+    let direct: Vec<_> = site.list_direct_origins().filter_map(find).collect();
     let routes = site.rule.iter().map(|rule| {
         let origin = find(rule.origin.as_ref().filter(|_| rule.is_route())?)?;
         let rewrite = Rewrite::new(rule.rewrite.as_deref()?, &normalize_paths(rule).when)?;
