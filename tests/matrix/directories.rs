@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::time::UNIX_EPOCH;
 
 use crate::matrix::compare::format_report;
-use crate::matrix::exchange::{Exchange, Message, Row, make_body};
+use crate::matrix::exchange::{Exchange, HOST, Message, Row, make_body};
 use crate::matrix::origin::OriginProtocol;
 use crate::matrix::run_matrix;
 
@@ -36,13 +36,19 @@ fn list_rows() -> Vec<Row> {
     let page = || Message::new("200").header("cache-control", "max-age=3600").sized("page");
     let uncached = |status| Message::new(status).header("cache-control", "no-store").sized("app");
     let forward = |name, request| Row::new(name, [Exchange::forward(request, uncached("200"))]);
+    // An ambiguous path bypasses the cache, so the edge adds no headers to fill it.
+    let ambiguous = || Message::new("GET /app/$ID/a%2Fb%00");
+    let bypass = Exchange {
+        origin_gets: Some(ambiguous().header("host", HOST)),
+        ..Exchange::forward(ambiguous(), uncached("200"))
+    };
     vec![
         Row::new("file", [Exchange::hit(get_file(), file("200").sized("0123456789"))]),
         Row::new("range", [Exchange::hit(get_file().header("range", "bytes=2-4"), part)]),
         Row::new("cached page", [Exchange::forward(get(), page()), Exchange::hit(get(), page())]),
         // The origin gets one request, also behind a shield.
         Row::new("missing page", [Exchange::forward(get(), uncached("404"))]),
-        forward("no file name", Message::new("GET /app/$ID/a%2Fb%00")),
+        Row::new("no file name", [bypass]),
         forward("form", Message::new("POST /app/$ID/x").sized("a=1")),
         forward("upload", Message::new("PUT /app/$ID/x").streamed(make_body(100_000))),
     ]
