@@ -15,6 +15,18 @@ pub const STOP: &str = "stop";
 /// The default and max duration of a rehearsal.
 pub const MAX_REHEARSAL_SECONDS: u64 = 900;
 
+/// A reason: the result depends on a part of the requests that the edge has not recorded.
+pub const UNRECORDED: &str = "unrecorded";
+/// A reason: the queries of a path rarely repeat, so the cached ones say little about the next.
+pub const NEW_QUERIES: &str = "new-queries";
+/// A reason: the edge has no copy, and its shield cannot be asked without revealing the query.
+pub const AT_SHIELD: &str = "at-shield";
+
+/// Whether `reason` means that the result is unknown, rather than a failure.
+pub fn is_unknown(reason: &str) -> bool {
+    [UNRECORDED, NEW_QUERIES, AT_SHIELD, "function"].contains(&reason)
+}
+
 /// `POST /v1/outage`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -25,7 +37,8 @@ pub struct OutageQuery {
     pub urls: Vec<String>,
     /// Request headers, each as `Name: value`. Without any, the best cached variant is reported.
     pub headers: Vec<String>,
-    /// The URLs have lost their queries, so one that is not cached is also looked up with any query.
+    /// The URLs are from the top list, and have lost their queries. One that is not cached is also
+    /// looked up with any query, and verdicts have `parts`.
     pub any_query: bool,
     /// List the styles and scripts of cached pages.
     pub assets: bool,
@@ -63,6 +76,45 @@ pub struct Verdict {
     pub is_page: bool,
     /// With `assets`: the styles and scripts that the page loads from its own host, in the form of `url`.
     pub assets: Vec<String>,
+    /// With `any_query`: the requests for this path that had a query or cookies, or did not use the
+    /// cache. The verdict itself is for the other requests.
+    pub parts: Vec<Part>,
+}
+
+/// Requests for one path that are answered alike.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "VerdictPart")]
+pub struct Part {
+    /// Their number.
+    pub requests: u64,
+    /// The names of their parameters, such as `?q&page`; empty without a query.
+    pub query: String,
+    /// For how long they are answered: 0 if they fail or that is unknown, `null` if there is no end.
+    pub seconds_left: Option<u64>,
+    /// As in a verdict.
+    pub reason: String,
+    /// As in a verdict.
+    pub fix: Option<Fix>,
+}
+
+impl Part {
+    /// `requests` that get `verdict`.
+    pub fn new(requests: u64, verdict: &Verdict) -> Self {
+        let seconds_left = if verdict.survives { verdict.seconds_left } else { Some(0) };
+        let reason = verdict.reason.clone();
+        Self { requests, query: String::new(), seconds_left, reason, fix: verdict.fix }
+    }
+
+    /// `requests` that fail for `reason`, or whose result is unknown.
+    pub fn unserved(requests: u64, reason: &str) -> Self {
+        Self { requests, seconds_left: Some(0), reason: reason.to_owned(), ..Self::default() }
+    }
+
+    /// Whether the requests are still served when the outage has lasted `seconds`.
+    pub fn survives_after(&self, seconds: u64) -> bool {
+        self.seconds_left.is_none_or(|left| left > seconds)
+    }
 }
 
 impl Verdict {

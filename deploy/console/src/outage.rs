@@ -4,7 +4,7 @@
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
 //!
 //! # Invariants
-//! - An unknown result is treated as a failure. An edge with any failed call is omitted and listed
+//! - An unknown result never counts as served, and is reported as unknown. An edge with any failed call is omitted and listed
 //!   as unreachable.
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
@@ -113,9 +113,11 @@ pub struct Report {
     pub coverage: f64,
     /// The share that survives in all regions together; `null` without URLs.
     pub share: Option<f64>,
+    /// The share whose result is unknown. It is not part of `share`.
+    pub unknown: f64,
     /// The regions, by name.
     pub regions: Vec<RegionRow>,
-    /// What does not survive, largest share first.
+    /// What does not survive or is unknown, largest share first.
     pub failures: Vec<Failure>,
     /// Pages that survive without a style or script. Each edge checks its 200 heaviest pages.
     pub incomplete_pages: Vec<IncompletePage>,
@@ -138,6 +140,8 @@ pub struct RegionRow {
     pub after_1h: Option<f64>,
     /// After a day.
     pub after_1d: Option<f64>,
+    /// The share whose result is unknown. It is not part of the others.
+    pub unknown: Option<f64>,
 }
 
 /// URLs of one site that fail for the same reason.
@@ -148,6 +152,8 @@ pub struct Failure {
     pub site: Option<String>,
     /// The reason, such as `not-cached` or `must-revalidate`.
     pub reason: String,
+    /// Whether these requests may also be served.
+    pub is_unknown: bool,
     /// The reason and its fix in words.
     pub summary: String,
     /// Their share of the requests of all regions.
@@ -156,7 +162,7 @@ pub struct Failure {
     pub regions: Vec<String>,
     /// The number of URLs.
     pub url_count: usize,
-    /// The heaviest of them.
+    /// The heaviest of them. URLs from a top list have only the names of their parameters.
     pub examples: Vec<String>,
     /// The kind of fix.
     pub fix: Option<Fix>,

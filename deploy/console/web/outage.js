@@ -7,9 +7,9 @@ import { buildQuery, describeUnreachable, getCluster } from "./traffic-common.js
 
 /**
  * @typedef {{ region: string } & Record<"now" | "after_1h" | "after_1d", number | null>} Region
- * @typedef {{ share: number, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
+ * @typedef {{ share: number, is_unknown: boolean, url_count: number, regions: string[], examples: string[] } & Record<"site" | "reason" | "summary" | "fix" | "advice", string | null>} Failure
  * @typedef {{ url: string, regions: string[], missing: Record<string, string> }} Page
- * @typedef {{ share: number | null, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
+ * @typedef {{ share: number | null, unknown: number, coverage: number, checked_urls: number, edges: number, regions: Region[], failures: Failure[], incomplete_pages: Page[], unchecked_shields: string[], unreachable: import("./traffic-common.js").EdgeError[] }} Report
  */
 
 const TIMES = [["", "Now"], ["1h", "After 1 h"], ["1d", "After 1 d"]];
@@ -19,11 +19,11 @@ const MAX_PAGES = 20;
 const linkUrl = (url) => h("a", { href: `#edges//${encodeURIComponent(url)}` }, url);
 
 /** @param {Failure} failure */
-function drawFailure({ site, reason, summary, share, url_count: count, regions, examples, fix, advice }) {
+function drawFailure({ site, reason, is_unknown: isUnknown, summary, share, url_count: count, regions, examples, fix, advice }) {
   const text = h("pre", {}, advice), status = h("p", { class: "quiet", role: "status" });
   const copy = () => copyAdvice(text, status, fix === "seed" ? "Run it in a terminal." : `Add it to the end of the site file (${site}).`);
   return h("li", {}, h("b", {}, percent(share)), h("div", {},
-    h("h3", {}, reason), h("p", {}, summary), h("small", {}, `${many(count, "URL")} in ${regions.join(", ")}`),
+    h("h3", {}, isUnknown ? `unknown (${reason})` : reason), h("p", {}, summary), h("small", {}, `${many(count, "URL")} in ${regions.join(", ")}`),
     examples.map((url) => h("p", {}, linkUrl(url))),
     advice && h("div", { class: "advice" }, text, h("button", { type: "button", click: copy }, "Copy")), status));
 }
@@ -57,6 +57,7 @@ export function outagePage(page, { signal }) {
     if (report.share === null) return;
     title.textContent = `${percent(report.share)} of requests survive an origin outage${after && ` of ${after}`}`;
     note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of all requests.`;
+    if (report.unknown > 0) note.append(` For ${percent(report.unknown)} the result is unknown.`);
     note.append(...report.unchecked_shields.map((name) => ` The shield ${name} was not queried.`));
     results.append(...drawReport(report));
   };

@@ -1,18 +1,22 @@
 //! `POST /v1/outage` and `POST /v1/rehearsals`. Neither sends anything upstream or counts as a use
 //! of a response.
 //!
+//! - [`parts`] judges the requests behind a path of the top list
 //! - [`verdict`] judges one cached URL
 //! - [`assets`] lists the styles and scripts of a page
 //! - [`paths`] finds cached responses for URLs without their query
 
 mod assets;
+mod parts;
 mod paths;
 mod verdict;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode};
 use meridian_config::shared::Scope;
+use meridian_control_node::sys;
 use meridian_control_wire::outage::{
     MAX_REHEARSAL_SECONDS, MAX_URLS, OutageQuery, OutageVerdicts, REHEARSAL_PATH, Rehearsal,
     RehearsalRequest, Verdict,
@@ -21,6 +25,7 @@ use meridian_edge_access::rehearsal::sign_token;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::site::traffic::targets::PathTargets;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
@@ -28,10 +33,11 @@ use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};
 use crate::admin::outage::assets::list_assets;
+use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
-use crate::admin::outage::verdict::{failure_verdict, judge_url};
+use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
 use crate::admin::purges::read_json;
-use crate::admin::resolve::{ProbeRequest, list_shields, read_from_disk, resolve_url};
+use crate::admin::resolve::list_shields;
 use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
 impl Admin {
@@ -103,7 +109,9 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     } else {
         CachedPaths::default()
     };
-    let report = OutageContext { edge, query, sites: edge.sites.load_full(), site, headers, paths };
+    let targets = read_targets(edge, query).await;
+    let sites = edge.sites.load_full();
+    let report = OutageContext { edge, query, sites, site, headers, paths, targets };
     let mut urls = Vec::with_capacity(query.urls.len());
     for url in &query.urls {
         consume_budget().await; // yield, since health checks share this thread
@@ -114,6 +122,15 @@ async fn judge_urls(edge: &Arc<Edge>, query: &OutageQuery) -> Result<OutageVerdi
     Ok(OutageVerdicts { urls })
 }
 
+async fn read_targets(edge: &Arc<Edge>, query: &OutageQuery) -> HashMap<String, PathTargets> {
+    if !query.any_query || query.assets {
+        return HashMap::new();
+    }
+    let edge = Arc::clone(edge);
+    let site = query.site.clone();
+    sys::blocking(move || edge.traffic.targets.read(site.as_deref())).await.unwrap_or_default()
+}
+
 /// State shared by all URLs of one query.
 struct OutageContext<'a> {
     edge: &'a Edge,
@@ -122,6 +139,7 @@ struct OutageContext<'a> {
     site: Option<Arc<Site>>,
     headers: HeaderMap,
     paths: CachedPaths,
+    targets: HashMap<String, PathTargets>,
 }
 
 impl OutageContext<'_> {
@@ -130,24 +148,8 @@ impl OutageContext<'_> {
         let target = parse_target(url).map_err(|_invalid| "invalid-url")?;
         let routed = || sites.route(|| host::host(&target, headers));
         let site = self.site.as_ref().or_else(routed).ok_or("unknown-site")?;
-        let mut probe = ProbeRequest {
-            url: String::new(),
-            target: target.clone(),
-            headers: headers.clone(),
-            function_key: None,
-        };
-        if target.host().is_none()
-            && !site.config.default
-            && let Some(Ok(host)) = site.first_host().map(str::parse)
-        {
-            probe.headers.entry(http::header::HOST).or_insert(host);
-        }
-        let mut resolved = resolve_url(edge, sites, site, &mut probe).ok_or("function")?;
-        if resolved.variants.is_empty()
-            && let Some(loaded) = read_from_disk(edge, resolved.site, &resolved.key).await
-        {
-            resolved.variants = loaded.variants;
-        }
+        let (mut resolved, probe) =
+            resolve_get(edge, sites, site, target.clone(), headers.clone()).await?;
         let mut by_query = false;
         if resolved.variants.is_empty()
             && let Some(key) = self.paths.find_key(&site.name, &target)
@@ -161,6 +163,10 @@ impl OutageContext<'_> {
         }
         let shields = list_shields(edge, resolved.site, &probe, edge.clock.now());
         let shield = shields.first().map(|shield| shield.name.clone());
+        if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
+            let requests = PathRequests { edge, sites, site, headers, path: target.path() };
+            verdict.parts = judge_parts(&requests, targets, shield.is_some()).await;
+        }
         Ok(Verdict { site: Some(site.name.clone()), shield, by_query, ..verdict })
     }
 }

@@ -3,7 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use http::StatusCode;
+use bytes::Bytes;
+use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
@@ -58,7 +59,7 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
     let origin = start_origin().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let target = ["--edge", edge.admin()];
-    let probe = http::Request::options("*").body(bytes::Bytes::new()).unwrap();
+    let probe = http::Request::options("*").body(Bytes::new()).unwrap();
     let probed = Client::http1(edge.url()).await.unwrap().send(probe).await.unwrap();
     assert_eq!(probed.status, StatusCode::NO_CONTENT);
     assert_fails(target, "outage --min 0%", 1, "no URLs").await;
@@ -73,18 +74,103 @@ async fn reports_traffic_and_missing_assets_without_origin_requests() {
 
     let ended = run(target, "outage --after 1h --min 75%").await;
     assert!(ended.status.success() && ended.stdout.contains("/app.js (not-cached)"), "{ended:?}");
-    assert_fails(target, "outage --min 76%", 1, "answers 75.0 %").await;
-    assert_fails(target, "outage --after 3h --min 1%", 1, "answers 0.0 %").await;
+    assert_fails(target, "outage --min 76%", 1, "serves 75.0 %").await;
+    assert_fails(target, "outage --after 3h --min 1%", 1, "serves 0.0 %").await;
     assert_fails(target, "outage blog --url /", 1, "site").await;
     assert_fails(target, "outage --min 95", 2, "such as 90%").await;
     let trace = edge.home().join("trace.csv");
     fs::write(&trace, "\u{feff}path\r\n/\r\n/new\r\n/new\r\n/new\r\n").unwrap();
     let line = format!("outage --trace {} --min 26%", trace.display());
-    assert_fails(target, &line, 1, "answers 25.0 %").await;
+    assert_fails(target, &line, 1, "serves 25.0 %").await;
     assert_eq!(
         (origin.all_requests().len(), origin.count("/app.js"), origin.count("/")),
         (requests, 0, 1)
     );
+}
+
+/// An edge before an origin with versioned assets, as `WordPress` has, and with public and private
+/// pages under one path, as wikis have.
+async fn start_application() -> (ScriptedOrigin, EdgeProcess) {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("", |seen| {
+        let is_private =
+            seen.path.contains("action=") || seen.header("cookie") == Some("session=secret");
+        let directives = if is_private { "private" } else { "max-age=3600" };
+        ok("text").header("cache-control", directives).header("vary", "Cookie")
+    });
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let rule = "when.cookie = ['logged_in_*']\nbypass = true";
+        edge.site[0].rule = vec![toml::from_str(rule).unwrap()];
+    })
+    .await;
+    (origin, edge)
+}
+
+#[tokio::test]
+async fn the_default_report_agrees_with_a_real_outage() {
+    let (origin, edge) = start_application().await;
+    let assets = (0..10).map(|index| format!("/{index}.css?ver=secret"));
+    let mut requests: Vec<_> = assets.map(|path| (Method::GET, path, None)).collect();
+    for (method, path, cookie) in [
+        (Method::GET, "/index.php?title=a", None),
+        (Method::GET, "/index.php?title=a", None),
+        (Method::GET, "/index.php?title=b", None),
+        (Method::GET, "/index.php?title=a&action=secret", None),
+        (Method::POST, "/index.php?title=c", None),
+        (Method::GET, "/", None),
+        (Method::GET, "/", None),
+        (Method::GET, "/", None),
+        (Method::GET, "/", Some("logged_in_0123456789abcdef0123456789abcdef=secret")),
+        (Method::GET, "/", Some("session=secret")),
+    ] {
+        requests.push((method, path.to_owned(), cookie));
+    }
+    let count_served = async || {
+        let mut served = 0;
+        for (method, path, cookie) in &requests {
+            let url = format!("{}{path}", edge.url());
+            let headers = Vec::from_iter(cookie.map(|cookie| ("cookie", cookie)));
+            let reply = Client::request(method.clone(), &url, &headers, Bytes::new()).await;
+            served += u32::from(reply.status.is_success());
+        }
+        served
+    };
+    assert_eq!(count_served().await, 20);
+    let is_complete = |report: &Value| report["coverage"] == 1.0;
+    let report = wait_for_report(["--edge", edge.admin()], "outage", is_complete).await;
+    drop(origin);
+    assert_eq!(count_served().await, 16);
+    assert_eq!((&report["share"], &report["unknown"]), (&json!(0.8), &json!(0.0)), "{report:#}");
+    let failures = report["failures"].as_array().unwrap();
+    let reasons = Vec::from_iter(failures.iter().map(|row| row["reason"].as_str().unwrap()));
+    assert_eq!(reasons, ["bypass", "method", "private", "variant"]);
+    assert_eq!(failures[2]["examples"], json!(["http://127.0.0.1/index.php?title&action"]));
+    assert!(!report.to_string().contains("secret"), "{report:#}");
+}
+
+#[tokio::test]
+async fn queries_that_never_repeat_are_unknown() {
+    let (_origin, edge) = start_application().await;
+    let target = ["--edge", edge.admin()];
+    for click in 0..25 {
+        edge.get(&format!("/?click={click}")).await;
+    }
+    let report = wait_for_report(target, "outage", |report| report["coverage"] == 1.0).await;
+    assert_eq!((&report["share"], &report["unknown"]), (&json!(0.04), &json!(0.96)), "{report:#}");
+    let text = run(target, "outage").await.stdout;
+    assert!(text.contains("Unknown, and not") && !text.contains("Would fail"), "{text}");
+}
+
+#[tokio::test]
+async fn visitors_with_variants_of_their_own_are_unknown() {
+    let (_origin, edge) = start_application().await;
+    edge.get("/").await;
+    for cookie in ["_ga=1", "_ga=1", "_ga=2"] {
+        Client::get_with(&format!("{}/", edge.url()), &[("cookie", cookie)]).await;
+    }
+    let is_complete = |report: &Value| report["coverage"] == 1.0;
+    let report = wait_for_report(["--edge", edge.admin()], "outage", is_complete).await;
+    assert_eq!((&report["share"], &report["unknown"]), (&json!(0.25), &json!(0.75)), "{report:#}");
 }
 
 #[tokio::test]
@@ -109,7 +195,7 @@ async fn counts_the_shield_and_never_passes_without_an_edge() {
             .map(|url| format!("{url:?}"));
     fs::write(&file, fs::read_to_string(&file).unwrap().replace(&open, &address)).unwrap();
     assert_fails(target, "outage --url /", 0, "warning: fra-1").await;
-    assert_fails(target, "outage --url / --min 0%", 1, "1 edge gave no answer").await;
+    assert_fails(target, "outage --url / --min 0%", 1, "1 edge did not respond").await;
 }
 
 #[tokio::test]

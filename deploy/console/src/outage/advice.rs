@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_control_wire::outage::Fix;
+use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, UNRECORDED};
 
 use crate::outage::Options;
 use crate::outage::steering::find_target;
@@ -19,24 +19,34 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "not-cached" => "The URL is not cached",
         "evicted" => "The response was evicted to make room",
         "purged" => "The response was purged",
-        "withdrawn" => "The origin has refused the page since it was cached",
+        "withdrawn" => "The origin has since denied or deleted the page",
         "expired" => "The cached response is too old",
-        "expires" => "The cached response is served at first, but not for that long",
+        "expires" => "The cached response is served at first, but expires before then",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
         "no-cache" => "no-cache forbids serving the response without the origin",
         "bypass" => "A rule or a request header bypasses the cache",
-        "control-loss" => "The edge has lost the control plane and does not use its cache",
+        "control-loss" => {
+            "The edge has no connection to the control plane, and does not use its cache"
+        }
         "variant" => "The URL is cached only for other headers or cookies",
-        "query" => "The path is cached, but these requests missed with their queries",
+        "method" => "Requests such as POST always need the origin",
+        NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
+        AT_SHIELD => "The edge has no copy, but its shield may. Check full URLs with --url",
+        UNRECORDED => {
+            "The result depends on a query, cookie or header that the edge has not recorded. \
+             Check such a request with --url and --header"
+        }
         "partial" => "Only parts of the response are cached",
         "error-status" => "The cached response is an error",
-        "function" => "Unknown, because a function answers: try meridian open --outage",
+        "function" => "A function handles these requests. Test them with meridian open --outage",
         "unknown-site" => "No site has this host",
         "invalid-url" => "The URL is invalid",
         other => &format!("The response was not cached: {}", explain_reason(other)),
     };
     let remedy = match fix {
-        Some(Fix::LastResort) => " Keep a last-resort copy, if it is the same for all clients.",
+        Some(Fix::LastResort) => {
+            " If it is the same for all clients, last_resort keeps a copy for outages."
+        }
         Some(Fix::Seed) => " Request it once without cookies, or seed it.",
         Some(Fix::StripCookie) => {
             " Strip the cookie only if the page is public and works without it."

@@ -4,6 +4,7 @@
 //! failed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Verdict};
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
@@ -229,10 +230,10 @@ fn apply_shield(own: &mut Verdict, shield: &Verdict) {
     };
     if rank(shield) > rank(own) {
         let reason = if own.survives { own.reason.clone() } else { "shield".to_owned() };
-        *own = Verdict { reason, ..shield.clone() };
+        *own = Verdict { reason, parts: take(&mut own.parts), ..shield.clone() };
     } else if own.reason == "not-cached" {
         // The shield's verdict may explain why seeding would not help.
-        own.clone_from(shield);
+        *own = Verdict { parts: take(&mut own.parts), ..shield.clone() };
     }
 }
 

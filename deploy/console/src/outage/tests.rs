@@ -1,7 +1,7 @@
 //! Reports from scripted edges.
 
 use meridian_control_steering::nearest_edge::rendezvous_score;
-use meridian_control_wire::outage::{MAX_URLS, Verdict};
+use meridian_control_wire::outage::{MAX_URLS, Part, Verdict};
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
 
 use super::advice::build_advice;
@@ -49,7 +49,7 @@ fn fail_with(reason: &str) -> Verdict {
 }
 
 #[tokio::test]
-async fn weighs_urls_and_counts_only_the_hits_of_other_queries() {
+async fn weighs_urls_and_reports_the_unjudged_queries_of_an_older_edge_as_unknown() {
     let edges = [build_edge("fra", &["/long", "/short", "/search", "/cart"], |url| {
         Some(match url {
             "/long" => survive_for(100_000),
@@ -64,7 +64,8 @@ async fn weighs_urls_and_counts_only_the_hits_of_other_queries() {
     assert_eq!((answered, report.coverage), ([55.0, 35.0, 20.0, 35.0], 0.8));
     let failures =
         Vec::from_iter(report.failures.iter().map(|one| (&*one.reason, one.share * 80.0)));
-    assert_eq!(failures, [("expires", 20.0), ("private", 20.0), ("query", 5.0)]);
+    assert_eq!(failures, [("expires", 20.0), ("private", 20.0), ("unrecorded", 5.0)]);
+    assert_eq!(report.unknown * 80.0, 5.0);
 }
 
 #[tokio::test]
@@ -94,6 +95,18 @@ async fn takes_the_better_of_edge_and_shield() {
     assert_eq!(rows[4], (false, "control-loss"));
     let alone = build_report(&edges[..1], build_options()).await;
     assert_eq!((alone.share, alone.unchecked_shields), (Some(0.2), vec!["iad".to_owned()]));
+}
+
+#[tokio::test]
+async fn a_shield_does_not_serve_the_parts_that_bypass_the_cache() {
+    let edges = [
+        build_edge("fra", &["/"], |_| {
+            let parts = vec![Part::unserved(5, "bypass")];
+            Some(Verdict { shield: Some("iad".to_owned()), parts, ..fail_with("not-cached") })
+        }),
+        build_edge("iad", &[], |_| Some(survive_for(100))),
+    ];
+    assert_eq!(build_report(&edges, Options::default()).await.share, Some(0.75));
 }
 
 #[tokio::test]

@@ -4,14 +4,15 @@
 //!   minute
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
+//! - [`targets`]: the requests behind a row of the top list, for outage reports
 //! - [`trials`], [`shadow`], [`simulation`]: a proposed site, evaluated on mirrored live traffic
 //!
 //! # Invariants
 //! - Nothing here affects a response.
-//! - Memory is bounded. Values of parameters and cookies are kept only as hashes, except while a
-//!   request waits for a trial.
+//! - Memory is bounded. Values of cookies are kept only as hashes, except while a request waits for
+//!   a trial. Values of parameters are in no report.
 
-pub(crate) mod findings;
+pub mod findings;
 pub mod history;
 pub(crate) mod inputs;
 pub(crate) mod recent_paths;
@@ -19,6 +20,7 @@ pub(crate) mod shadow;
 mod simulation;
 pub mod site_traffic;
 pub(crate) mod tails;
+pub mod targets;
 pub(crate) mod top_lists;
 pub mod trials;
 
@@ -29,12 +31,15 @@ use meridian_config::edge::traffic::Traffic as Config;
 
 use crate::site::traffic::recent_paths::RecentPaths;
 use crate::site::traffic::tails::Tails;
+use crate::site::traffic::targets::Targets;
 use crate::site::traffic::top_lists::TopLists;
 use crate::site::traffic::trials::Trials;
 
 /// Requests per core and second that the top lists count without sampling, so that the lists of a
 /// quiet edge are exact.
 const EXACT_PER_SECOND: u32 = 64;
+/// An unused budget accumulates up to this, so that a burst at a quiet edge is exact, too.
+const MAX_EXACT: u32 = 4_096;
 /// Further requests are sampled at one in this many.
 const SAMPLE_RATE: u32 = 32;
 
@@ -43,6 +48,7 @@ const SAMPLE_RATE: u32 = 32;
 pub struct TrafficAnalytics {
     pub(crate) recent_paths: RecentPaths,
     pub top_lists: TopLists,
+    pub targets: Targets,
     pub tails: Tails,
     pub trials: Trials,
     /// Two samplers per core: one for all requests and one for misses.
@@ -71,6 +77,7 @@ impl TrafficAnalytics {
         Arc::new(Self {
             recent_paths: RecentPaths::new(config.remembered),
             top_lists: TopLists::new(config.top),
+            targets: Targets::new(config.top),
             tails: Tails::new(config.max_tails),
             trials: Trials::new(config.max_trial.get()),
             samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
@@ -89,12 +96,12 @@ impl TrafficAnalytics {
         self.samplers.get(core).map_or(0, |[_, misses]| misses.draw_weight())
     }
 
-    /// Resets each sampler's budget of unsampled requests. Call it once a second.
+    /// Adds to each sampler's budget of unsampled requests. Call it once a second.
     pub fn refill_samplers(&self) {
-        self.samplers
-            .iter()
-            .flatten()
-            .for_each(|sampler| sampler.unsampled.store(EXACT_PER_SECOND, Ordering::Relaxed));
+        for Sampler { unsampled, .. } in self.samplers.iter().flatten() {
+            let budget = unsampled.load(Ordering::Relaxed) + EXACT_PER_SECOND;
+            unsampled.store(budget.min(MAX_EXACT), Ordering::Relaxed);
+        }
     }
 }
 
@@ -128,5 +135,8 @@ mod tests {
         let (exact, sampled): (u32, u32) = (add(EXACT_PER_SECOND), add(1_000_000));
         assert_eq!(exact, EXACT_PER_SECOND);
         assert!(sampled.abs_diff(1_000_000) < 30_000, "{sampled}"); // 9 standard deviations
+        (0..1_000).for_each(|_| traffic.refill_samplers());
+        let is_exact = |_: &u32| traffic.sample_request(0).is_some_and(|one| one.weight == 1);
+        assert_eq!((0..).take_while(is_exact).last(), Some(MAX_EXACT - 1));
     }
 }

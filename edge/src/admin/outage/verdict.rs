@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use http::{Method, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, Uri, header};
 use meridian_config::control_loss::ControlLoss;
 use meridian_control_wire::outage::{Fix, Verdict};
 use meridian_edge_base::message::destination::Destination;
@@ -12,8 +12,8 @@ use meridian_edge_cache::store::header_lines::HeaderFormat as _;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::key_history::RemovalCause;
 use meridian_edge_proxy::range::slices::has_all_slices;
-use meridian_edge_proxy::site::evaluate;
 use meridian_edge_proxy::site::fallback::{Fallback, find_last_resort_time};
+use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_semantics::decide::{Decision, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
@@ -21,14 +21,38 @@ use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::last_resort::is_last_resort_status;
 use meridian_edge_semantics::time::Now;
 
-use crate::admin::resolve::{ProbeRequest, ResolvedUrl};
+use crate::admin::resolve::{ProbeRequest, ResolvedUrl, read_from_disk, resolve_url};
 
 pub(super) fn failure_verdict(reason: &str, fix: Option<Fix>) -> Verdict {
     Verdict { seconds_left: Some(0), reason: reason.to_owned(), fix, ..Verdict::default() }
 }
 
+/// Finds the cached responses for a GET, in memory or on disk. An error is the reason of a verdict.
+pub(super) async fn resolve_get<'s>(
+    edge: &Edge,
+    sites: &'s Sites,
+    site: &'s Site,
+    target: Uri,
+    mut headers: HeaderMap,
+) -> Result<(ResolvedUrl<'s>, ProbeRequest), &'static str> {
+    if target.host().is_none()
+        && !site.config.default
+        && let Some(Ok(host)) = site.first_host().map(str::parse)
+    {
+        headers.entry(header::HOST).or_insert(host);
+    }
+    let mut probe = ProbeRequest { url: String::new(), target, headers, function_key: None };
+    let mut resolved = resolve_url(edge, sites, site, &mut probe).ok_or("function")?;
+    if resolved.variants.is_empty()
+        && let Some(loaded) = read_from_disk(edge, resolved.site, &resolved.key).await
+    {
+        resolved.variants = loaded.variants;
+    }
+    Ok((resolved, probe))
+}
+
 /// Returns the verdict for a URL, and the cached response if it is an HTML page that survives the
-/// outage. `any_variant`: ignore `Vary`.
+/// outage. `any_variant`: ignore `Vary`, except that the probe's cookies match no cached ones.
 pub(super) fn judge_url(
     edge: &Edge,
     resolved: &ResolvedUrl<'_>,
@@ -41,7 +65,14 @@ pub(super) fn judge_url(
         return (verdict, None);
     }
     let candidates: Vec<CacheObject> = if any_variant {
-        variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now)).collect()
+        let usable = variants.iter().filter_map(|stored| edge.store.usable_view(key, stored, now));
+        let has_cookies = probe.headers.contains_key(header::COOKIE);
+        let (fitting, others): (Vec<_>, Vec<_>) =
+            usable.partition(|stored| !has_cookies || fits_any_cookies(stored));
+        if fitting.is_empty() && !others.is_empty() {
+            return (failure_verdict("variant", None), None);
+        }
+        fitting
     } else {
         match edge.store.select(key, variants, &probe.headers, now) {
             Lookup::Found(stored) => vec![stored],
@@ -58,6 +89,12 @@ pub(super) fn judge_url(
     };
     let is_page = verdict.survives && is_html(&stored);
     (Verdict { is_page, ..verdict }, is_page.then_some(stored))
+}
+
+/// Clients with cookies get a last-resort copy despite `Vary: Cookie`.
+fn fits_any_cookies(stored: &CacheObject) -> bool {
+    let head = stored.head();
+    head.has_last_resort() || head.vary.names().all(|name| *name != header::COOKIE)
 }
 
 /// The verdict for a request that does not use the cache. `None` if it does.

@@ -43,7 +43,7 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     warn_of_edges(&report.unreachable);
     for shield in &report.unchecked_shields {
         print_notice(&format!(
-            "warning: the shield {} was not queried: more may survive",
+            "warning: the shield {} was not queried: more may be served",
             escape_text(shield)
         ));
     }
@@ -96,7 +96,7 @@ fn build_seed_command(args: &TargetArgs, target: &Target) -> Vec<String> {
 fn check_min(report: &Report, min: f64) -> Result<(), String> {
     if !report.unreachable.is_empty() {
         let edges = format_count(report.unreachable.len() as u64, "edge");
-        return Err(format!("cannot check --min: {edges} gave no answer"));
+        return Err(format!("cannot check --min: {edges} did not respond"));
     }
     if report.share.is_none() {
         return Err("cannot check --min: there are no URLs".to_owned());
@@ -105,6 +105,6 @@ fn check_min(report: &Report, min: f64) -> Result<(), String> {
     let is_below = |share: f64| share + f64::EPSILON < min;
     let below = report.regions.iter().filter(|row| row.share.is_some_and(is_below));
     let below: Vec<String> =
-        below.map(|row| format!("{} answers {}", row.region, format_share(row.share))).collect();
+        below.map(|row| format!("{} serves {}", row.region, format_share(row.share))).collect();
     if below.is_empty() { Ok(()) } else { Err(format!("below --min: {}", below.join(", "))) }
 }

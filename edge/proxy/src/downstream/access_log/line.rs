@@ -14,7 +14,7 @@ use tracing::info;
 
 use crate::downstream::access_log::entry::{EntryView, LogEntry, TextField};
 use crate::downstream::access_log::queue::CoreQueue;
-use crate::downstream::access_log::traffic_report::report_request;
+use crate::downstream::access_log::traffic_report::{RequestExtras, report_request};
 use crate::site::outcome::Outcome;
 use crate::site::traffic::TrafficSample;
 
@@ -76,6 +76,7 @@ pub(crate) struct PendingLine {
     peer: IpAddr,
     entry: LogEntry,
     texts: Vec<u8>,
+    extras: RequestExtras,
 }
 
 impl PendingLine {
@@ -103,7 +104,13 @@ impl PendingLine {
                 line.texts.clear();
                 line
             }
-            None => Box::new(Self { targets, peer, entry, texts: Vec::new() }),
+            None => Box::new(Self {
+                targets,
+                peer,
+                entry,
+                texts: Vec::new(),
+                extras: RequestExtras::default(),
+            }),
         };
         let header_bytes = |name: HeaderName| {
             let value = headers.get(name).map_or(&[][..], |value| value.as_bytes());
@@ -115,6 +122,9 @@ impl PendingLine {
         line.push_text(TextField::Host, host::host(target, headers).unwrap_or_default().as_bytes());
         line.push_text(TextField::Referer, header_bytes(header::REFERER));
         line.push_text(TextField::UserAgent, header_bytes(header::USER_AGENT));
+        if line.targets.sample.is_some() {
+            line.extras.read_request(target, headers);
+        }
         line
     }
 
@@ -149,7 +159,8 @@ impl PendingLine {
             ..self.entry
         };
         if let Some(sample) = self.targets.sample.take() {
-            report_request(&sample, &EntryView { entry: &entry, texts: &self.texts });
+            let view = EntryView { entry: &entry, texts: &self.texts };
+            report_request(&sample, &view, &self.extras);
         }
         if let Some(queue) = self.targets.queue.take() {
             queue.push(entry, &self.texts);

@@ -1,25 +1,72 @@
 //! Reports a finished request to the top lists and the live tails.
 
-use meridian_control_wire::traffic::{OTHER_NAME, TailLine, TopList};
+use http::{HeaderMap, Uri};
+use meridian_control_wire::traffic::{TailLine, TopList};
+use meridian_edge_base::message::cookies::list_cookies;
+use meridian_edge_base::message::host;
 
 use crate::downstream::access_log::entry::{EntryView, TextField};
 use crate::site::traffic::TrafficSample;
-use crate::site::traffic::inputs::find_parameter_name;
+use crate::site::traffic::inputs::{MAX_NAME, filter_name};
+use crate::site::traffic::targets::{Handling, TargetSample, format_parameter_names};
 use crate::tls::unix_time;
 
 /// Longer URLs are truncated in a live tail.
 const MAX_URL_LEN: usize = 512;
+/// Max cookie names of a request.
+const MAX_COOKIES: usize = 32;
 
-pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>) {
+/// What outage reports need of a request, and no log has.
+#[derive(Debug, Default)]
+pub(super) struct RequestExtras {
+    /// The host with its port, which a cache key may include.
+    authority: String,
+    /// The names of the cookies, each followed by `;`.
+    cookies: String,
+}
+
+impl RequestExtras {
+    pub(super) fn read_request(&mut self, target: &Uri, headers: &HeaderMap) {
+        host::authority(target, headers).unwrap_or_default().clone_into(&mut self.authority);
+        self.cookies.clear();
+        for cookie in list_cookies(headers).take(MAX_COOKIES) {
+            // Rules match the start of long names, such as `wordpress_logged_in_HASH`.
+            let start = cookie.name.get(..MAX_NAME).unwrap_or(cookie.name);
+            self.cookies.extend([cookie.value.and(filter_name(start)).unwrap_or("other"), ";"]);
+        }
+    }
+}
+
+pub(super) fn report_request(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
     if view.text(TextField::Path) == b"*" {
         return; // other nodes probe this edge with `OPTIONS *`
     }
     if sample.weight > 0 {
+        add_to_targets(sample, view, extras);
         add_to_top_lists(sample, view);
     }
     if sample.traffic.tails.is_active() {
         sample.traffic.tails.push(&build_tail_line(view));
     }
+}
+
+fn add_to_targets(sample: &TrafficSample, view: &EntryView<'_>, extras: &RequestExtras) {
+    let cause = view.entry.cause;
+    let target = TargetSample {
+        site: str::from_utf8(view.text(TextField::Site)).unwrap_or_default(),
+        host: view.text(TextField::Host),
+        path: view.text(TextField::Path),
+        query: view.text(TextField::Query),
+        authority: extras.authority.as_bytes(),
+        // Hits are many, and each combination of names would take a row.
+        cookies: if cause.is_some() { extras.cookies.as_bytes() } else { b"" },
+        handling: Handling::classify(
+            cause,
+            view.text(TextField::Method),
+            !extras.cookies.is_empty(),
+        ),
+    };
+    sample.traffic.targets.add(&target, sample.weight.into());
 }
 
 fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
@@ -43,13 +90,8 @@ fn add_to_top_lists(sample: &TrafficSample, view: &EntryView<'_>) {
 fn build_tail_line(view: &EntryView<'_>) -> TailLine {
     let entry = view.entry;
     let text = |text| String::from_utf8_lossy(view.text(text));
-    let mut url = format!("{}{}", text(TextField::Host), text(TextField::Path));
-    for (index, parameter) in
-        text(TextField::Query).split('&').filter(|part| !part.is_empty()).enumerate()
-    {
-        url.push(if index == 0 { '?' } else { '&' });
-        url.push_str(find_parameter_name(parameter).unwrap_or(OTHER_NAME));
-    }
+    let names = format_parameter_names(&text(TextField::Query));
+    let url = format!("{}{}{names}", text(TextField::Host), text(TextField::Path));
     let truncate =
         |text: &str| text.get(..text.floor_char_boundary(MAX_URL_LEN)).map(str::to_owned);
     TailLine {

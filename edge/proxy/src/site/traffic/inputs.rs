@@ -12,7 +12,7 @@ use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
 use meridian_edge_cache::store::key::resource;
 
-const MAX_NAME: usize = 40;
+pub(crate) const MAX_NAME: usize = 40;
 /// Enough bytes for about eight inputs.
 const CAPACITY: usize = 107;
 /// An entry is its kind, the length of its name, the hash of its value, and the name.

@@ -13,7 +13,7 @@ use meridian_control_wire::traffic::{TopList, TopRow};
 use parking_lot::Mutex;
 
 const WAYS: usize = 8;
-/// Longer names are truncated.
+/// The default of [`TopLists::max_name`].
 const MAX_NAME: usize = 512;
 
 #[derive(Debug)]
@@ -21,6 +21,8 @@ pub struct TopLists {
     /// In the order of [`TopList::ALL`], allocated on first use.
     lists: [OnceLock<Box<[Mutex<Bucket>]>>; TopList::ALL.len()],
     bucket_count: usize,
+    /// Longer names are truncated.
+    pub(super) max_name: usize,
     hasher: RandomState,
 }
 
@@ -38,7 +40,8 @@ struct Row {
 impl TopLists {
     pub(crate) fn new(rows: u32) -> Self {
         let bucket_count = (rows as usize).div_ceil(WAYS).max(1);
-        Self { lists: Default::default(), bucket_count, hasher: RandomState::default() }
+        let hasher = RandomState::default();
+        Self { lists: Default::default(), bucket_count, max_name: MAX_NAME, hasher }
     }
 
     pub(crate) fn add_client(&self, site: &str, client: IpAddr, requests: u64) {
@@ -49,8 +52,13 @@ impl TopLists {
         self.add(site, [&address.octets(), b""], &[(TopList::Clients, requests)]);
     }
 
-    /// Adds to the rows of one name, which is given in two parts.
-    pub(crate) fn add(&self, site: &str, name: [&[u8]; 2], amounts: &[(TopList, u64)]) {
+    /// Adds to the rows of one name, which is given in parts.
+    pub(crate) fn add<const N: usize>(
+        &self,
+        site: &str,
+        name: [&[u8]; N],
+        amounts: &[(TopList, u64)],
+    ) {
         let hash = self.hasher.hash_one((site, name));
         let index = usize::try_from(hash >> 32).unwrap_or_default() % self.bucket_count;
         for (list, amount) in amounts.iter().filter(|(_, amount)| *amount > 0) {
@@ -65,11 +73,11 @@ impl TopLists {
                 (row.hash, row.error, row.value) = (hash, row.value, row.value + amount);
                 row.text.clear();
                 let length = site.len() + 1 + name.iter().map(|part| part.len()).sum::<usize>();
-                row.text.reserve(length.min(MAX_NAME));
+                row.text.reserve(length.min(self.max_name));
                 row.text.extend_from_slice(site.as_bytes());
                 row.text.push(b' ');
                 for part in name {
-                    let remaining = MAX_NAME.saturating_sub(row.text.len());
+                    let remaining = self.max_name.saturating_sub(row.text.len());
                     row.text.extend_from_slice(part.get(..remaining).unwrap_or(part));
                 }
             }

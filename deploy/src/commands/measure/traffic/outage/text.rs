@@ -29,18 +29,17 @@ pub(super) fn format_report(report: &Report, args: &OutageArgs) -> String {
         checked += &format!(", covering {} of all requests", format_share(Some(report.coverage)));
     }
     let unit = if has_weights { "Requests" } else { "URLs" };
-    let mut lines = vec![format!("{unit} answered if the origin fails now:"), String::new()];
+    let mut lines =
+        vec![format!("{unit} served from the cache if the origin fails now:"), String::new()];
     lines.extend(format_regions(report, args).to_string().lines().map(str::to_owned));
     lines.extend([String::new(), format!("{checked}.")]);
     if args.after.is_none() && report.regions.iter().any(|row| row.after_1d < row.now) {
         lines.push("To see what fails later, add --after 1d.".to_owned());
     }
-    if !report.failures.is_empty() {
-        let time = args.after.map_or("now".to_owned(), |after| format!("after {after}"));
-        lines.extend([String::new(), format!("Failing {time}:")]);
-        lines.extend(report.failures.iter().take(MAX_ROWS).flat_map(format_failure));
-        lines.extend(format_rest(report.failures.len(), ""));
-    }
+    let time = args.after.map(|after| format!(" after {after}")).unwrap_or_default();
+    let (unknown, failing) = report.failures.iter().partition(|failure| failure.is_unknown);
+    lines.extend(format_failures(&format!("Would fail{time}:"), failing));
+    lines.extend(format_failures("Unknown, and not counted as served:", unknown));
     if !report.incomplete_pages.is_empty() {
         lines.extend([String::new(), "Pages with missing styles or scripts:".to_owned()]);
         lines.extend(report.incomplete_pages.iter().take(MAX_ROWS).flat_map(format_page));
@@ -55,17 +54,29 @@ fn format_regions(report: &Report, args: &OutageArgs) -> Table {
         Some(after) => table.num_col(&format!("after {after}")),
         None => table.num_col("after 1h").num_col("after 1d"),
     };
-    let mut table = table.text_col("");
+    let has_unknown = report.unknown > 0.0;
+    let mut table = if has_unknown { table.num_col("unknown") } else { table }.text_col("");
     for row in &report.regions {
         let mut cells = vec![row.region.clone(), format_share(row.now)];
         match args.after {
             Some(_) => cells.push(format_share(row.share)),
             None => cells.extend([row.after_1h, row.after_1d].map(format_share)),
         }
+        cells.extend(has_unknown.then(|| format_share(row.unknown)));
         cells.extend(row.share.is_none().then(|| "no requests".to_owned()));
         table.add_row(cells);
     }
     table
+}
+
+fn format_failures(title: &str, failures: Vec<&Failure>) -> Vec<String> {
+    if failures.is_empty() {
+        return Vec::new();
+    }
+    let rest = format_rest(failures.len(), "");
+    let mut lines = vec![String::new(), title.to_owned()];
+    lines.extend(failures.into_iter().take(MAX_ROWS).flat_map(format_failure).chain(rest));
+    lines
 }
 
 fn format_failure(failure: &Failure) -> Vec<String> {

@@ -1,0 +1,126 @@
+//! Judges the requests behind one path of the top list: each query that was requested, and the
+//! misses with the cookies that they had. The site's current rules and cache decide.
+
+use std::collections::HashSet;
+
+use http::{HeaderMap, HeaderValue, header};
+use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
+use meridian_edge_proxy::site::traffic::targets::{
+    Handling, PathTargets, Target, format_parameter_names,
+};
+use meridian_edge_proxy::site::{Site, Sites};
+use meridian_edge_proxy::state::Edge;
+use tokio::task::coop::consume_budget;
+
+use crate::admin::handlers::parse_target;
+use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
+
+/// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
+const MIN_NEW_QUERIES: usize = 20;
+
+/// The requests for one path.
+pub(super) struct PathRequests<'a> {
+    pub(super) edge: &'a Edge,
+    pub(super) sites: &'a Sites,
+    pub(super) site: &'a Site,
+    /// The client that the operator has described, if any.
+    pub(super) headers: &'a HeaderMap,
+    pub(super) path: &'a str,
+}
+
+pub(super) async fn judge_parts(
+    path: &PathRequests<'_>,
+    recorded: &PathTargets,
+    has_shield: bool,
+) -> Vec<Part> {
+    let mut parts = Vec::new();
+    let mut new_keys = HashSet::new();
+    let mut new_requests = 0;
+    let mut varying = HashSet::new();
+    for target in &recorded.targets {
+        consume_budget().await; // yield, since health checks share this thread
+        let (mut verdict, key) = path.judge_target(target).await;
+        if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key) {
+            new_requests += target.requests;
+        }
+        if verdict.reason == UNRECORDED && target.handling != Handling::Bypass {
+            varying.insert(&target.query);
+        }
+        if has_shield && matches!(&*verdict.reason, "not-cached" | "evicted") {
+            verdict = failure_verdict(AT_SHIELD, None);
+        }
+        let query = format_parameter_names(&target.query);
+        // A seed needs the values of the parameters.
+        let fix = verdict.fix.filter(|fix| query.is_empty() || *fix != Fix::Seed);
+        parts.push(Part { query, fix, ..Part::new(target.requests, &verdict) });
+    }
+    let with_query = recorded.targets.iter().filter(|target| !target.query.is_empty());
+    let all_requests: u64 = with_query.map(|target| target.requests).sum();
+    // Like click ids: the cached queries will not be requested again, and the next ones are new.
+    let are_queries_new = new_keys.len() >= MIN_NEW_QUERIES && 2 * new_requests > all_requests;
+    for (part, target) in parts.iter_mut().zip(&recorded.targets) {
+        let reason = match target.handling {
+            Handling::NewQuery if are_queries_new => NEW_QUERIES,
+            // Each visitor has a variant, and the next visitor will have none.
+            Handling::HitWithCookies if varying.contains(&target.query) => UNRECORDED,
+            _ => continue,
+        };
+        if part.survives_after(0) {
+            let query = std::mem::take(&mut part.query);
+            *part = Part { query, ..Part::unserved(part.requests, reason) };
+        }
+    }
+    parts
+        .extend((recorded.unrecorded > 0).then(|| Part::unserved(recorded.unrecorded, UNRECORDED)));
+    parts
+}
+
+impl PathRequests<'_> {
+    /// The verdict for these requests, and their cache key.
+    async fn judge_target(&self, target: &Target) -> (Verdict, String) {
+        if target.handling == Handling::Method {
+            return (failure_verdict("method", None), String::new());
+        }
+        let (verdict, key) = self.judge_request(target, &target.cookies).await;
+        let reason = match (verdict.survives, target.handling) {
+            // The rule has been removed, or depends on a header or on the value of a cookie.
+            (true, Handling::Bypass) if verdict.reason != "rule" => UNRECORDED,
+            (true, _) => return (verdict, key),
+            _ if target.cookies.is_empty() || verdict.reason == "bypass" => return (verdict, key),
+            (false, handling) => match self.judge_request(target, &[]).await {
+                (anonymous, _) if !anonymous.survives => return (anonymous, key),
+                _ if handling == Handling::NotStored => "variant",
+                // These clients may have variants of their own.
+                _ => UNRECORDED,
+            },
+        };
+        (failure_verdict(reason, None), key)
+    }
+
+    /// Judges a GET with cookies of these names, unless the operator has described the client.
+    async fn judge_request(&self, recorded: &Target, cookies: &[String]) -> (Verdict, String) {
+        let Self { edge, sites, site, path, .. } = self;
+        let Target { authority, query, .. } = recorded;
+        let any_variant = self.headers.is_empty();
+        let mut headers = self.headers.clone();
+        let line = cookies.iter().map(|name| format!("{name}=unknown")).collect::<Vec<_>>();
+        if any_variant
+            && !line.is_empty()
+            && let Ok(line) = HeaderValue::try_from(line.join("; "))
+        {
+            headers.insert(header::COOKIE, line);
+        }
+        let scheme = if authority.is_empty() { "" } else { "http://" };
+        let separator = if query.is_empty() { "" } else { "?" };
+        let url = format!("{scheme}{authority}{path}{separator}{query}");
+        let Ok(target) = parse_target(&url) else {
+            return (failure_verdict("invalid-url", None), String::new());
+        };
+        match resolve_get(edge, sites, site, target, headers).await {
+            Ok((resolved, probe)) => {
+                (judge_url(edge, &resolved, &probe, any_variant).0, resolved.key)
+            }
+            Err(reason) => (failure_verdict(reason, None), String::new()),
+        }
+    }
+}
