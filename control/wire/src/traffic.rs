@@ -114,6 +114,14 @@ pub struct EdgeTraffic {
     pub differing: Vec<Vec<String>>,
     /// `differing` has overflowed, so the absence of a set proves nothing.
     pub differing_is_full: bool,
+    /// The sets of `differing` whose page also differs between identical requests, so that they
+    /// prove nothing. `POST /v1/comparisons/{name}` finds them.
+    #[serde(default)]
+    pub unstable: Vec<UnstablePage>,
+    /// The cookies of requests whose responses were not cached because of a cookie, with the number
+    /// of those requests. Empty without a site.
+    #[serde(default)]
+    pub cookies: BTreeMap<String, u64>,
     /// The site's `query` setting as JSON, `{}` if it has none; `null` if rules or routes set
     /// several, or without a site.
     pub query: Option<serde_json::Value>,
@@ -149,6 +157,17 @@ pub struct Evidence {
     pub equal: u64,
     /// The longest common prefix of their paths.
     pub prefix: String,
+}
+
+/// A page whose responses to two identical requests differed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnstablePage {
+    /// The set of inputs with which its responses had differed before.
+    pub inputs: Vec<String>,
+    /// Its path.
+    pub path: String,
+    /// The text before the first difference, without words that may be secrets.
+    pub difference: String,
 }
 
 /// A top list.

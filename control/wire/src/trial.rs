@@ -3,6 +3,8 @@
 //! `PUT`, `GET` and `DELETE /v1/trials/{name}` at its admin listener, where `name` is the site. All
 //! three respond with a [`TrialReport`]. A site has one trial at a time; another `id` gets 409.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +40,9 @@ pub struct TrialReport {
     pub conflicts: u64,
     /// The first of them, one for each path.
     pub examples: Vec<Conflict>,
+    /// The inputs in which the requests of any conflict differed.
+    #[serde(default)]
+    pub inputs: BTreeSet<String>,
 }
 
 /// What one version of a site would have done.
@@ -58,4 +63,8 @@ pub struct Conflict {
     pub url: String,
     /// The inputs in which the requests differed, with the prefixes of [`crate::traffic`].
     pub inputs: Vec<String>,
+    /// Set if the page also differs between identical requests, so that the conflict proves
+    /// nothing: the text before the first difference, without words that may be secrets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub difference: Option<String>,
 }

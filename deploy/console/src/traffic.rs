@@ -1,7 +1,7 @@
 //! The traffic of all edges as one report, for the console and for `meridian traffic`.
 //!
 //! - `sum` adds up the responses of the edges · `advice` derives settings from the evidence ·
-//!   `wording` describes the causes
+//!   [`wording`] describes the causes · `tracking` knows the names that analytics services use
 //!
 //! Text in a report comes from clients and origins: escape it before showing it.
 
@@ -9,12 +9,15 @@ pub(crate) mod advice;
 mod sum;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wording;
+mod tracking;
+pub mod wording;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Minute, TopList, TopRow};
+use meridian_control_wire::traffic::{
+    Cause, Detail, EdgeTraffic, Minute, TopList, TopRow, UnstablePage,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -46,6 +49,8 @@ pub struct Report {
     pub hit_ratio: f64,
     /// Why the other requests were not hits, largest first.
     pub causes: Vec<CauseRow>,
+    /// Pages that differ between identical requests, so that comparing their responses proves nothing.
+    pub unstable: Vec<UnstablePage>,
     /// The top lists, each with its largest row first.
     pub top: BTreeMap<TopList, Vec<TopRow>>,
     /// Minutes with requests, oldest first.
@@ -105,6 +110,7 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
         errors: all.totals.errors,
         hit_ratio: compute_share(all.totals.hits, all.totals.requests),
         causes,
+        unstable: all.unstable,
         top: all.top,
         minutes: all.minutes,
     }
@@ -127,7 +133,7 @@ fn list_causes(all: &EdgeTraffic, has_site: bool) -> Vec<CauseRow> {
             detail: detail.detail.clone(),
             summary: wording::summarize_cause(detail),
             advice: found.toml,
-            hint: found.hint.or_else(|| wording::suggest_remedy(detail, all.memory_gain)),
+            hint: found.hint.or_else(|| wording::suggest_remedy(detail, all)),
         }
     };
     let mut rows: Vec<CauseRow> = details.iter().map(to_row).collect();

@@ -6,7 +6,7 @@ import { describeUnreachable, setText, startPolling } from "./traffic-common.js"
 
 /**
  * @typedef {Record<"hits" | "refused" | "redirected", number>} Counts
- * @typedef {{ running: boolean, requests: number, conflicts: number, current: Counts, proposed: Counts, examples: { url: string, inputs: string[] }[] }} Report
+ * @typedef {{ running: boolean, requests: number, conflicts: number, current: Counts, proposed: Counts, examples: { url: string, inputs: string[], difference?: string }[] }} Report
  */
 
 /** @param {Report[]} reports */
@@ -15,13 +15,15 @@ function drawResult(reports) {
   const sum = (read) => reports.reduce((total, report) => total + read(report), 0);
   const requests = sum((one) => one.requests), conflicts = sum((one) => one.conflicts);
   if (requests === 0) return [h("p", {}, "No requests.")];
-  const examples = new Map(reports.flatMap((one) => one.examples).map(({ url, inputs }) => [url, inputs.join(" ")]));
+  const all = reports.flatMap((one) => one.examples), examples = new Map(all.map(({ url, inputs }) => [url, inputs.join(" ")]));
+  const verdict = all.length > 0 && all.every((one) => one.difference)
+    ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests, first at ${all[0].difference}`)
+    : h("p", { class: "fail" }, `✕ Do not apply this file: ${many(conflicts, "request")} would have received a wrong response.`);
   return [
     drawTable([many(requests, "request"), "Hit ratio", "Refused", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>
       [key, percent(sum((one) => one[key].hits) / requests), count(sum((one) => one[key].refused)), count(sum((one) => one[key].redirected))])),
     ...conflicts === 0 ? [h("p", {}, "No conflicts. Both began with an empty cache.")] : [
-      h("p", { class: "fail" }, `✕ Do not apply this file: ${many(conflicts, "request")} would have got a wrong response.`),
-      drawTable(["URL", "Requests differed in"], [...examples].slice(0, 10))],
+      verdict, drawTable(["URL", "Requests differed in"], [...examples].slice(0, 10))],
   ];
 }
 

@@ -17,7 +17,7 @@ use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, Rehe
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
-use meridian_control_wire::traffic::{EdgeTraffic, TailPage};
+use meridian_control_wire::traffic::{EdgeTraffic, TailPage, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_control_wire::uncounted::UncountedMark;
 use meridian_control_wire::upgrade::UpgradeReceipt;
@@ -132,6 +132,16 @@ pub(super) const ROUTES: &[Route] = &[
             ])
             .returns::<TailPage>(),
         handler: Handler::Immediate(Admin::get_tail),
+    },
+    Route {
+        endpoint: Endpoint::change(
+            "POST",
+            "/v1/comparisons/{name}",
+            OPERATE,
+            "Fetches pages of a site twice, to find those that differ between identical requests",
+        )
+        .returns::<Vec<UnstablePage>>(),
+        handler: Handler::Async(|admin, change| Box::pin(admin.compare_pages(change))),
     },
     Route {
         endpoint: Endpoint::get("/v1/trials/{name}", "Shows the trial of a site")

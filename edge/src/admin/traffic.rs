@@ -1,5 +1,9 @@
-//! `/v1/traffic`, its tail, and `/v1/trials/{name}`. They show URLs and client addresses, so reading
-//! needs the scope `operate`, too.
+//! `/v1/traffic`, its tail, `/v1/comparisons/{name}` and `/v1/trials/{name}`. They show URLs and client
+//! addresses, so reading needs the scope `operate`, too.
+//!
+//! - [`unstable`] finds pages that differ between identical requests
+
+mod unstable;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +11,14 @@ use std::sync::Arc;
 use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
-use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter};
+use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
-use meridian_edge_proxy::site::traffic::trials::TrialError;
+use meridian_edge_proxy::site::traffic::trials::{Trial, TrialError};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
 
@@ -23,6 +27,7 @@ use crate::admin::handlers::{
 };
 use crate::admin::metrics::estimate::HitRatioEstimates;
 use crate::admin::purges::read_json;
+use crate::admin::traffic::unstable::find_unstable;
 use crate::control_plane::site_builder::build_proposed_site;
 
 const DEFAULT_ROWS: usize = 20;
@@ -79,6 +84,14 @@ impl Admin {
         into_response(call.method, page)
     }
 
+    /// `POST /v1/comparisons/{name}`.
+    pub(super) async fn compare_pages(self, call: AsyncCall) -> Response<Body> {
+        if let Err(denial) = self.authorize(call.request.headers(), Scope::Operate) {
+            return auth_error_response(&Method::POST, &denial);
+        }
+        into_response(&Method::POST, list_unstable(&self.edge, &call.name).await)
+    }
+
     /// All methods of `/v1/trials/{name}`.
     pub(super) async fn handle_trial(self, call: AsyncCall) -> Response<Body> {
         let AsyncCall { request, name, .. } = call;
@@ -96,21 +109,25 @@ impl Admin {
             _ => None,
         };
         let should_end = method == Method::DELETE;
-        let report = sys::blocking(move || self.run_trial(&name, to_start, should_end)).await;
-        let failed = |_panic| (StatusCode::INTERNAL_SERVER_ERROR, "internal", "it failed".into());
-        into_response(&method, report.map_err(failed).flatten())
+        let edge = Arc::clone(&self.edge);
+        let report = async {
+            let trial = run_blocking(move || self.find_trial(&name, to_start, should_end)).await?;
+            let report = read_trial(edge, trial?).await?;
+            Ok(TrialReport { running: report.running && !should_end, ..report })
+        };
+        into_response(&method, report.await)
     }
 
-    /// Starts, ends or reads a trial. Blocks.
-    fn run_trial(
+    /// Starts, ends or finds a trial. Blocks.
+    fn find_trial(
         &self,
         name: &str,
         spec: Option<TrialRequest>,
         should_end: bool,
-    ) -> Result<TrialReport, AdminError> {
+    ) -> Result<Arc<Trial>, AdminError> {
         let edge = &self.edge;
         let trials = &self.edge.traffic.trials;
-        let trial = if let Some(spec) = spec {
+        if let Some(spec) = spec {
             let current = find_site(edge, name)?;
             let proposed = build_proposed_site(edge, self.reloader.running(), name, &spec.site);
             let sites = [current, proposed.map_err(bad_request)?];
@@ -119,15 +136,44 @@ impl Admin {
                 TrialError::Running | TrialError::TooMany => {
                     (StatusCode::CONFLICT, "trial_running", error.to_string())
                 }
-            })?
+            })
         } else {
             let trial = if should_end { trials.remove(name) } else { trials.find(name) };
             let detail = format!("this edge has no trial of the site {name}");
-            trial.ok_or((StatusCode::NOT_FOUND, "not_found", detail))?
-        };
-        let report = trial.report(edge.clock.mono());
-        Ok(TrialReport { running: report.running && !should_end, ..report })
+            trial.ok_or((StatusCode::NOT_FOUND, "not_found", detail))
+        }
     }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, AdminError> {
+    let failed = |_panic| (StatusCode::INTERNAL_SERVER_ERROR, "internal", "it failed".into());
+    sys::blocking(work).await.map_err(failed)
+}
+
+/// The report of `trial`, once the pages of its new conflicts have been checked.
+async fn read_trial(edge: Arc<Edge>, trial: Arc<Trial>) -> Result<TrialReport, AdminError> {
+    let now = edge.clock.mono();
+    let replayed = Arc::clone(&trial);
+    let replay = move || (replayed.report(now), replayed.take_suspects());
+    let (report, suspects) = run_blocking(replay).await?;
+    let unstable = find_unstable(&edge, suspects).await;
+    if unstable.is_empty() {
+        return Ok(report);
+    }
+    run_blocking(move || trial.add_unstable(&unstable, report)).await
+}
+
+async fn list_unstable(edge: &Arc<Edge>, name: &str) -> Result<Vec<UnstablePage>, AdminError> {
+    let site = find_site(edge, name)?;
+    let suspects = site.traffic.findings.lock().take_suspects();
+    let unstable = find_unstable(edge, suspects).await;
+    let mut findings = site.traffic.findings.lock();
+    for (suspect, difference) in unstable {
+        findings.add_unstable(&suspect, difference);
+    }
+    Ok(findings.unstable.clone())
 }
 
 fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use meridian_config::edge::seeding::Seeding;
 use meridian_control_node::backoff::Backoff;
 use meridian_control_wire::seed::{SeedReport, SeedResult, SeedTask, SeedWork};
+use meridian_edge_proxy::seeding::download::download_page;
 use meridian_edge_proxy::seeding::error_page::PageRequest;
 use meridian_edge_proxy::seeding::{prefetch, upload};
 use meridian_edge_proxy::state::seed_queue::{SeedJob, SeedOrder};
@@ -139,6 +140,9 @@ pub(crate) fn spawn_seed_worker(core: &Arc<Core>) {
                         let refresh =
                             async { PageRequest::new(&task_core, &site, &path)?.refresh().await };
                         refresh.await.unwrap_or_else(|failed| failed)
+                    }
+                    SeedJob::Download(url, sender) => {
+                        return drop(sender.send(download_page(&task_core, url).await));
                     }
                 };
                 drop(reply.send(outcome)); // the requester may have been cancelled

@@ -36,7 +36,7 @@ const EDGE: &str = "\
     GET /healthz, GET /metrics, GET /readyz, GET /v1/explain, GET /v1/openapi.json, \
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/outage, POST /v1/purges, \
-    POST /v1/rehearsals, \
+    POST /v1/comparisons/{name}, POST /v1/rehearsals, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
@@ -211,6 +211,7 @@ async fn edges_match_their_document() {
     edge.check(Method::PUT, "/v1/origins/{name}/breaker", &breaker, order).await;
     edge.check(Method::POST, "/v1/outage", "/v1/outage", Some(json!({"urls": ["/", "/a"]}))).await;
     edge.check(Method::POST, "/v1/rehearsals", "/v1/rehearsals", Some(json!({"url": "/"}))).await;
+    edge.check(Method::POST, "/v1/comparisons/{name}", "/v1/comparisons/default", None).await;
     edge.check(Method::POST, "/v1/sweeps", "/v1/sweeps", None).await;
     edge.check(Method::POST, "/v1/reload", "/v1/reload", None).await;
     let (trials, trial) = ("/v1/trials/{name}", "/v1/trials/default");

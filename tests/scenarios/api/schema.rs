@@ -152,6 +152,11 @@ fn plain(keyword: &str, rule: &Value, value: &Value) -> Option<String> {
         "maximum" => value.as_f64().is_none_or(|value| value <= rule.as_f64().unwrap()),
         "minItems" => value.as_array().is_none_or(|all| all.len() as u64 >= rule.as_u64().unwrap()),
         "maxItems" => value.as_array().is_none_or(|all| all.len() as u64 <= rule.as_u64().unwrap()),
+        "uniqueItems" => value.as_array().is_none_or(|all| {
+            all.iter()
+                .enumerate()
+                .all(|(index, item)| all.iter().take(index).all(|earlier| earlier != item))
+        }),
         "minProperties" => {
             value.as_object().is_none_or(|all| all.len() as u64 >= rule.as_u64().unwrap())
         }

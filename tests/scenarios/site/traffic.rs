@@ -1,9 +1,11 @@
 //! `meridian traffic` and `meridian site try`: from a cause to its advice, a trial and the result.
 
 use std::fs;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 use http::{HeaderValue, Request};
+use meridian_config::edge::Edge;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
@@ -151,6 +153,99 @@ async fn a_parameter_that_rarely_matters_gets_no_advice_and_fails_the_trial() {
     let result: Value = serde_json::from_str(&ended.stdout).unwrap();
     assert_eq!(result["conflicts"], REQUESTS / 50, "{result:#}");
     assert_eq!(result["examples"][0]["inputs"][0], "?v", "{result:#}");
+}
+
+/// An edge before an origin whose pages have a request id and `Vary: Cookie`, as those of
+/// `MediaWiki` do. They are private for a session.
+async fn start_wiki() -> (ScriptedOrigin, EdgeProcess) {
+    let origin = ScriptedOrigin::start().await;
+    let next_id = AtomicU32::new(0);
+    origin.script_fn("", move |seen| {
+        let id = next_id.fetch_add(1, Ordering::Relaxed);
+        let has_session = seen.header("cookie").is_some_and(|line| line.contains("session"));
+        let directives = if has_session { "private" } else { "s-maxage=18000, must-revalidate" };
+        let page = ok(format!(r#"{{"key":"s3cret","wgRequestId":"secret{id}"}}"#));
+        page.header("cache-control", directives).header("vary", "Accept-Encoding, Cookie")
+    });
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    (origin, edge)
+}
+
+/// Requests `/page` three times, each with another value of the cookie `name`.
+async fn send_visitors(edge: &EdgeProcess, name: &str) {
+    for visitor in 0..3 {
+        let cookie = format!("{name}=secret{visitor}");
+        Client::get_with(&format!("{}/page", edge.url()), &[("cookie", &cookie)]).await;
+    }
+}
+
+/// The text of `traffic misses`, once it contains `expected`.
+async fn wait_for_misses(edge: &EdgeProcess, expected: &str) -> String {
+    eventually(expected, WAIT_TIMEOUT, async || {
+        let ended = Process::run(&["traffic", "misses", "--edge", edge.admin()]).await;
+        Some(ended.stdout).filter(|text| text.contains(expected))
+    })
+    .await
+}
+
+const SAMPLE: &str = r#"{"key":"*","wgRequestId":"[differs]"#;
+
+#[tokio::test]
+async fn a_page_that_always_differs_is_not_blamed_on_a_cookie() {
+    let (origin, edge) = start_wiki().await;
+    send_visitors(&edge, "_ga").await;
+    let text = wait_for_misses(&edge, SAMPLE).await;
+    assert!(text.contains("cookies.remove = [\"_ga\"]"), "{text}");
+    assert!(!text.contains("responses differed") && !text.contains("cret"), "{text}");
+
+    // The page is checked once, without cookies and without filling the cache.
+    wait_for_misses(&edge, SAMPLE).await;
+    let fetches = origin.requests("/page");
+    assert!(fetches.len() == 5 && fetches[3..].iter().all(|seen| seen.header("cookie").is_none()));
+    assert!(!edge.get("/page").await.cache_status().contains("; hit"));
+}
+
+#[tokio::test]
+async fn a_page_that_always_differs_leaves_a_trial_undecided_unless_it_is_private() {
+    let (origin, edge) = start_wiki().await;
+    let file = edge.home().join("proposed.toml");
+    let file_name = file.to_str().unwrap();
+    for (cookie, rule, verdict) in [
+        ("_ga", "", "cannot decide"),
+        ("session", "ttl = '1h'\noverride_no_store = true", "do not apply"),
+    ] {
+        let text = format!(
+            "origin = '{}'\n[[rule]]\nwhen.path = ['/page']\nrequest_remove = ['Cookie']\n{rule}",
+            origin.url()
+        );
+        fs::write(&file, text).unwrap();
+        let words =
+            ["site", "try", "default", file_name, "--requests", "3", "--edge", edge.admin()];
+        let logs = tempfile::tempdir().unwrap();
+        let mut trial = Process::start(logs.path(), &words);
+        wait_for_notice(&trial, "on live traffic").await;
+        send_visitors(&edge, cookie).await;
+        let ended = trial.wait().await;
+        assert!(ended.status.code() == Some(1) && ended.stderr.contains(verdict), "{ended:?}");
+        assert!(ended.stdout.contains(&format!("the cookie {cookie}")), "{ended:?}");
+        assert_eq!(ended.stdout.contains(SAMPLE), cookie == "_ga", "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn pages_without_caching_headers_get_the_settings_by_name() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok("page"));
+    let edge = EdgeProcess::start(&origin, |_| {}).await;
+    edge.get("/page").await;
+    let text = wait_for_misses(&edge, "default_ttl = ").await;
+    assert!(text.contains("wordpress"), "{text}");
+
+    let set_ttl = |edge: &mut Edge| edge.site[0].default_ttl = Some("5m".parse().unwrap());
+    let edge = EdgeProcess::start(&origin, set_ttl).await;
+    send_visitors(&edge, "PHPSESSID=secret; _ga").await;
+    let text = wait_for_misses(&edge, "harmless_cookies = [\"_ga\"]").await;
+    assert!(text.contains("login cookie: PHPSESSID.") && !text.contains("secret"), "{text}");
 }
 
 #[tokio::test]

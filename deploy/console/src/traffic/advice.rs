@@ -15,6 +15,7 @@ use meridian_control_wire::traffic::{
 };
 use serde_json::Value;
 
+use crate::traffic::tracking::is_tracking;
 use crate::traffic::wording::describe_input;
 
 /// Min pairs of equal responses for any advice.
@@ -54,8 +55,11 @@ impl Advice {
 struct IgnorableInput<'t> {
     /// The directory that the evidence covers.
     scope: &'t str,
-    pairs: u64,
+    /// `None`: it is known to belong to an analytics service.
+    pairs: Option<u64>,
 }
+
+const TRACKING: IgnorableInput<'static> = IgnorableInput { scope: ROOT, pairs: None };
 
 /// Decides which inputs of one site can be ignored, and derives advice from that.
 #[derive(Debug)]
@@ -73,8 +77,26 @@ impl<'t> Advisor<'t> {
         let query = traffic.query.clone().and_then(|value| serde_json::from_value(value).ok());
         let judged = traffic.evidence.iter().map(|one| (&*one.input, judge_evidence(one, rows)));
         let mut advisor = Self { traffic, query, verdicts: judged.collect() };
+        // Before, so that a difference counts against the other inputs of its set; and after, since
+        // no response can depend on a cookie that the origin does not receive.
+        advisor.accept_tracking_cookies();
         advisor.reject_differing();
+        advisor.accept_tracking_cookies();
         advisor
+    }
+
+    fn accept_tracking_cookies(&mut self) {
+        let rows = self.traffic.details.iter();
+        let inputs = rows.flat_map(|row| row.detail.split(' '));
+        let cookies = inputs.filter(|input| input.starts_with(COOKIE) && is_tracking(input));
+        self.verdicts.extend(cookies.map(|input| (input, Ok(TRACKING))));
+    }
+
+    /// Whether each edge that saw a difference for `set` has found that its page always differs.
+    fn is_unstable(&self, set: &[String]) -> bool {
+        let EdgeTraffic { differing, unstable, .. } = self.traffic;
+        unstable.iter().filter(|page| page.inputs == set).count()
+            >= differing.iter().filter(|other| *other == set).count()
     }
 
     /// If a set of inputs changed a response and all of them would be ignored, rejects them all.
@@ -83,6 +105,7 @@ impl<'t> Advisor<'t> {
     fn reject_differing(&mut self) {
         let mut sets: Vec<&'t Vec<String>> = self.traffic.differing.iter().collect();
         sets.sort_by_key(|set| set.len());
+        let mut refuted = BTreeSet::new();
         for same_size in sets.chunk_by(|one, other| one.len() == other.len()) {
             let is_ignored = |input: &String| {
                 self.is_dropped(input) || matches!(self.verdicts.get(input.as_str()), Some(Ok(_)))
@@ -92,9 +115,23 @@ impl<'t> Advisor<'t> {
                 .copied()
                 .filter(|set| set.len() == 1 || set.iter().all(is_ignored))
                 .collect();
-            for input in unsafe_sets.into_iter().flatten() {
-                let reason = format!("responses differed with {}", describe_input(input));
-                self.verdicts.insert(input, Err(reason));
+            for set in unsafe_sets {
+                let is_unstable = self.is_unstable(set);
+                for input in set {
+                    let name = describe_input(input);
+                    let verdict = match is_unstable {
+                        true if is_tracking(input) => Ok(TRACKING),
+                        true => Err(format!(
+                            "cannot tell whether {name} matters, as pages differ at every fetch"
+                        )),
+                        false => Err(format!("responses differed with {name}")),
+                    };
+                    // An unstable page does not outweigh a real difference.
+                    if !refuted.contains(input) {
+                        self.verdicts.insert(input, verdict);
+                    }
+                    refuted.extend((!is_unstable).then_some(input));
+                }
             }
         }
     }
@@ -131,7 +168,7 @@ impl<'t> Advisor<'t> {
         let Some(toml) = rule.filter(|rule| is_valid(rule)) else { return Advice::default() };
         let hint = format!(
             "{} of {expired} expired responses were unchanged. With this rule, clients do not wait \
-             for the refresh. A longer TTL would also spare the origin.",
+             for the refresh. A longer TTL would also reduce origin requests.",
             row.requests
         );
         Advice { toml: Some(toml), hint: Some(hint) }
@@ -146,11 +183,14 @@ impl<'t> Advisor<'t> {
             Ok(found) => found,
             Err(reason) => return Advice::withhold(format!("No advice: {reason}.")),
         };
-        let Some(pairs) = found.iter().map(|one| one.pairs).min() else {
+        if found.is_empty() {
             let text = "The site now ignores these parameters; the misses are from before that.";
             return Advice::withhold(text.to_owned());
+        }
+        let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
+            Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
+            None => "Only analytics scripts in the browser use this.".to_owned(),
         };
-        let mut hint = format!("{pairs} pairs of responses were equal, and none differed.");
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
             let Some(query) = &self.query else {
@@ -165,7 +205,10 @@ impl<'t> Advisor<'t> {
             }
         }
         let rules = inputs.iter().zip(found);
-        blocks.extend(rules.filter_map(|(input, one)| format_input_rule(input, one.scope)));
+        blocks.extend(rules.filter_map(|(input, one)| match one.pairs {
+            None if input.starts_with(COOKIE) => Some(self.format_tracking_rule()),
+            _ => format_input_rule(input, one.scope),
+        }));
         blocks.dedup();
         if detail.starts_with(SET_COOKIE) {
             hint.push_str(" New visitors will no longer get the cookie from these pages.");
@@ -175,11 +218,21 @@ impl<'t> Advisor<'t> {
         Advice { toml: Some(blocks.join("\n\n")), hint: Some(hint) }
     }
 
+    /// One rule for all analytics cookies, since visitors have them in any combination.
+    fn format_tracking_rule(&self) -> String {
+        let inputs = self.verdicts.keys().filter(|input| is_tracking(input));
+        let names: Vec<_> =
+            inputs.filter_map(|input| input.strip_prefix(COOKIE)).map(quote_text).collect();
+        format_rule(ROOT, &format!("{READS_ONLY}cookies.remove = [{}]", names.join(", ")))
+    }
+
     fn find_verdict(&self, input: &str) -> Result<&IgnorableInput<'t>, String> {
         match self.verdicts.get(input) {
             Some(Err(reason)) => Err(reason.clone()),
+            Some(Ok(tracking)) if tracking.pairs.is_none() => Ok(tracking),
             _ if self.traffic.differing_is_full => {
-                Err("too many inputs change responses for an edge to record them all".to_owned())
+                Err("responses depend on too many parameters, cookies or headers to compare"
+                    .to_owned())
             }
             Some(Ok(harmless)) => Ok(harmless),
             None => Err(describe_shortfall(input, 0)),
@@ -232,12 +285,12 @@ fn judge_evidence<'t>(
     if !input.starts_with(PARAMETER) && rows.iter().any(is_uncompared) {
         return Err(format!("other responses under {scope} are not cached, and may be personal"));
     }
-    Ok(IgnorableInput { scope, pairs: evidence.equal })
+    Ok(IgnorableInput { scope, pairs: Some(evidence.equal) })
 }
 
 fn describe_shortfall(input: &str, pairs: u64) -> String {
     let name = describe_input(input);
-    format!("only {pairs} of the required {MIN_PAIRS} pairs of equal responses for {name}")
+    format!("only {pairs} of the {MIN_PAIRS} comparisons needed to show that {name} has no effect")
 }
 
 /// The directory of `prefix`, unless a pattern cannot name it literally.

@@ -14,6 +14,7 @@ pub(super) fn add_edges(edges: &[EdgeTraffic]) -> EdgeTraffic {
         details: add_details(edges),
         evidence: add_evidence(edges),
         differing: edges.iter().flat_map(|edge| edge.differing.iter().cloned()).collect(),
+        unstable: edges.iter().flat_map(|edge| edge.unstable.iter().cloned()).collect(),
         differing_is_full: edges.iter().any(|edge| edge.differing_is_full),
         query: find_common_query(edges),
         memory_gain: average_memory_gain(edges),
@@ -23,6 +24,9 @@ pub(super) fn add_edges(edges: &[EdgeTraffic]) -> EdgeTraffic {
     };
     for edge in edges {
         add_totals(&mut all.totals, &edge.totals);
+        for (name, requests) in &edge.cookies {
+            *all.cookies.entry(name.clone()).or_default() += requests;
+        }
         for (site, requests) in &edge.sites {
             *all.sites.entry(site.clone()).or_default() += requests;
         }

@@ -6,7 +6,7 @@ use meridian_config::edge::Site;
 use meridian_config::load::parse_site;
 use meridian_config::site_rule::SetCookie;
 use meridian_control_wire::traffic::{
-    Cause, Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals, UNCHANGED,
+    Cause, Detail, EdgeTraffic, Evidence, Minute, TopList, TopRow, Totals, UNCHANGED, UnstablePage,
 };
 use serde_json::json;
 
@@ -120,6 +120,27 @@ fn a_difference_at_any_edge_withholds_advice() {
     let full = EdgeTraffic { differing_is_full: true, ..EdgeTraffic::default() };
     assert_eq!(find_row(&[&edge, &full], "?a").advice, None);
     assert!(find_row(&[&edge, &with_differing(make_edge(&[]), &["?b"])], "?a").advice.is_some());
+}
+
+#[test]
+fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
+    let inputs = [("cookie:lang", 0, "/"), ("?fbclid", 0, "/"), ("cookie:_ga", 0, "/")];
+    let stable = with_differing(make_edge(&inputs), &["cookie:lang", "?fbclid", "cookie:_ga"]);
+    let to_page = |inputs: &Vec<String>| UnstablePage {
+        inputs: inputs.clone(),
+        path: "/".to_owned(),
+        difference: String::new(),
+    };
+    let unstable = stable.differing.iter().map(to_page).collect();
+    let edge = EdgeTraffic { unstable, ..stable.clone() };
+    let row = find_row(&[&edge], "cookie:lang");
+    assert!(row.advice.is_none() && row.hint.unwrap().contains("cannot tell"));
+    assert_eq!(find_advice(&edge, "?fbclid").unwrap(), "[query]\ndrop = [\"fbclid\"]");
+    assert!(find_advice(&edge, "cookie:_ga").unwrap().ends_with("cookies.remove = [\"_ga\"]"));
+    for input in ["cookie:lang", "?fbclid"] {
+        let row = find_row(&[&edge, &stable], input);
+        assert!(row.advice.is_none() && row.hint.unwrap().contains("responses differed"));
+    }
 }
 
 #[test]

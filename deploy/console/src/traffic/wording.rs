@@ -1,29 +1,43 @@
 //! Describes the causes of cache misses in plain sentences.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use meridian_config::preset::Preset;
 use meridian_control_wire::traffic::{
-    COOKIE, Cause, Detail, HEADER, OTHER_NAME, PARAMETER, SERVER_ERROR, SET_COOKIE, UNCHANGED,
+    COOKIE, Cause, Detail, EdgeTraffic, HEADER, OTHER_NAME, PARAMETER, SERVER_ERROR, SET_COOKIE,
+    UNCHANGED,
 };
+
+use crate::traffic::tracking::is_tracking_cookie;
+
+/// Max cookies of each kind in a hint.
+const MAX_COOKIES: usize = 10;
 
 /// A smaller gain from more memory is not worth suggesting.
 const MIN_MEMORY_GAIN: f64 = 0.005;
 
 /// One sentence about the requests of `row`.
-pub(super) fn summarize_cause(row: &Detail) -> String {
+pub fn summarize_cause(row: &Detail) -> String {
     let detail = row.detail.as_str();
     let text = match (row.cause, detail) {
         (Cause::First, _) => "The URL was requested for the first time".to_owned(),
         (Cause::Expired, UNCHANGED) => {
-            "The TTL had ended, but the response was the same".to_owned()
+            "The cached response had expired, but was unchanged".to_owned()
         }
-        (Cause::Expired, _) => "The TTL had ended".to_owned(),
+        (Cause::Expired, "no-ttl") => {
+            "The response has no TTL, so each request revalidates it".to_owned()
+        }
+        (Cause::Expired, _) => "The cached response had expired".to_owned(),
         (Cause::Evicted, _) => "The response had been evicted to make room".to_owned(),
         (Cause::Purged, _) => "The response had been purged".to_owned(),
         (Cause::Query, "") => "The path was cached with other query parameters".to_owned(),
         (Cause::Variant, "") => "The URL was cached for other headers or cookies".to_owned(),
         (Cause::Query | Cause::Variant, _) => {
-            format!("The request differed from a cached one in {}", describe_inputs(detail))
+            format!("The URL was cached only for other values of {}", describe_inputs(detail))
         }
         (Cause::Rule, "") => "A rule or a request header bypassed the cache".to_owned(),
+        (Cause::Rule, "bypass") => "A rule with bypass = true matched".to_owned(),
         (Cause::Rule, _) => format!("The request bypassed the cache ({detail})"),
         (Cause::Method, "") => "The request method is not cached".to_owned(),
         (Cause::Method, _) => format!("{detail} requests are not cached"),
@@ -37,8 +51,13 @@ pub(super) fn summarize_cause(row: &Detail) -> String {
     }
 }
 
-fn describe_inputs(detail: &str) -> String {
-    detail.split(' ').map(describe_input).collect::<Vec<_>>().join(" and ")
+/// Describes inputs that are separated by spaces.
+pub fn describe_inputs(detail: &str) -> String {
+    let names: Vec<String> = detail.split(' ').map(describe_input).collect();
+    match names.split_last() {
+        Some((last, rest @ [_, ..])) => format!("{} and {last}", rest.join(", ")),
+        _ => names.concat(),
+    }
 }
 
 /// Describes an input, for example `?id` as "the parameter id".
@@ -49,7 +68,7 @@ pub(super) fn describe_input(input: &str) -> String {
     match found {
         Some((OTHER_NAME, kind)) => format!("an unrecorded {kind}"),
         Some((name, kind)) => format!("the {kind} {name}"),
-        None if input == OTHER_NAME => "unrecorded inputs".to_owned(),
+        None if input == OTHER_NAME => "unrecorded parameters, cookies or headers".to_owned(),
         None => input.to_owned(),
     }
 }
@@ -71,7 +90,7 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "identity-header" => {
             "the request had a header, such as X-Api-Key, that may make it personal"
         }
-        "provoked" => "it is an error that this request caused",
+        "provoked" => "it is an error that may be specific to this request",
         "set-cookie" => "it sets a cookie",
         "vary-any" => "it has Vary: *",
         "no-lifetime" => "it has no TTL",
@@ -86,9 +105,9 @@ pub(crate) fn explain_reason(reason: &str) -> String {
 }
 
 /// A general hint for misses that have no specific advice.
-pub(super) fn suggest_remedy(row: &Detail, memory_gain: Option<f64>) -> Option<String> {
+pub(super) fn suggest_remedy(row: &Detail, traffic: &EdgeTraffic) -> Option<String> {
     let text = match (row.cause, row.detail.as_str()) {
-        (Cause::Evicted, _) => match memory_gain {
+        (Cause::Evicted, _) => match traffic.memory_gain {
             Some(gain) if gain >= MIN_MEMORY_GAIN => {
                 let points = gain * 100.0;
                 return Some(format!(
@@ -101,14 +120,50 @@ pub(super) fn suggest_remedy(row: &Detail, memory_gain: Option<f64>) -> Option<S
         (Cause::Expired, UNCHANGED) => "A longer TTL would avoid these requests.",
         (Cause::Purged, _) => "Purge fewer URLs at a time, or purge less often.",
         (Cause::NotStored, "no-lifetime") => {
-            "If these responses are public, send Cache-Control with max-age from the origin."
+            let presets = Preset::ALL.map(Preset::name).join(", ");
+            return Some(format!(
+                "Put default_ttl = \"5m\" at the top of the site file, or better preset = \"NAME\" \
+                 if there is one for your application: {presets}."
+            ));
         }
-        (Cause::NotStored, "cookie") => {
-            "List cookies that do not change responses in harmless_cookies."
+        (Cause::Expired, "no-ttl") => {
+            "If these responses are public, set ttl in a rule, or send max-age from the origin."
         }
-        (Cause::NotStored, "max-body") => "cache.max_body of the edge is the limit.",
-        (Cause::NotStored, SERVER_ERROR) => "The top list of errors has the URLs.",
+        (Cause::NotStored, "private" | "no-store") => {
+            "That is right for logged-in users. If it also applies to public pages, see \
+             \"Applications that forbid caching\" in meridian help hit-ratio."
+        }
+        (Cause::NotStored, "cookie") => return Some(suggest_harmless_cookies(&traffic.cookies)),
+        (Cause::NotStored, "max-body") => "Raise cache.max_body at the edges to cache it.",
+        (Cause::NotStored, SERVER_ERROR) => "meridian traffic top --by errors lists the URLs.",
         _ => return None,
     };
     Some(text.to_owned())
+}
+
+/// Only analytics cookies are advised: any other may be a session.
+fn suggest_harmless_cookies(cookies: &BTreeMap<String, u64>) -> String {
+    let mut ranked = Vec::from_iter(cookies);
+    ranked.sort_by_key(|(_, requests)| Reverse(**requests));
+    let list_names = |is_tracking: bool| -> Vec<&str> {
+        let names = ranked.iter().map(|(name, _)| name.as_str());
+        names.filter(|name| is_tracking_cookie(name) == is_tracking).take(MAX_COOKIES).collect()
+    };
+    let tracking = list_names(true);
+    let others = list_names(false);
+    let mut sentences = Vec::new();
+    if !tracking.is_empty() {
+        sentences.push(format!("Put harmless_cookies = {tracking:?} at the top of the site file."));
+    }
+    if !others.is_empty() {
+        sentences.push(format!(
+            "Of these cookies, add those that do not change pages to harmless_cookies, but never a \
+             session or login cookie: {}.",
+            others.join(", ")
+        ));
+    }
+    if sentences.is_empty() {
+        return "List cookies that do not change pages in harmless_cookies.".to_owned();
+    }
+    sentences.join(" ")
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, Response, header};
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, PARAMETER, SET_COOKIE, UNCHANGED};
+use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
@@ -22,11 +23,13 @@ use crate::site::traffic::findings::MissDetail;
 use crate::site::traffic::inputs::{RequestInputs, filter_name};
 use crate::site::traffic::recent_paths::RecentFetch;
 use crate::site::verdict::predict_head;
-use crate::state::miss_count::strip_query;
+use crate::state::miss_count::{find_client_target, strip_query};
 use crate::state::request_context::RequestContext;
 
 /// Max cookie names listed in the miss detail of one response.
 const MAX_COOKIES: usize = 4;
+/// Max cookie names recorded for one request.
+const MAX_REQUEST_COOKIES: usize = 16;
 
 /// Records whether the last response for `key` was evicted, purged or has expired. Call it before
 /// the new one is cached.
@@ -65,7 +68,15 @@ pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
 }
 
 pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
-    *context.client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
+    let RequestContext { site, client, .. } = context;
+    *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
+    if reason.0 == NotStorable::Cookie.token() {
+        let cookies = list_cookies(&client.headers);
+        let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
+        let personal = names.filter(|name| !site.config.is_harmless_cookie(name));
+        let mut findings = site.traffic.findings.lock();
+        personal.take(MAX_REQUEST_COOKIES).for_each(|name| findings.add_cookie(name));
+    }
 }
 
 /// Compares a response that will be stored with the last one for its path.
@@ -144,7 +155,8 @@ fn blame_parameters(context: &RequestContext, key: &CacheKey, response: &Respons
     let names = stored.map(|stored| stored.describe_difference(&inputs)).unwrap_or_default();
     let parameters: Vec<_> = names.split(' ').filter(|name| name.starts_with(PARAMETER)).collect();
     if !parameters.is_empty() {
-        add_pair(context, &parameters.join(" "), false);
+        // Without a URL: being private is a real difference, whatever else the page does.
+        context.site.traffic.findings.lock().add_differing(&parameters.join(" "), || None);
     }
 }
 
@@ -206,6 +218,14 @@ fn compare_bodies(
 }
 
 fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
-    let path = strip_query(&context.client.target);
-    context.site.traffic.findings.lock().add_pair(inputs, is_equal, path);
+    let RequestContext { site, client, .. } = context;
+    let mut findings = site.traffic.findings.lock();
+    if is_equal {
+        return findings.add_equal(inputs, strip_query(&client.target));
+    }
+    // The request of a function cannot be repeated without it.
+    let authority = client.authority.as_deref().filter(|_| client.subrequest.is_none());
+    findings.add_differing(inputs, || {
+        Some(format!("{}://{}{}", client.scheme, authority?, find_client_target(client)))
+    });
 }

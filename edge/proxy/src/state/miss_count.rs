@@ -35,12 +35,8 @@ pub(super) fn count_miss(
         return Some(miss.cause);
     }
     // Like the other top lists, these use the client's URL rather than the rewritten one.
-    let client_target = client
-        .client_targets
-        .as_ref()
-        .and_then(|client_target| client_target.as_str().rsplit(TARGET_SEPARATOR).next());
     let host = client.authority.as_deref().and_then(without_port).unwrap_or_default();
-    let name = [host, strip_query(client_target.unwrap_or(&client.target))].map(str::as_bytes);
+    let name = [host, strip_query(find_client_target(client))].map(str::as_bytes);
     let amounts = [
         (TopList::Misses, weight),
         (TopList::OriginTime, weight * micros),
@@ -48,6 +44,13 @@ pub(super) fn count_miss(
     ];
     core.edge.traffic.top_lists.add(&site.name, name, &amounts);
     Some(miss.cause)
+}
+
+/// The target that the client sent, before any rewrite.
+pub(crate) fn find_client_target(client: &ClientRequest) -> &str {
+    let targets = client.client_targets.as_ref();
+    let original = targets.and_then(|targets| targets.as_str().rsplit(TARGET_SEPARATOR).next());
+    original.unwrap_or(&client.target)
 }
 
 pub fn strip_query(target: &str) -> &str {

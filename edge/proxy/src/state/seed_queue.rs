@@ -39,6 +39,8 @@ pub enum SeedJob {
     Upload(Box<SeedUpload>),
     /// Fetch the error page of a site at this path.
     ErrorPage(Arc<Site>, String),
+    /// Fetch this URL without caching it, and send its body.
+    Download(String, oneshot::Sender<Option<Bytes>>),
 }
 
 /// One URL and the channel for its result.
@@ -91,6 +93,14 @@ impl SeedQueue {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         outcome
+    }
+
+    /// Fetches `url` from the origin for a report. It is not counted as a seed.
+    pub async fn download(&self, url: String) -> Option<Bytes> {
+        let (sender, body) = oneshot::channel();
+        let order = SeedOrder { job: SeedJob::Download(url, sender), reply: oneshot::channel().0 };
+        self.orders.send(order).await.ok()?;
+        body.await.ok()?
     }
 
     /// Takes the receiver; `None` after the first call.

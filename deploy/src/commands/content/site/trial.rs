@@ -3,10 +3,14 @@
 //! # Invariants
 //! - The command only deletes the trial that it has started. If that fails, the trial expires.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use meridian_config::edge::Site;
 use meridian_config::edge::site_json::without_defaults;
+use meridian_config::violation::KeyPath;
+use meridian_console::traffic::wording::describe_inputs;
 use meridian_console::traffic::{Unreachable, compute_share};
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use serde::Serialize;
@@ -18,7 +22,7 @@ use crate::client::error::ClientError;
 use crate::commands::measure::traffic::edges::{
     Edge, describe_error, find_deployment, run_calls, warn_of_edges,
 };
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+use crate::commands::measure::traffic::text::{escape_text, format_unstable, write_escaped};
 use crate::commands::node::run::Signals;
 use crate::commands::start::purge::random_key;
 use crate::discovery::Search;
@@ -63,6 +67,9 @@ struct TrialOutcome {
     proposed: VersionStats,
     conflicts: u64,
     examples: Vec<Conflict>,
+    inputs: BTreeSet<String>,
+    /// All pages with conflicts also differ between identical requests.
+    undecided: bool,
 }
 
 /// The simulated results of the current or the proposed site.
@@ -73,6 +80,17 @@ struct VersionStats {
     counts: TrialCounts,
 }
 
+/// Edges accept no directory over the network. A trial contacts no origin, so any URL will do.
+fn replace_directories(site: &mut Site) {
+    let directories: Vec<_> = site.list_directories().map(Path::to_owned).collect();
+    site.visit_origins(&KeyPath::root(""), |_, origin| {
+        let index = directories.iter().position(|path| origin.as_directory() == Some(path));
+        if let Some(Ok(url)) = index.map(|index| format!("unix:/directory-{index}").parse()) {
+            *origin = url;
+        }
+    });
+}
+
 pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), CommandError> {
     let duration = args.duration.get();
     if duration < Duration::from_secs(1) {
@@ -81,6 +99,7 @@ pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), C
     if site.function.take().is_some() {
         print_notice("the site's function is left out: trials do not run functions");
     }
+    replace_directories(&mut site);
     let edges = find_deployment(&args.single, &args.target, Search::Here).await?.edges;
     let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
     let request = TrialRequest {
@@ -197,9 +216,13 @@ impl Trial {
             sum.current.add_counts(report.current, sum.requests);
             sum.proposed.add_counts(report.proposed, sum.requests);
             sum.examples.extend(report.examples);
+            sum.inputs.extend(report.inputs);
         }
-        sum.examples.sort_by(|one, other| one.url.cmp(&other.url));
-        sum.examples.dedup_by(|one, other| one.url == other.url);
+        // Real conflicts first, so that neither the limit nor another edge hides them.
+        sum.examples.sort_by_key(|one| (one.difference.is_some(), one.url.clone()));
+        sum.undecided = sum.examples.first().is_some_and(|first| first.difference.is_some());
+        let mut seen = BTreeSet::new();
+        sum.examples.retain(|one| seen.insert(one.url.clone()));
         sum
     }
 }
@@ -229,11 +252,13 @@ impl VersionStats {
 }
 
 fn check_outcome(outcome: &TrialOutcome) -> Result<(), String> {
-    if outcome.conflicts > 0 {
+    if outcome.undecided {
+        Err("the trial cannot decide whether this file is safe; nothing was applied".to_owned())
+    } else if outcome.conflicts > 0 {
         let requests = format_count(outcome.conflicts, "request");
-        Err(format!("do not apply this file: {requests} would have got a wrong response"))
+        Err(format!("do not apply this file: {requests} would have received a wrong response"))
     } else if outcome.requests == 0 {
-        Err(format!("site {} had no request during the trial", outcome.site))
+        Err(format!("site {} had no requests during the trial", outcome.site))
     } else {
         Ok(())
     }
@@ -250,22 +275,43 @@ fn format_outcome(outcome: &TrialOutcome) -> String {
         return text;
     }
     let mut table =
-        Table::default().text_col("").num_col("hit ratio").num_col("refused").num_col("redirected");
+        Table::default().text_col("").num_col("hit ratio").num_col("denied").num_col("redirected");
     for (name, version) in [("current", &outcome.current), ("proposed", &outcome.proposed)] {
         let TrialCounts { refused, redirected, .. } = version.counts;
         let ratio = format_percent(version.hit_ratio);
         table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
     }
-    text += &format!("\n\n{table}\nBoth began with an empty cache. ");
+    text += &format!("\n\n{table}\nBoth are simulated, starting with an empty cache.\n\n");
     if outcome.conflicts == 0 {
-        return text + "No conflicts.";
+        return text + "No conflicts: each request would have received the same response.";
+    }
+    if let Some(Conflict { url, difference: Some(difference), .. }) = outcome.examples.first() {
+        return format!(
+            "{text}{}\n\n{}",
+            format_unstable(url, difference),
+            format_condition(outcome)
+        );
     }
     let conflicts = format_count(outcome.conflicts, "conflict");
-    let mut table = Table::default().text_col("url").text_col("requests differed in");
-    for Conflict { url, inputs } in outcome.examples.iter().take(MAX_EXAMPLES) {
-        table.add_row([escape_text(url), escape_text(&inputs.join(" "))]);
+    let mut table = Table::default().text_col("url").text_col("requests differed in").text_col("");
+    for Conflict { url, inputs, difference } in outcome.examples.iter().take(MAX_EXAMPLES) {
+        let inputs =
+            if inputs.is_empty() { "-".to_owned() } else { describe_inputs(&inputs.join(" ")) };
+        let note = if difference.is_some() { "undecided: differs at every fetch" } else { "" };
+        table.add_row([escape_text(url), escape_text(&inputs), note.to_owned()]);
     }
     format!("{text}{conflicts}: different responses would share a cache key.\n\n{table}")
+}
+
+/// What the user must know about the application, since the trial cannot show it.
+fn format_condition(outcome: &TrialOutcome) -> String {
+    if outcome.inputs.is_empty() {
+        return "The file is safe if these pages are otherwise the same for all clients."
+            .to_owned();
+    }
+    let inputs = Vec::from_iter(outcome.inputs.iter().map(String::as_str)).join(" ");
+    let inputs = escape_text(&describe_inputs(&inputs));
+    format!("The file is safe if your application does not use {inputs} to build these pages.")
 }
 
 #[cfg(test)]

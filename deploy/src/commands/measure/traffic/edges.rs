@@ -94,7 +94,7 @@ pub(crate) fn warn_of_edges(edges: &[Unreachable]) {
 /// Prints each edge's error, and returns the error for when no edge has responded.
 pub(crate) fn no_response_error(edges: &[Unreachable]) -> CommandError {
     warn_of_edges(edges);
-    CommandError::Failed("no edge gave a usable answer".to_owned())
+    CommandError::Failed("no edge responded".to_owned())
 }
 
 /// The traffic of `site` or of all sites, with `rows` rows in each top list. Fails if no edge
@@ -156,6 +156,6 @@ mod tests {
         let unknown = fetch_report(&edges, Some("blog"), 0).await.unwrap_err();
         assert_eq!(unknown.to_string(), "there is no site blog; the sites are: shop");
         let silent = fetch_report(&edges[..1], None, 0).await.unwrap_err();
-        assert_eq!(silent.to_string(), "no edge gave a usable answer");
+        assert_eq!(silent.to_string(), "no edge responded");
     }
 }

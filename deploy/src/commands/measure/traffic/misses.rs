@@ -1,32 +1,49 @@
 //! `meridian traffic misses`: the causes of misses, and the advice for them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meridian_config::timestamp;
 use meridian_config::units::SiteName;
+use meridian_console::traffic::wording::summarize_cause;
 use meridian_console::traffic::{CauseRow, Report, compute_share};
+use meridian_control_wire::traffic::{Cause, Detail, UnstablePage};
 
 use crate::cli::traffic::TrafficSource;
-use crate::commands::measure::traffic::edges::{fetch_report, find_edges, warn_of_edges};
-use crate::commands::measure::traffic::text::{escape_text, write_escaped};
+use crate::commands::measure::traffic::edges::{
+    Edge, fetch_report, find_edges, run_calls, warn_of_edges,
+};
+use crate::commands::measure::traffic::text::{escape_text, format_unstable, write_escaped};
 use crate::error::CommandError;
 use crate::numbers::{format_count, format_percent};
 use crate::output::Format;
-use crate::table::Table;
 
-/// Max causes in the text output. Further ones are combined into one row, unless they have advice.
-const MAX_ROWS: usize = 15;
+/// Max sites, and max details and hints of one cause, in the text output.
+const MAX_ROWS: usize = 6;
 
 pub(super) async fn print_misses(args: &TrafficSource) -> Result<(), CommandError> {
     let edges = find_edges(&args.single, &args.target).await?;
     let mut report = fetch_report(&edges, args.site.as_ref().map(SiteName::as_str), 0).await?;
     // Advice needs a site.
-    if let (None, [only]) = (&args.site, list_busy_sites(&report).as_slice()) {
-        report = fetch_report(&edges, Some(only), 0).await?;
+    let only_site = <[String; 1]>::try_from(list_busy_sites(&report)).ok().map(|[site]| site);
+    if let Some(site) = report.site.take().or(only_site) {
+        compare_pages(&edges, &site).await;
+        report = fetch_report(&edges, Some(&site), 0).await?;
     }
     warn_of_edges(&report.unreachable);
     write_escaped(&report, Format::from_flag(args.target.json), format_report)
+}
+
+/// Makes the edges check whether the pages that differed do so for identical requests, too. Where
+/// that fails, as at an older edge, those differences still withhold advice.
+async fn compare_pages(edges: &[Edge], site: &str) {
+    let calls = edges.iter().map(|edge| {
+        let api = edge.api.clone();
+        let path = format!("/v1/comparisons/{site}");
+        async move { drop(api.post::<Vec<UnstablePage>>(&path, &()).await) }
+    });
+    run_calls(calls).await;
 }
 
 /// The sites with requests, the busiest first.
@@ -53,36 +70,63 @@ fn format_report(report: &Report) -> String {
         text += &format!("{errors} with a 5xx status: see `meridian traffic top --by errors`\n");
     }
     if report.hits < report.requests {
-        text += &format!("\n{}", format_causes(report));
+        text += &format_causes(report);
+    }
+    if let Some(UnstablePage { path, difference, .. }) = report.unstable.first() {
+        text += &format!("\n{}\n", format_unstable(path, difference));
     }
     text + &format_advice(report)
 }
 
-fn format_causes(report: &Report) -> Table {
-    let mut table =
-        Table::default().num_col("share").num_col("requests").text_col("cause").text_col("");
-    let mut add_row = |requests: u64, cause: &str, summary: &str, hint: Option<&str>| {
+/// One paragraph for each cause, the largest first.
+fn format_causes(report: &Report) -> String {
+    let format_title = |name: &str, requests: u64| {
         let share = format_percent(compute_share(requests, report.requests));
-        table.add_row([share, requests.to_string(), cause.to_owned(), escape_text(summary)]);
-        if let Some(hint) = hint {
-            table.add_row([String::new(), String::new(), String::new(), escape_text(hint)]);
-        }
+        format!("\n{share}  {name}: {}\n", format_count(requests, "request"))
     };
-    let mut hidden = 0;
-    for (index, row) in report.causes.iter().enumerate() {
-        if index < MAX_ROWS || row.advice.is_some() {
-            add_row(row.requests, row.cause.name(), &row.summary, row.hint.as_deref());
-        } else {
-            hidden += row.requests;
-        }
+    let mut paragraphs = Vec::new();
+    for cause in Cause::ALL {
+        let rows: Vec<&CauseRow> = report.causes.iter().filter(|row| row.cause == cause).collect();
+        let requests = rows.iter().map(|row| row.requests).sum();
+        let lines = match cause {
+            Cause::Query | Cause::Variant => describe_inputs(cause, &rows),
+            _ => describe_details(&rows),
+        };
+        let text: String = lines.iter().map(|line| format!("  {}\n", escape_text(line))).collect();
+        paragraphs.push((requests, format_title(cause.name(), requests) + &text));
     }
-    if hidden > 0 {
-        add_row(hidden, "other", "Smaller causes, which --json lists.", None);
+    let local = "  The edge responded itself: redirects, access rules and functions.\n";
+    paragraphs.push((report.local, format_title("local", report.local) + local));
+    paragraphs.retain(|(requests, _)| *requests > 0);
+    paragraphs.sort_by_key(|(requests, _)| Reverse(*requests));
+    paragraphs.into_iter().map(|(_, text)| text).collect()
+}
+
+/// One sentence for all inputs, since requests have them in many combinations, and then the hints.
+fn describe_inputs(cause: Cause, rows: &[&CauseRow]) -> Vec<String> {
+    let inputs = rows.iter().flat_map(|row| row.detail.split_whitespace());
+    let detail = list_distinct(inputs).join(" ");
+    let summary = summarize_cause(&Detail { cause, detail, requests: 0, prefix: String::new() });
+    let hints = list_distinct(rows.iter().filter_map(|row| row.hint.as_deref()));
+    [summary].into_iter().chain(hints.into_iter().map(|hint| format!("  {hint}"))).collect()
+}
+
+fn list_distinct<'t>(texts: impl Iterator<Item = &'t str>) -> Vec<&'t str> {
+    let mut seen = BTreeSet::new();
+    texts.filter(|text| seen.insert(*text)).take(MAX_ROWS).collect()
+}
+
+fn describe_details(rows: &[&CauseRow]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for row in rows.iter().take(MAX_ROWS) {
+        let count = if rows.len() > 1 { format!("{}: ", row.requests) } else { String::new() };
+        lines.push(format!("{count}{}", row.summary));
+        let hint = row.hint.as_ref().map(|hint| format!("  {hint}"));
+        let new_hint = hint.filter(|hint| !lines.contains(hint));
+        lines.extend(new_hint);
     }
-    if report.local > 0 {
-        add_row(report.local, "local", "The edge answered: redirects, refusals, functions.", None);
-    }
-    table
+    lines.extend((rows.len() > MAX_ROWS).then(|| "--json lists the smaller reasons.".to_owned()));
+    lines
 }
 
 fn format_advice(report: &Report) -> String {
@@ -98,7 +142,7 @@ fn format_advice(report: &Report) -> String {
     let lines: Vec<String> = blocks.lines().map(escape_text).collect();
     let replaces = lines.iter().any(|line| line == "[query]");
     format!(
-        "\nAdvice for the end of the site file{}:\n\n{}\n\n\
+        "\nAdd this to the end of the site file{}:\n\n{}\n\n\
          Test it on live traffic first: meridian site try {} FILE\n",
         if replaces { " ([query] replaces any query setting of the site)" } else { "" },
         lines.join("\n"),
@@ -124,6 +168,25 @@ mod tests {
     use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, Totals};
 
     use super::*;
+
+    #[test]
+    fn prints_each_cause_once() {
+        let details =
+            ["cookie:_ga", "cookie:_ga cookie:_gid", "cookie:_gid"].map(|inputs| Detail {
+                cause: Cause::Variant,
+                detail: inputs.to_owned(),
+                requests: 20,
+                prefix: "/".to_owned(),
+            });
+        let causes = [(Cause::Variant, 70)].into();
+        let totals = Totals { requests: 100, hits: 30, causes, ..Totals::default() };
+        let traffic = EdgeTraffic { totals, details: details.into(), ..EdgeTraffic::default() };
+        let text = format_report(&merge(vec![("fra-1".to_owned(), Ok(traffic))], Some("shop")));
+        for line in ["variant", "70.0 %", "cookie _ga and the cookie _gid", "analytics", "[[rule]]"]
+        {
+            assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
+        }
+    }
 
     #[test]
     fn prints_shared_advice_once_and_escapes_names() {

@@ -25,6 +25,16 @@ pub(crate) fn escape_text(text: &str) -> String {
     escaped
 }
 
+/// Explains that the page at `url` differs between identical requests.
+pub(crate) fn format_unstable(url: &str, difference: &str) -> String {
+    format!(
+        "{} differs even between two identical requests, first here:\n  {}\n\
+         So comparing responses cannot show whether a cookie or parameter changes such pages.",
+        escape_text(url),
+        escape_text(difference),
+    )
+}
+
 /// Escapes the unsafe characters in `json` without changing its value. `serde_json` only escapes
 /// characters below U+0020.
 pub(super) fn escape_json(json: &str) -> String {

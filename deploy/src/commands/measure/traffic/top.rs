@@ -44,7 +44,7 @@ fn format_rows(list: TopList, rows: &[TopRow]) -> String {
         TopList::UserAgents => ("requests", "user agent", true),
     };
     if rows.is_empty() {
-        return "the list is empty".to_owned();
+        return "no matching requests yet".to_owned();
     }
     let format_value = |value: u64| match list {
         TopList::Bytes => format_size(value),
@@ -55,7 +55,11 @@ fn format_rows(list: TopList, rows: &[TopRow]) -> String {
     for row in rows {
         table.add_row([format_value(row.value), format_value(row.error), escape_text(&row.name)]);
     }
-    let note = if is_sampled { "\nHits are sampled, so these are estimates.\n" } else { "" };
+    let note = if is_sampled {
+        "\nA busy edge samples requests, so these may be estimates.\n"
+    } else {
+        ""
+    };
     format!("{table}{note}")
 }
 

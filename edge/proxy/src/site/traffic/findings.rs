@@ -1,13 +1,35 @@
 //! The details of a site's misses, and the results of comparing its responses.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
-use meridian_control_wire::traffic::{Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME};
+use meridian_control_wire::traffic::{
+    Cause, Detail, EdgeTraffic, Evidence, OTHER_NAME, UnstablePage,
+};
 
 const MAX_DETAILS: usize = 64;
 const MAX_EVIDENCE: usize = 64;
 const MAX_DIFFERING: usize = 128;
+const MAX_COOKIES: usize = 32;
 const MAX_PREFIX: usize = 128;
+/// Max suspects that one report checks.
+const MAX_CHECKED: usize = 8;
+const MAX_URL: usize = 2_048;
+
+/// A URL whose responses differed. It may also do so for identical requests.
+#[derive(Debug, Clone)]
+pub struct Suspect {
+    /// What the difference is recorded under.
+    pub name: String,
+    /// With its query, so it must not be reported.
+    pub url: String,
+}
+
+impl Suspect {
+    pub(super) fn new(name: &str, url: String) -> Option<Self> {
+        (url.len() <= MAX_URL).then(|| Self { name: name.to_owned(), url })
+    }
+}
 
 /// The cause of one miss.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +53,11 @@ pub struct Findings {
     /// superset of an earlier one.
     differing: Vec<String>,
     differing_is_full: bool,
+    /// A URL for each set of `differing` that has not been checked yet.
+    suspects: Vec<Suspect>,
+    pub unstable: Vec<UnstablePage>,
+    /// The cookies that kept responses out of the cache, and how often.
+    cookies: BTreeMap<String, u64>,
 }
 
 impl Findings {
@@ -53,12 +80,18 @@ impl Findings {
         self.details.push(Detail { cause: miss.cause, detail, requests: 1, prefix });
     }
 
-    /// Records that two fetches of `path` differed in `inputs` (separated by spaces), and whether
-    /// their responses were equal.
-    pub(crate) fn add_pair(&mut self, inputs: &str, is_equal: bool, path: &str) {
-        if is_equal {
-            return inputs.split(' ').for_each(|input| self.add_evidence(input, path));
-        }
+    /// Records that two fetches of `path` differed in `inputs` (separated by spaces), and
+    /// that their responses were equal.
+    pub(crate) fn add_equal(&mut self, inputs: &str, path: &str) {
+        inputs.split(' ').for_each(|input| self.add_evidence(input, path));
+    }
+
+    /// Like `add_equal`, for responses that differed. `find_url` is only called for a new set.
+    pub(crate) fn add_differing(
+        &mut self,
+        inputs: &str,
+        find_url: impl FnOnce() -> Option<String>,
+    ) {
         let contains = |input| inputs.split(' ').any(|other| other == input);
         // Skip a set with an unnamed input: advice can only list named ones.
         if contains(OTHER_NAME) || self.differing.iter().any(|set| set.split(' ').all(contains)) {
@@ -68,7 +101,34 @@ impl Findings {
             self.differing_is_full = true;
         } else {
             self.differing.push(inputs.to_owned());
+            self.suspects.extend(find_url().and_then(|url| Suspect::new(inputs, url)));
         }
+    }
+
+    /// Takes some suspects for a check, so that each is checked once.
+    pub fn take_suspects(&mut self) -> Vec<Suspect> {
+        self.suspects.drain(..self.suspects.len().min(MAX_CHECKED)).collect()
+    }
+
+    /// Records that the responses of `suspect` also differ for identical requests.
+    pub fn add_unstable(&mut self, suspect: &Suspect, difference: String) {
+        let inputs = suspect.name.split(' ').map(str::to_owned).collect();
+        let path = suspect.url.parse::<http::Uri>().map(|url| start_prefix(url.path()));
+        self.unstable.push(UnstablePage { inputs, path: path.unwrap_or_default(), difference });
+    }
+
+    /// Records a cookie of a request whose response was not cached because of its cookies.
+    pub(crate) fn add_cookie(&mut self, name: &str) {
+        if let Some(requests) = self.cookies.get_mut(name) {
+            *requests += 1;
+            return;
+        }
+        if self.cookies.len() == MAX_COOKIES {
+            let rarest = self.cookies.iter().min_by_key(|(_, requests)| **requests);
+            let rarest = rarest.map(|(name, _)| name.clone()).unwrap_or_default();
+            self.cookies.remove(&rarest);
+        }
+        self.cookies.insert(name.to_owned(), 1);
     }
 
     fn add_evidence(&mut self, input: &str, path: &str) {
@@ -107,6 +167,8 @@ impl Findings {
         let split = |set: &String| set.split(' ').map(str::to_owned).collect();
         report.differing = self.differing.iter().map(split).collect();
         report.differing_is_full = self.differing_is_full;
+        report.unstable.clone_from(&self.unstable);
+        report.cookies.clone_from(&self.cookies);
     }
 }
 
@@ -139,11 +201,13 @@ mod tests {
         for index in 0..100_000 {
             let name = if index % 10 == 0 { "?fbclid".to_owned() } else { format!("?p{index}") };
             let path = format!("/blog/{index}");
-            findings.add_pair(&name, true, &path);
+            findings.add_equal(&name, &path);
+            findings.add_cookie(&name);
             findings.add_miss(&MissDetail::new(Cause::Query, name), &path);
         }
         let report = read(&findings);
         assert_eq!((report.details.len(), report.evidence.len()), (MAX_DETAILS, MAX_EVIDENCE));
+        assert_eq!((report.cookies.len(), report.cookies["?fbclid"]), (MAX_COOKIES, 10_000));
         let real = report.evidence.iter().find(|row| row.input == "?fbclid").unwrap();
         assert_eq!((real.equal, real.prefix.as_str()), (10_000, "/blog/"));
         assert!(report.details.iter().any(|row| row.detail == "private"));
@@ -153,11 +217,11 @@ mod tests {
     fn a_difference_is_never_forgotten_silently() {
         let mut findings = Findings::default();
         for inputs in ["?id", "?fbclid ?id", "* ?page", "?a ?b"] {
-            findings.add_pair(inputs, false, "/");
+            findings.add_differing(inputs, || None);
         }
         assert_eq!(read(&findings).differing, [vec!["?id"], vec!["?a", "?b"]]);
         assert!(!read(&findings).differing_is_full);
-        (0..MAX_DIFFERING).for_each(|index| findings.add_pair(&format!("?p{index}"), false, "/"));
+        (0..MAX_DIFFERING).for_each(|index| findings.add_differing(&format!("?p{index}"), || None));
         assert!(read(&findings).differing_is_full);
     }
 }

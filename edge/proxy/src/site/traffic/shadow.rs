@@ -7,6 +7,7 @@ use http::{HeaderMap, Method, StatusCode, Uri};
 use meridian_edge_base::message::digest::{Digest, HeadDigest};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_semantics::cache_control::CacheControl;
 use meridian_edge_semantics::decide::{Decision, Forward};
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::time::Now;
@@ -37,6 +38,14 @@ pub(crate) struct ShadowResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) digest: Option<Digest>,
+}
+
+impl ShadowResponse {
+    /// Whether the origin forbids sharing it.
+    pub(super) fn is_private(&self) -> bool {
+        let directives = CacheControl::from_headers(&self.headers);
+        directives.no_store || directives.private.is_unqualified()
+    }
 }
 
 #[derive(Debug)]

@@ -41,6 +41,7 @@ pub(super) struct SimulatedEntry {
     pub(super) inputs: RequestInputs,
     /// [`CacheResult::id`] of its request under the current site.
     pub(super) current_id: Option<u64>,
+    pub(super) is_private: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -143,11 +144,10 @@ impl Simulation {
         });
         let inputs = collect_inputs(request, response);
         if let Some(head) = head.filter(|_| fetches && request.method == Method::GET) {
-            self.insert(
-                hash,
-                SimulatedEntry { head, digest: response.digest, inputs, current_id },
-                headers,
-            );
+            let digest = response.digest;
+            let is_private = response.is_private();
+            let entry = SimulatedEntry { head, digest, inputs, current_id, is_private };
+            self.insert(hash, entry, headers);
         }
         CacheResult { hit, id, inputs }
     }

@@ -8,17 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use meridian_control_wire::traffic::{OTHER_NAME, PARAMETER};
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_edge_base::message::host;
 use parking_lot::{Mutex, RwLock};
 
 use crate::site::Site;
+use crate::site::traffic::findings::Suspect;
 use crate::site::traffic::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
 use crate::site::traffic::simulation::{CacheResult, SimulatedOutcome, Simulation};
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
 const MAX_EXAMPLES: usize = 10;
+const MAX_INPUTS: usize = 32;
 /// How long the report of an ended trial waits for its reader.
 const REPORT_RETENTION: Duration = Duration::from_secs(60);
 
@@ -51,6 +54,11 @@ struct Replay {
     current: Simulation,
     proposed: Simulation,
     report: TrialReport,
+    /// A URL for each example that has not been checked yet.
+    suspects: Vec<Suspect>,
+    /// A private response would go to a client with other credentials. Whether pages are stable is
+    /// then irrelevant.
+    shares_private: bool,
 }
 
 impl fmt::Debug for Trial {
@@ -92,6 +100,8 @@ impl Trials {
             current: Simulation::new(current),
             proposed: Simulation::new(proposed),
             report: TrialReport { id: id.clone(), ..TrialReport::default() },
+            suspects: Vec::new(),
+            shares_private: false,
         });
         let trial = Arc::new(Trial { id, ends_at: now + duration, queue: Arc::default(), replay });
         trials.insert(name, Arc::clone(&trial));
@@ -134,6 +144,30 @@ impl Trial {
         }
         TrialReport { running: now < self.ends_at, ..replay.report.clone() }
     }
+
+    /// Takes the suspects for a check, so that each is checked once. Blocks.
+    pub fn take_suspects(&self) -> Vec<Suspect> {
+        std::mem::take(&mut self.replay.lock().suspects)
+    }
+
+    /// Records the suspects whose responses also differ for identical requests, and adds that to
+    /// `report`. A newer report could have conflicts that are not checked yet. Blocks.
+    pub fn add_unstable(
+        &self,
+        found: &[(Suspect, String)],
+        mut report: TrialReport,
+    ) -> TrialReport {
+        let mut replay = self.replay.lock();
+        if replay.shares_private {
+            return report;
+        }
+        for example in replay.report.examples.iter_mut().chain(&mut report.examples) {
+            if let Some((_, sample)) = found.iter().find(|(one, _)| one.name == example.url) {
+                example.difference = Some(sample.clone());
+            }
+        }
+        report
+    }
 }
 
 impl Replay {
@@ -158,20 +192,40 @@ impl Replay {
         let differs = digests.is_some_and(|(cached, real)| cached.is_equal(real) == Some(false));
         // If the two requests share a response today, the content has only changed over time.
         if differs && (current_id.is_none() || current_id != entry.current_id) {
-            self.add_conflict(request, &inputs.describe_difference(&entry.inputs));
+            let inputs = inputs.describe_difference(&entry.inputs);
+            let has_other_client = inputs.split_whitespace().any(|one| !one.starts_with(PARAMETER));
+            if has_other_client
+                && (entry.is_private || response.is_some_and(ShadowResponse::is_private))
+            {
+                self.shares_private = true;
+                self.suspects.clear();
+                self.report.examples.iter_mut().for_each(|example| example.difference = None);
+            }
+            self.add_conflict(request, &inputs);
         }
     }
 
     fn add_conflict(&mut self, request: &ShadowRequest, inputs: &str) {
-        let TrialReport { conflicts, examples, .. } = &mut self.report;
+        let TrialReport { conflicts, examples, inputs: all_inputs, .. } = &mut self.report;
         *conflicts += 1;
+        for input in inputs.split_whitespace() {
+            let fits = all_inputs.len() < MAX_INPUTS || all_inputs.contains(input);
+            all_inputs.insert(if fits { input } else { OTHER_NAME }.to_owned());
+        }
         let host = host::host(&request.target, &request.headers).unwrap_or_default();
         let url = format!("{host}{}", request.target.path());
         if examples.len() < MAX_EXAMPLES && examples.iter().all(|example| example.url != url) {
             let inputs = inputs.split_whitespace().map(str::to_owned).collect();
-            examples.push(Conflict { url, inputs });
+            let full_url = format_url(request).filter(|_| !self.shares_private);
+            self.suspects.extend(full_url.and_then(|full_url| Suspect::new(&url, full_url)));
+            examples.push(Conflict { url, inputs, difference: None });
         }
     }
+}
+
+fn format_url(request: &ShadowRequest) -> Option<String> {
+    let authority = host::authority(&request.target, &request.headers)?;
+    Some(format!("{}://{authority}{}", request.scheme, request.target.path_and_query()?))
 }
 
 fn count_outcome(counts: &mut TrialCounts, outcome: &SimulatedOutcome) {

@@ -1,0 +1,99 @@
+//! Finds pages that differ between identical requests, for example by a request id. For those, a
+//! difference between two other requests proves nothing.
+//!
+//! # Invariants
+//! - A sample is from a response to a request without credentials, and omits the differing text.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_edge_proxy::site::traffic::findings::Suspect;
+use meridian_edge_proxy::state::Edge;
+use tokio::join;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// The time between the two requests, in which a timestamp in seconds changes.
+const PAUSE: Duration = Duration::from_millis(1_100);
+/// Max bytes before the difference in a sample.
+const MAX_CONTEXT: usize = 32;
+/// A longer word may be a token.
+const MAX_WORD: usize = 16;
+
+/// Fetches each suspect twice. Returns those whose responses differed, with a sample.
+pub(super) async fn find_unstable(
+    edge: &Arc<Edge>,
+    suspects: Vec<Suspect>,
+) -> Vec<(Suspect, String)> {
+    let checks = suspects.into_iter().map(|suspect| {
+        let edge = Arc::clone(edge);
+        async move {
+            let download = async |delay| {
+                sleep(delay).await;
+                edge.seed_queue.download(suspect.url.clone()).await
+            };
+            let (first, second) = join!(download(Duration::ZERO), download(PAUSE));
+            let difference = sample_difference(&first?, &second?)?;
+            Some((suspect, difference))
+        }
+    });
+    checks.collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+}
+
+/// The text before the first word that differs. `None` if the bodies are equal.
+fn sample_difference(one: &[u8], other: &[u8]) -> Option<String> {
+    if one == other {
+        return None;
+    }
+    let common = one.iter().zip(other).take_while(|(own, other)| own == other).count();
+    let mut pieces: Vec<&[u8]> = Vec::new();
+    let mut length = 0;
+    let text = one.get(..common)?;
+    let words = text.chunk_by(|a, b| a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric());
+    // The last word may be the start of the differing one.
+    let partial = usize::from(text.last().is_some_and(u8::is_ascii_alphanumeric));
+    for word in words.rev().skip(partial).map(mask_word) {
+        length += word.len();
+        if length > MAX_CONTEXT {
+            break;
+        }
+        pieces.push(word);
+    }
+    pieces.reverse();
+    Some(format!("{}[differs]", String::from_utf8_lossy(&pieces.concat()).trim_start()))
+}
+
+fn mask_word(word: &[u8]) -> &[u8] {
+    match word {
+        [byte] if !byte.is_ascii_graphic() => b" ",
+        _ if word.len() > MAX_WORD || word.iter().any(u8::is_ascii_digit) => b"*",
+        _ => word,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sample_has_the_place_of_a_difference_but_no_values() {
+        let rows = [
+            (
+                r#"{"wgRequestId":"abcdef"}"#,
+                r#"{"wgRequestId":"abcxyz"}"#,
+                r#"{"wgRequestId":"[differs]"#,
+            ),
+            ("key=s3cret\n&t=17", "key=s3cret\n&t=18", "key=* &t=[differs]"),
+            ("averyveryverylongtoken=a", "averyveryverylongtoken=b", "*=[differs]"),
+            ("", "a", "[differs]"),
+        ];
+        for (one, other, sample) in rows {
+            assert_eq!(sample_difference(one.as_bytes(), other.as_bytes()).unwrap(), sample);
+        }
+        assert_eq!(sample_difference(b"same", b"same"), None);
+        let long = "word ".repeat(100);
+        assert!(
+            sample_difference(long.as_bytes(), format!("{long}x").as_bytes()).unwrap().len() < 50
+        );
+    }
+}
