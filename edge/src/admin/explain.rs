@@ -97,7 +97,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
         kept_apart: edge.collapse.is_uncacheable(&CacheKey::from(key.as_str()), now.mono),
         origins: list_shields(edge, site, probe, now)
             .iter()
-            .chain(site.origins_for(matched))
+            .chain(site.list_reachable_origins(matched))
             .map(|upstream| explain_origin(upstream, site, now))
             .collect(),
         next: match decided_by_rule {
