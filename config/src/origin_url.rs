@@ -110,6 +110,9 @@ impl FromStr for OriginUrl {
             "h2c" => (Transport::H2c, 80),
             "unix" => (Transport::Unix, 0),
             "s3" => (Transport::S3, 0),
+            _ if text.starts_with(['/', '.']) => {
+                return Err("must be a URL: only a site or a rule can name a directory".to_owned());
+            }
             _ if !text.contains("://") => {
                 return Err(format!("must be a URL: write http://{text}"));
             }
