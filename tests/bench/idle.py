@@ -54,7 +54,8 @@ class Cluster:
 
     def create(self, role, command, stdin=None):
         port = 9000 + len(self.nodes)
-        listeners = [] if role == "control" else [f"--listen=127.0.0.1:{port + 1000}", f"--https=127.0.0.1:{port + 2000}"]
+        public = [f"--listen=127.0.0.1:{port + 1000}", f"--https=127.0.0.1:{port + 2000}"]
+        listeners = [] if role == "control" else public
         name = self.run(*command, *listeners, f"--dir={port}", f"--port={port}", stdin=stdin)["name"]
         with open(f"{name}.log", "w") as log:
             self.nodes[name] = subprocess.Popen([self.program, role, "--config", f"{port}/{role}.toml"], stderr=log)
@@ -71,7 +72,8 @@ class Cluster:
 
     def read_metrics(self, name):
         url = f"http://127.0.0.1:{self.ports[name]}/metrics"
-        return OPENER.open(urllib.request.Request(url, headers={"Authorization": f"Bearer {self.token}"})).read().decode()
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {self.token}"})
+        return OPENER.open(request).read().decode()
 
     def count_requests(self):
         """All requests to replicas, including those between them."""
@@ -140,11 +142,12 @@ class Connection:
 
     async def send_once(self, method, path, token, body=None):
         name = "control.meridian.internal"
-        self.streams = self.streams or await asyncio.open_connection("127.0.0.1", self.port, ssl=self.context, server_hostname=name)
+        if not self.streams:
+            self.streams = await asyncio.open_connection("127.0.0.1", self.port, ssl=self.context, server_hostname=name)
         reader, writer = self.streams
         body = json.dumps(body) if body else ""
-        head = f"{method} {path} HTTP/1.1\r\nhost: {name}\r\nauthorization: Bearer {token}\r\ncontent-length: {len(body)}"
-        writer.write(f"{head}\r\n\r\n{body}".encode())
+        headers = f"host: {name}\r\nauthorization: Bearer {token}\r\ncontent-length: {len(body)}"
+        writer.write(f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}".encode())
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         assert head.startswith("HTTP/1.1 2"), head
         _, has_length, rest = head.partition("content-length: ")

@@ -20,7 +20,8 @@ counts = dict.fromkeys(sys.argv[1:], 0)
 def check_page(address):
     floor = int(Path("floor").read_text())
     connection = http.client.HTTPConnection("shop.example")
-    with CONTEXT.wrap_socket(socket.create_connection((address, 443), 30), server_hostname="shop.example") as connection.sock:
+    plain = socket.create_connection((address, 443), 30)
+    with CONTEXT.wrap_socket(plain, server_hostname="shop.example") as connection.sock:
         connection.request("GET", "/")
         response = connection.getresponse()
         body = response.read()

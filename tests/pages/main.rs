@@ -141,6 +141,7 @@ mod tests {
         readme_commands_run: "README.md",
         local_cdn_commands_run: "deploy/manual/start/local-cdn.md",
         single_edge_commands_run: "deploy/manual/start/single-edge.md",
+        from_cloudflare_commands_run: "deploy/manual/start/from-cloudflare.md",
         load_testing_commands_run: "deploy/manual/guides/load-testing.md",
         console_commands_run: "deploy/manual/guides/console.md",
         demos_commands_run: "deploy/manual/guides/demos.md",

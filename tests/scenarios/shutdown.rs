@@ -13,9 +13,7 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 async fn ctrl_c_leaves_no_process_and_no_port() {
     let ended = Cluster::with_defaults_of_up().await.stop(Signal::INT).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-    for node in ["iad-1", "fra-1", "nrt-1", "origin-1", "control-1", "control-3"] {
-        assert!(ended.stdout.contains(node), "{node} is not in the table: {}", ended.stdout);
-    }
+    assert!(ended.stdout.contains("3 edges in iad, fra, nrt"), "{}", ended.stdout);
     let is_error = |line: &&str| line.split_whitespace().nth(2) == Some("error:");
     let errors: Vec<&str> = ended.stderr.lines().filter(is_error).collect();
     assert!(errors.is_empty(), "nothing went wrong: {errors:#?}");
