@@ -30,6 +30,10 @@ bypass = true
 [[rule]]
 when.path = ['/fixed/*']
 respond.body = 'fixed'
+[[rule]]
+when.path = ['/forced/*']
+ttl = '2h'
+override_no_store = true
 ";
 
 /// No sum of these times is near an age, so that no verdict changes during the test.
@@ -130,7 +134,7 @@ async fn verdicts_name_the_time_the_reason_and_the_fix() {
     keep_clients_on_http();
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, configure(RULES)).await;
-    let rows: [(&str, Headers<'_>, &str, u64, Option<&str>); 7] = [
+    let rows: [(&str, Headers<'_>, &str, u64, Option<&str>); 8] = [
         ("/a", &[("cache-control", "max-age=7200")], "fresh", 26, Some("last_resort")),
         ("/b", &[("cache-control", "s-maxage=7200")], "fresh", 2, Some("last_resort")),
         ("/copy/c", &[("age", "3600")], "last-resort", 23, Some("last_resort")),
@@ -138,6 +142,7 @@ async fn verdicts_name_the_time_the_reason_and_the_fix() {
         ("/e", &[("set-cookie", "a=1")], "set-cookie", 0, Some("strip_cookie")),
         ("/f", &[("cache-control", "private")], "private", 0, None),
         ("/g?v=1", &[("cache-control", "max-age=0")], "stale", 24, Some("last_resort")),
+        ("/forced/h", &[("cache-control", "no-store, must-revalidate")], "fresh", 2, None),
     ];
     for (path, headers, reason, hours, fix) in rows {
         let before = &query(&edge, json!({ "urls": [path] })).await[0];

@@ -21,14 +21,14 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "purged" => "The response was purged",
         "withdrawn" => "The origin has since denied or deleted the page",
         "expired" => "The cached response is too old",
-        "expires" => "The cached response is served at first, but expires before then",
+        "expires" => "The cached response is served at first, but expires too soon",
         "must-revalidate" => "must-revalidate or s-maxage forbids serving the response stale",
         "no-cache" => "no-cache forbids serving the response without the origin",
-        "bypass" => "A rule or a request header bypasses the cache",
+        "bypass" => "These requests bypass the cache, for example because of a login cookie",
         "control-loss" => {
             "The edge has no connection to the control plane, and does not use its cache"
         }
-        "variant" => "The URL is cached only for other headers or cookies",
+        "variant" => "The URL is cached, but not for the headers or cookies of these requests",
         "method" => "Requests such as POST always need the origin",
         NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
         AT_SHIELD => "The edge has no copy, but its shield may. Check full URLs with --url",

@@ -108,6 +108,9 @@ fn summarize_findings(findings: Findings, options: &Options) -> Report {
     }
 }
 
+/// A response that lasts no longer, such as a 404 with its default TTL, is of no use in an outage.
+const MAX_USELESS_SECONDS: u64 = 3;
+
 /// Splits the requests for `url` into parts that are answered alike.
 fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
     let mut rest = url.requests;
@@ -126,6 +129,12 @@ fn split_requests(url: &WeightedUrl, verdict: &Verdict) -> Vec<Part> {
     }
     parts.push(Part::new(rest, verdict));
     parts.retain(|part| part.requests > 0);
+    for part in &mut parts {
+        if part.survives_after(0) && !part.survives_after(MAX_USELESS_SECONDS) {
+            part.seconds_left = Some(0);
+            "expires".clone_into(&mut part.reason);
+        }
+    }
     parts
 }
 

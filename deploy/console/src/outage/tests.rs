@@ -69,6 +69,15 @@ async fn weighs_urls_and_reports_the_unjudged_queries_of_an_older_edge_as_unknow
 }
 
 #[tokio::test]
+async fn a_response_that_lasts_only_seconds_fails_from_the_start() {
+    let edges = [build_edge("fra", &["/favicon.ico", "/page"], |url| {
+        Some(survive_for(if url == "/page" { 4 } else { 3 }))
+    })];
+    let report = build_report(&edges, Options::default()).await;
+    assert_eq!((report.regions[0].now, &*report.failures[0].reason), (Some(0.5), "expires"));
+}
+
+#[tokio::test]
 async fn takes_the_better_of_edge_and_shield() {
     let edges = [
         build_edge("fra", &["/absent", "/short", "/own", "/cart", "/closed"], |url| {
@@ -115,7 +124,7 @@ async fn splits_long_lists_and_names_an_edge_that_omits_verdicts() {
         Vec::from_iter((0..2_001).map(|number| format!("/{number:0width$}", width = number / 4)));
     let paths = Vec::from_iter(paths.iter().map(String::as_str));
     let edges =
-        [build_edge("bad", &paths, |_| None), build_edge("fra", &paths, |_| Some(survive_for(1)))];
+        [build_edge("bad", &paths, |_| None), build_edge("fra", &paths, |_| Some(survive_for(60)))];
     let report = build_report(&edges, Options::default()).await;
     assert_eq!((report.edges, report.checked_urls, report.share), (1, 2_001, Some(1.0)));
     assert_eq!(report.unreachable[0].edge, "bad");
@@ -127,7 +136,7 @@ async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
         let survives =
             url != "/lost.js" && rendezvous_score(edge, url) > rendezvous_score(other, url);
         let assets = ["/site.css", "/lost.js"].map(str::to_owned).into();
-        Verdict { survives, is_page: survives, assets, ..survive_for(1) }
+        Verdict { survives, is_page: survives, assets, ..survive_for(60) }
     }
     let edges = [
         build_edge("fra-1", &[], |url| Some(judge_url(url, "fra-1", "fra-2"))),

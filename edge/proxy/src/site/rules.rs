@@ -191,6 +191,11 @@ impl SiteRules {
             .any(|rule| rule.overrides.last_resort.is_some_and(|limit| !limit.is_zero()))
     }
 
+    /// Whether one of these rules caches responses despite `no-store` and `private`.
+    pub fn overrides_no_store(&self, matched: RuleSet) -> bool {
+        self.select(matched).any(|rule| rule.overrides.lift_restrictions)
+    }
+
     /// The `delta` pattern, split at each `*`, for the last URL in `targets`, which is the
     /// client's.
     pub(crate) fn find_delta_pattern(&self, targets: &str) -> Option<Vec<String>> {

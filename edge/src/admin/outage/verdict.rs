@@ -171,7 +171,11 @@ fn explain_expiry(stored: &CacheObject) -> &'static str {
 
 fn suggest_fix(resolved: &ResolvedUrl<'_>, stored: &CacheObject) -> Option<Fix> {
     let head = stored.head();
-    let can_be_copy = is_last_resort_status(head.status) && stored.body().is_complete();
+    // A response that is cached against `no-store` or `private` never becomes a copy.
+    let is_forced =
+        !head.has_last_resort() && resolved.site.rules.overrides_no_store(resolved.matched);
+    let can_be_copy =
+        is_last_resort_status(head.status) && stored.body().is_complete() && !is_forced;
     can_be_copy.then(|| {
         if head.has_last_resort() { Fix::LastResort } else { suggest_last_resort(resolved) }
     })
