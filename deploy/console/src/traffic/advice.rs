@@ -16,7 +16,7 @@ use meridian_control_wire::traffic::{
 use serde_json::Value;
 
 use crate::traffic::tracking::is_tracking;
-use crate::traffic::wording::describe_input;
+use crate::traffic::wording::{describe_input, describe_inputs};
 
 /// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
@@ -80,6 +80,7 @@ impl<'t> Advisor<'t> {
         // Before, so that a difference counts against the other inputs of its set; and after, since
         // no response can depend on a cookie that the origin does not receive.
         advisor.accept_tracking_cookies();
+        advisor.accept_tracking_parameters();
         advisor.reject_differing();
         advisor.accept_tracking_cookies();
         advisor
@@ -90,6 +91,16 @@ impl<'t> Advisor<'t> {
         let inputs = rows.flat_map(|row| row.detail.split(' '));
         let cookies = inputs.filter(|input| input.starts_with(COOKIE) && is_tracking(input));
         self.verdicts.extend(cookies.map(|input| (input, Ok(TRACKING))));
+    }
+
+    /// They need no comparisons, so that all `utm_` parameters are advised at once.
+    fn accept_tracking_parameters(&mut self) {
+        let inputs = self.traffic.details.iter().flat_map(|row| row.detail.split(' '));
+        for input in inputs.filter(|input| input.starts_with(PARAMETER) && is_tracking(input)) {
+            if is_expressible(input, ROOT) && !matches!(self.verdicts.get(input), Some(Ok(_))) {
+                self.verdicts.insert(input, Ok(TRACKING));
+            }
+        }
     }
 
     /// Whether each edge that saw a difference for `set` has found that its page always differs.
@@ -189,7 +200,9 @@ impl<'t> Advisor<'t> {
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
-            None => "Only analytics scripts in the browser use this.".to_owned(),
+            None => {
+                format!("Only analytics scripts in the browser use {}.", describe_inputs(detail))
+            }
         };
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
@@ -290,7 +303,7 @@ fn judge_evidence<'t>(
 
 fn describe_shortfall(input: &str, pairs: u64) -> String {
     let name = describe_input(input);
-    format!("only {pairs} of the {MIN_PAIRS} comparisons needed to show that {name} has no effect")
+    format!("only {pairs} of the {MIN_PAIRS} comparisons needed to rule out an effect of {name}")
 }
 
 /// The directory of `prefix`, unless a pattern cannot name it literally.

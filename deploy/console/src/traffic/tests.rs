@@ -123,6 +123,14 @@ fn a_difference_at_any_edge_withholds_advice() {
 }
 
 #[test]
+fn tracking_parameters_are_advised_together_and_without_comparisons() {
+    let edge = make_edge(&[("?utm_campaign", 0, "/"), ("?utm_source", 3, "/"), ("?id", 3, "/")]);
+    let want = "[query]\ndrop = [\"utm_campaign\", \"utm_source\"]";
+    assert_eq!(find_advice(&edge, "?utm_campaign").unwrap(), want);
+    assert_eq!(find_advice(&edge, "?id"), None);
+}
+
+#[test]
 fn an_unstable_page_blames_no_input_and_hides_no_real_difference() {
     let inputs = [("cookie:lang", 0, "/"), ("?fbclid", 0, "/"), ("cookie:_ga", 0, "/")];
     let stable = with_differing(make_edge(&inputs), &["cookie:lang", "?fbclid", "cookie:_ga"]);

@@ -118,7 +118,7 @@ pub(super) fn suggest_remedy(row: &Detail, traffic: &EdgeTraffic) -> Option<Stri
             None => "More cache memory or a disk cache would keep more responses.",
         },
         (Cause::Expired, UNCHANGED) => "A longer TTL would avoid these requests.",
-        (Cause::Purged, _) => "Purge fewer URLs at a time, or purge less often.",
+        (Cause::Purged, _) => "This is normal after a purge or a site change.",
         (Cause::NotStored, "no-lifetime") => {
             let presets = Preset::ALL.map(Preset::name).join(", ");
             return Some(format!(

@@ -143,10 +143,13 @@ fn format_advice(report: &Report) -> String {
     let replaces = lines.iter().any(|line| line == "[query]");
     format!(
         "\nAdd this to the end of the site file{}:\n\n{}\n\n\
-         Test it on live traffic first: meridian site try {} FILE\n",
+         Without a site file, create one: meridian site get {site} >site.toml\n\
+         Test it on live traffic:         meridian site try {site} site.toml\n\
+         Apply it:                        meridian site put {site} site.toml\n\
+         The counts include requests from before a change: skip advice that you have applied.\n",
         if replaces { " ([query] replaces any query setting of the site)" } else { "" },
         lines.join("\n"),
-        escape_text(site),
+        site = escape_text(site),
     )
 }
 

@@ -242,7 +242,11 @@ impl Advisor {
     /// Suggests the setting that makes the application's pages cacheable, or available in an outage.
     fn suggest_caching(&self, page: &Page, application: Option<&Application>) -> Option<String> {
         if self.has_preset {
-            return None;
+            let is_wordpress =
+                application.is_some_and(|known| known.preset == Some(Preset::Wordpress));
+            let text = "hint: visitors see an edit after up to 5 minutes, or after `meridian purge`. To \
+                        purge at each edit, see `meridian help applications`";
+            return is_wordpress.then(|| text.to_owned());
         }
         match application {
             Some(Application { name, preset: Some(preset), .. }) => {
