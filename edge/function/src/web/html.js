@@ -2,54 +2,98 @@
 // changes: so a handler may wait.
 
 import host from "./host.js";
-import { takeBody, toStream } from "./body.js";
+import { extractBody, readContent, takeBody, toStream } from "./body.js";
 import { findHeader, replaceLines } from "./headers.js";
-import { getResponseState, Response, toHeaderText } from "./message.js";
+import { getResponseState, reportUnsupported, Response, toHeaderText } from "./message.js";
 import { ReadableStream } from "./streams.js";
-import { base64, bytesOf } from "./text.js";
+import { base64, bytesOf, TextDecoder } from "./text.js";
 import { ignore, INTERNAL } from "./webidl.js";
 
 /** Bounds the parts that are in memory at once. */
 const MAX_SLICE = 16 << 10;
 
+// The parser rejects these, too, but only after the handler has returned.
+const INVALID = {
+  "attribute name": /^$|[ \n\r\t\f/>=]/,
+  "tag name": /^(?![a-zA-Z])|[ \n\r\t\f/>]/,
+  "comment text": /^-?>|--!?>/,
+};
+
+function checkText(kind, value) {
+  const text = String(value);
+  if (INVALID[kind].test(text)) throw new TypeError(`${JSON.stringify(text)} is not a valid ${kind}`);
+  return text;
+}
+
+/** HTML ignores the case of ASCII letters only. */
+function foldCase(name) {
+  const text = String(name);
+  return text === text.toLowerCase() ? text : text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+}
+
+/** The text to insert, or a stream that has it. */
+function takeContent(content) {
+  if (content instanceof Response) return toStream(takeBody(content) ?? "");
+  return content instanceof ReadableStream ? extractBody(content)[0] : String(content).toWellFormed();
+}
+
+/** Replaces the streams among `changes` with their text. */
+async function readStreams(changes) {
+  for (const [at, content] of changes.entries()) {
+    if (typeof content !== "string") changes[at] = new TextDecoder("utf-8", { fatal: true }).decode(await readContent(content, false));
+  }
+}
+
 class Part {
-  changes = [];
+  changes = null; // a list while its handlers run
   #removed = false;
-  change(verb, one = "", other = "") { this.changes.push(verb, String(one).toWellFormed(), String(other).toWellFormed()); return this; }
+  #record(...change) {
+    if (this.changes === null) reportUnsupported("a change of HTML after its handler has returned"); else this.changes.push(...change);
+    return this;
+  }
+  change(verb, one = "", other = "") { return this.#record(verb, one.toWellFormed(), other.toWellFormed()); }
+  insert(verb, content, options) { return this.#record(verb, takeContent(content), options?.html ? "html" : ""); }
+  markRemoved() { this.#removed = true; return this; }
   get removed() { return this.#removed; }
-  before(content, options) { return this.change("before", content, options?.html ? "html" : ""); }
-  after(content, options) { return this.change("after", content, options?.html ? "html" : ""); }
-  replace(content, options) { this.#removed = true; return this.change("replace", content, options?.html ? "html" : ""); }
-  remove() { this.#removed = true; return this.change("remove"); }
+  before(content, options) { return this.insert("before", content, options); }
+  after(content, options) { return this.insert("after", content, options); }
+  replace(content, options) { return this.insert("replace", content, options).markRemoved(); }
+  remove() { return this.change("remove").markRemoved(); }
 }
 
 class Element extends Part {
-  #name; #attributes; #hasEnd;
+  #name; #hasEnd;
+  #attributes = []; // pairs; of those with the same name, browsers use the first
   ends = []; // handlers for its end tag
   constructor([name, namespace, hasEnd, ...attributes]) {
     super();
     [this.#name, this.#hasEnd] = [name, hasEnd !== ""];
     this.namespaceURI = namespace;
-    this.#attributes = new Map();
-    for (let at = 0; at < attributes.length; at += 2) this.#attributes.set(attributes[at], attributes[at + 1]);
+    for (let at = 0; at < attributes.length; at += 2) this.#attributes.push([attributes[at], attributes[at + 1]]);
+  }
+  #findAttribute(name) {
+    const folded = foldCase(name);
+    return this.#attributes.find((pair) => pair[0] === folded);
   }
   get tagName() { return this.#name; }
-  set tagName(name) { this.#name = String(name); this.change("tagName", name); }
-  get attributes() { return this.#attributes.entries(); }
-  getAttribute(name) { return this.#attributes.get(String(name).toLowerCase()) ?? null; }
-  hasAttribute(name) { return this.#attributes.has(String(name).toLowerCase()); }
+  set tagName(name) { this.change("tagName", checkText("tag name", name)); this.#name = foldCase(name); }
+  get attributes() { return this.#attributes.map((pair) => [...pair]).values(); }
+  getAttribute(name) { return this.#findAttribute(name)?.[1] ?? null; }
+  hasAttribute(name) { return this.#findAttribute(name) !== undefined; }
   setAttribute(name, value) {
-    this.#attributes.set(String(name).toLowerCase(), String(value));
-    return this.change("setAttribute", name, value);
+    const pair = this.#findAttribute(checkText("attribute name", name));
+    if (pair) pair[1] = String(value); else this.#attributes.push([foldCase(name), String(value)]);
+    return this.change("setAttribute", String(name), String(value));
   }
   removeAttribute(name) {
-    this.#attributes.delete(String(name).toLowerCase());
-    return this.change("removeAttribute", name);
+    const folded = foldCase(name);
+    this.#attributes = this.#attributes.filter((pair) => pair[0] !== folded);
+    return this.change("removeAttribute", folded);
   }
-  prepend(content, options) { return this.change("prepend", content, options?.html ? "html" : ""); }
-  append(content, options) { return this.change("append", content, options?.html ? "html" : ""); }
-  setInnerContent(content, options) { return this.change("setInnerContent", content, options?.html ? "html" : ""); }
-  removeAndKeepContent() { return this.change("removeAndKeepContent"); }
+  prepend(content, options) { return this.insert("prepend", content, options); }
+  append(content, options) { return this.insert("append", content, options); }
+  setInnerContent(content, options) { return this.insert("setInnerContent", content, options); }
+  removeAndKeepContent() { return this.change("removeAndKeepContent").markRemoved(); }
   onEndTag(handler) {
     if (!this.#hasEnd) throw new TypeError(`a ${this.#name} has no end tag`);
     this.ends.push(handler);
@@ -60,7 +104,7 @@ class EndTag extends Part {
   #name;
   constructor([name]) { super(); this.#name = name; }
   get name() { return this.#name; }
-  set name(name) { this.#name = String(name); this.change("name", name); }
+  set name(name) { this.change("name", String(name)); this.#name = foldCase(name); }
 }
 
 class Text extends Part {
@@ -71,7 +115,7 @@ class Comment extends Part {
   #text;
   constructor([text]) { super(); this.#text = text; }
   get text() { return this.#text; }
-  set text(text) { this.#text = String(text); this.change("text", text); }
+  set text(text) { this.#text = checkText("comment text", text); this.change("text", this.#text); }
 }
 
 class Doctype extends Part {
@@ -79,7 +123,7 @@ class Doctype extends Part {
 }
 
 class End extends Part {
-  append(content, options) { return this.change("append", content, options?.html ? "html" : ""); }
+  append(content, options) { return this.insert("append", content, options); }
 }
 
 const PARTS = { element: Element, endTag: EndTag, text: Text, comments: Comment, doctype: Doctype, end: End };
@@ -107,18 +151,21 @@ export class HTMLRewriter {
     const rewriter = host.openRewriter(selectors, kinds, charset), awaitingEnd = new Map();
     return async (/** @type {string | null} */ html) => {
       const changes = [];
-      let element, lastNumber;
+      let part, lastNumber;
       for (const [at, kind, number, ...data] of rewriter.scan(html)) {
         const handlers = kind === "endTag" ? awaitingEnd.get(number)?.ends ?? [] : calls[at][kind];
-        // All handlers for an element get the same object: they see what the ones before have changed.
-        const part = kind === "element" && number === lastNumber ? element : new PARTS[kind](data);
-        if (kind === "element") { element = part; lastNumber = number; }
+        // All handlers for a node get the same object: they see what the ones before have changed.
+        if (number === 0 || number !== lastNumber || kind === "endTag") part = new PARTS[kind](data);
+        lastNumber = number;
+        const own = part.changes = [];
         for (const call of handlers) {
           const done = call(part);
           if (typeof done?.then === "function") await done;
         }
         if (part.ends?.length > 0) awaitingEnd.set(number, part); else awaitingEnd.delete(number);
-        changes.push(part.changes.splice(0));
+        part.changes = null;
+        if (own.some((value) => typeof value !== "string")) await readStreams(own);
+        changes.push(own);
       }
       return rewriter.rewrite(html, changes);
     };

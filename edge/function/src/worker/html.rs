@@ -44,8 +44,8 @@ struct Match {
     /// Index of the handlers' selector. Document handlers use the index after the last selector.
     rule: usize,
     kind: &'static str,
-    /// Identifies the element; 0 for other nodes.
-    element: usize,
+    /// Identifies the node, or the element of an end tag; 0 for a doctype and the document's end.
+    node: usize,
     /// The properties that the script sees.
     data: Vec<String>,
 }
@@ -55,7 +55,7 @@ impl<'js> IntoJs<'js> for Match {
         let array = Array::new(ctx.clone())?;
         array.set(0, self.rule)?;
         array.set(1, self.kind)?;
-        array.set(2, self.element)?;
+        array.set(2, self.node)?;
         for (at, text) in (3..).zip(self.data) {
             array.set(at, text)?;
         }
@@ -74,7 +74,7 @@ struct Pass {
     budget: Cell<usize>,
     /// In the second pass, the changes for each match.
     changes: Option<RefCell<IntoIter<Vec<String>>>>,
-    elements: Cell<usize>,
+    nodes: Cell<usize>,
 }
 
 impl Pass {
@@ -83,7 +83,7 @@ impl Pass {
             matches: RefCell::default(),
             budget: Cell::new(MAX_MATCH_MEMORY),
             changes: changes.map(|changes| RefCell::new(changes.into_iter())),
-            elements: Cell::new(0),
+            nodes: Cell::new(0),
         })
     }
 
@@ -92,7 +92,7 @@ impl Pass {
         &self,
         rule: usize,
         kind: &'static str,
-        element: usize,
+        node: usize,
         data: impl FnOnce() -> Vec<String>,
     ) -> std::result::Result<Vec<Change>, HandlerError> {
         if let Some(changes) = &self.changes {
@@ -102,13 +102,18 @@ impl Pass {
         let size = data.iter().fold(MATCH_OVERHEAD, |sum, text| sum + text.len());
         let budget = self.budget.get().checked_sub(size);
         self.budget.set(budget.ok_or("the HTML has too many parts that match a handler")?);
-        self.matches.borrow_mut().push(Match { rule, kind, element, data });
+        self.matches.borrow_mut().push(Match { rule, kind, node, data });
         Ok(Vec::new())
     }
 
-    fn next_element(&self) -> usize {
-        self.elements.set(self.elements.get() + 1);
-        self.elements.get()
+    /// The number of a node, which is the same for all its handlers.
+    fn identify_node(&self, node: &mut impl UserData) -> usize {
+        if let Some(number) = node.user_data().downcast_ref::<usize>() {
+            return *number;
+        }
+        self.nodes.set(self.nodes.get() + 1);
+        node.set_user_data(self.nodes.get());
+        self.nodes.get()
     }
 }
 
@@ -139,8 +144,8 @@ macro_rules! change_content {
 }
 
 fn handle_element(element: &mut Element<'_, '_>, pass: &Rc<Pass>, rule: usize) -> HandlerResult {
-    let existing = element.user_data().downcast_ref::<usize>().copied();
-    let number = existing.unwrap_or_else(|| pass.next_element());
+    let is_first = !element.user_data().is::<usize>();
+    let number = pass.identify_node(element);
     let changes = pass.visit(rule, "element", number, || describe_element(element))?;
     for (action, first, second) in &changes {
         match action.as_str() {
@@ -154,14 +159,10 @@ fn handle_element(element: &mut Element<'_, '_>, pass: &Rc<Pass>, rule: usize) -
             action => change_content!(element, action, first, second),
         }
     }
-    if existing.is_none() {
-        element.set_user_data(number);
-        if let Some(handlers) = element.end_tag_handlers() {
-            let pass = Rc::clone(pass);
-            handlers.push(Box::new(move |end: &mut EndTag<'_>| {
-                handle_end_tag(end, &pass, rule, number)
-            }));
-        }
+    if is_first && let Some(handlers) = element.end_tag_handlers() {
+        let pass = Rc::clone(pass);
+        handlers
+            .push(Box::new(move |end: &mut EndTag<'_>| handle_end_tag(end, &pass, rule, number)));
     }
     Ok(())
 }
@@ -185,16 +186,18 @@ fn handle_end_tag(end: &mut EndTag<'_>, pass: &Pass, rule: usize, element: usize
 }
 
 fn handle_text(text: &mut TextChunk<'_>, pass: &Pass, rule: usize) -> HandlerResult {
+    let number = pass.identify_node(text);
     let is_last = if text.last_in_text_node() { "yes" } else { "" };
     let data = || vec![text.as_str().to_owned(), is_last.to_owned()];
-    for (action, first, second) in pass.visit(rule, "text", 0, data)? {
+    for (action, first, second) in pass.visit(rule, "text", number, data)? {
         change_content!(text, action.as_str(), &first, &second);
     }
     Ok(())
 }
 
 fn handle_comment(comment: &mut Comment<'_>, pass: &Pass, rule: usize) -> HandlerResult {
-    for (action, first, second) in pass.visit(rule, "comments", 0, || vec![comment.text()])? {
+    let number = pass.identify_node(comment);
+    for (action, first, second) in pass.visit(rule, "comments", number, || vec![comment.text()])? {
         match action.as_str() {
             "text" => comment.set_text(&first)?,
             action => change_content!(comment, action, &first, &second),
