@@ -82,6 +82,26 @@ impl Setup {
 }
 
 #[tokio::test]
+async fn put_can_leave_out_the_cookie() {
+    let setup = Setup::start().await;
+    let rows = [
+        ("max-age=60", false),
+        ("max-age=60, private=Set-Cookie", true),
+        ("max-age=60, private=\"Set-Cookie\"", true),
+        ("max-age=60, private=Set-Cookie, private", false),
+    ];
+    for (control, is_cached) in rows {
+        let headers = json!({"cache-control": control, "set-cookie": "a=1"});
+        let plan = json!({"api": "use", "name": control, "headers": headers});
+        let first = setup.send("/a", &plan, &[]).await;
+        let second = setup.send("/a", &plan, &[]).await;
+        assert_eq!(first.header("set-cookie"), Some("a=1"), "{control}");
+        assert_eq!(first.text() == second.text(), is_cached, "{control}");
+        assert_eq!(second.header("set-cookie").is_none(), is_cached, "{control}");
+    }
+}
+
+#[tokio::test]
 async fn every_kind_of_purge_applies() {
     let setup = Setup::start().await;
     let ttl = json!({"cf": {"cacheTtl": 600, "cacheTags": ["own"]}});

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::header::{ACCEPT_ENCODING, AGE, HeaderMap};
+use http::header::{ACCEPT_ENCODING, AGE, CACHE_CONTROL, HeaderMap, HeaderValue};
 use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
 use meridian_edge_semantics::policy::{Policy, RuleOverrides};
 use meridian_edge_semantics::storable::NotStorable;
@@ -33,7 +33,24 @@ pub(crate) fn filter_entry_headers(mut headers: HeaderMap) -> Result<HeaderMap, 
     for name in [AGE.as_str(), "date", "cache-status"] {
         headers.remove(name); // these describe an earlier fetch
     }
+    quote_private_cookie(&mut headers);
     Ok(headers)
+}
+
+/// Cloudflare documents `private=Set-Cookie` for storing a response without its cookies. Only the
+/// quoted form means that here.
+fn quote_private_cookie(headers: &mut HeaderMap) {
+    let lines = headers.iter_mut().filter(|(name, _)| **name == CACHE_CONTROL);
+    for (_, line) in lines {
+        let Ok(text) = line.to_str() else { continue };
+        let directives = text.split(',').map(|directive| {
+            let is_unquoted = directive.trim().eq_ignore_ascii_case("private=set-cookie");
+            if is_unquoted { "private=\"Set-Cookie\"" } else { directive }
+        });
+        if let Ok(quoted) = HeaderValue::from_str(&directives.collect::<Vec<_>>().join(",")) {
+            *line = quoted;
+        }
+    }
 }
 
 /// The cache policy for a site's Cache API entries. Of the site's rules, only `bypass` applies.
