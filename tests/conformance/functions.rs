@@ -5,7 +5,7 @@ use http::Method;
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply, get};
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok};
+use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::NamedTempFile;
@@ -174,6 +174,62 @@ async fn a_failing_function_has_a_clear_answer() {
         let reply = passes.get("/a").await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "without it"), "{code}: {reply:?}");
     }
+}
+
+#[tokio::test]
+async fn a_single_edge_logs_exceptions_within_limits() {
+    let origin = ScriptedOrigin::start().await;
+    let code = "export default { fetch(request, env) {
+        console.log('chatter');
+        for (let n = 0; n < 40; n++) console.warn('noise', n);
+        throw new Error(`broken ${request.url} ${env.KEY}`);
+    } };";
+    let (mut edge, _file) = edge(&origin, code, "secrets = { KEY = 'hunter22' }").await;
+    for number in 0..40 {
+        for query in ["token=1", "token=2"] {
+            assert_eq!(edge.get(&format!("/{number}?{query}")).await.status, 500);
+        }
+    }
+    let log = edge.process().stderr();
+    assert!(log.contains("/0 ***") && log.contains("at fetch"), "{log}");
+    let counts = ["threw: Error: broken", "/0 ***", "noise", "chatter", "token=", "hunter22"]
+        .map(|text| log.matches(text).count());
+    // Each minute has a limit of its own, and a stalled test may reach the next one.
+    assert!(matches!(counts, [32..80, 1..=2, 32..=64, 0, 0, 0]), "{counts:?} {log}");
+}
+
+#[tokio::test]
+async fn assets_come_from_its_own_site_under_its_rules() {
+    let origin = ScriptedOrigin::start().await;
+    let other = ScriptedOrigin::start().await;
+    origin.script("/a?v=1", cached("asset"));
+    origin.script("/staff", cached("staff"));
+    origin.script("/moved", status(302).header("location", "/a?v=1"));
+    origin.script("/away", status(302).header("location", "http://elsewhere.example/a?v=1"));
+    let file = file(
+        "export default { fetch: (request, env) =>
+            env.ASSETS.fetch(request.headers.get('x-url')).catch((error) => new Response(error.message)) };",
+    );
+    let edge = EdgeProcess::start(&origin, |edge| {
+        with(&file, &format!("fetch_origins = [{:?}]", other.url()))(edge);
+        rules("[[rule]]\nname = 's'\nwhen.path = ['/staff']\nnetworks.allow = ['192.0.2.0/24']")(
+            edge,
+        );
+    })
+    .await;
+    let listed = format!("{}/a?v=1", other.url());
+    let rows = [
+        ("https://assets.example/a?v=1", 200, "asset"),
+        (listed.as_str(), 200, "asset"),
+        ("https://assets.example/moved", 200, "asset"),
+        ("https://assets.example/away", 200, "no site of this CDN has the host elsewhere.example"),
+        ("https://assets.example/staff", 403, ""),
+    ];
+    for (url, status, text) in rows {
+        let reply = ask(&edge, "/", &[("x-url", url)]).await;
+        assert!(reply.status == status && reply.text().contains(text), "{url}: {reply:?}");
+    }
+    assert_eq!([origin.count("/a?v=1"), origin.count("/staff"), other.count("/a?v=1")], [1, 0, 0]);
 }
 
 #[tokio::test]

@@ -44,7 +44,9 @@ export default {
       cached.headers.set("x-function", `${request.url} ${new URL(url)} false`);
       return cached;
     }
-    const response = await fetch(input, { ...init, redirect: "follow", skipAccessRules, cf });
+    // Half of the requests for the own host use `env.ASSETS`, which must make no difference.
+    const isAsset = new URL(url).host === new URL(request.url).host && /[02468]\.\d+$/.test(request.headers.get("x-request"));
+    const response = await (isAsset ? env.ASSETS : globalThis).fetch(input, { ...init, redirect: "follow", skipAccessRules, cf });
     if (cache && response.status >= 500) {
       const fallback = new Response(`<fallback|${request.headers.get("x-request")}>`, { headers: { "cache-control": "max-age=3600" } });
       await cache.put(own, fallback.clone());

@@ -45,7 +45,7 @@ impl fmt::Debug for FunctionCode {
 #[derive(Debug)]
 pub struct FunctionRequest {
     pub method: Method,
-    /// The absolute URL.
+    /// The absolute URL. From `env.ASSETS`, it is a path at the scheme and host of the client's request.
     pub url: String,
     pub headers: HeaderMap,
     pub body: FunctionBody,

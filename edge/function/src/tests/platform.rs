@@ -1,7 +1,7 @@
 //! The web platform, by a script that checks it from within.
 
 use crate::call::{FunctionError, SourcePosition};
-use crate::tests::world::{World, code, functions, generous, reply};
+use crate::tests::world::{World, code, failure, functions, generous, reply};
 
 #[tokio::test]
 async fn the_web_platform_is_as_documented() {
@@ -55,6 +55,104 @@ async fn globals_load_on_first_use() {
 }
 
 #[tokio::test]
+async fn html_rewriter_agrees_with_workerd() {
+    assert_eq!(run_script(include_str!("platform/html.js")).await, "");
+}
+
+#[tokio::test]
+async fn ignored_locales_cause_one_warning() {
+    let calls = [
+        "(1).toLocaleString('de')",
+        "1n.toLocaleString('de')",
+        "[1].toLocaleString('de')",
+        "new Uint8Array(1).toLocaleString('de')",
+        "new Date(0).toLocaleString(undefined, { timeZone: 'Asia/Tokyo' })",
+        "new Date(0).toLocaleDateString('de')",
+        "new Date(0).toLocaleTimeString('de')",
+        "'I'.toLocaleLowerCase('tr')",
+        "'i'.toLocaleUpperCase('tr')",
+        "'a'.localeCompare('b', undefined, { numeric: true })",
+    ];
+    for call in calls {
+        let log = run_script(&format!("function run() {{ {call}; {call}; }}")).await;
+        assert!(log.starts_with("warn: ") && log.contains("ignore the locale"), "{call}: {log}");
+        assert_eq!(log.lines().count(), 1, "{call}: {log}");
+    }
+    let plain = "const run = () => expect('results', [(1).toLocaleString(), 'a'.localeCompare('b')], ['1', -1]);";
+    assert_eq!(run_script(plain).await, "");
+}
+
+#[tokio::test]
+async fn errors_name_the_missing_feature() {
+    let functions = functions(generous());
+    let at_load = [
+        ("import { env } from 'cloudflare:workers';", "have no cloudflare: modules"),
+        ("import code from './a.wasm?module';", "have no WebAssembly"),
+        ("import files from '__STATIC_CONTENT_MANIFEST';", "have no key-value store"),
+        ("new WebAssembly.Memory({});", "have no WebAssembly"),
+        ("new globalThis.Intl.NumberFormat();", "have no Intl"),
+    ];
+    for (source, want) in at_load {
+        let message = functions.check(&code("shop", source)).await.unwrap_err().message;
+        assert!(message.contains(want) && !message.contains("undle"), "{source}: {message}");
+    }
+    let in_handler = [
+        ("Intl.DateTimeFormat()", Some("have no Intl")),
+        ("env.PAGES.get('a')", Some("env has no PAGES; functions have no key-value store")),
+        ("PAGES.get('a')", Some("have no key-value store")),
+        ("request.nothing.get(env.GREETING)", None),
+    ];
+    for (call, want) in in_handler {
+        let source = format!("export default {{ fetch: (request, env) => {call} }};");
+        let message = failure(generous(), &source).await.to_string();
+        assert_eq!(message.contains(want.unwrap_or("have no")), want.is_some(), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn listeners_respond_pass_or_fail() {
+    let rows = [
+        ("(event) => event.respondWith(new Response(GREETING))", Ok("hello")),
+        (
+            "{ handleEvent(event) { event.respondWith(fetch(event.request)); } }",
+            Ok("GET http://a/"),
+        ),
+        ("(event) => event.waitUntil(null)", Ok("GET http://a/")),
+        ("async () => { await null; }", Ok("GET http://a/")),
+        ("(event) => { event.passThroughOnException(); throw 'no'; }", Ok("GET http://a/")),
+        ("() => { throw 'denied'; }", Err("denied")),
+        ("async () => { throw 'denied'; }", Err("denied")),
+        (
+            "async (event) => { await null; event.respondWith(new Response()); }",
+            Err("once, before"),
+        ),
+        ("(event) => { event.respondWith(new Response()); event.respondWith(1); }", Err("once")),
+        ("(event) => event.respondWith(undefined)", Err("returned no Response")),
+    ];
+    for (listener, want) in rows {
+        let source = format!(
+            "let count = 0; addEventListener('fetch', () => {{ count++; }});
+             addEventListener('fetch', {listener});
+             addEventListener('fetch', () => console.log('last', count));"
+        );
+        match want {
+            Err(want) => {
+                let message = failure(generous(), &source).await.to_string();
+                assert!(message.contains(want), "{listener}: {message}");
+            }
+            Ok(want) => {
+                let world = World::echo();
+                let code = code("shop", &source);
+                let answer = world.answer(&functions(generous()), &code, "GET http://a/").await;
+                assert_eq!(answer.2, want, "{listener}");
+                let is_final = listener.contains("respondWith") || listener.contains("throw");
+                assert_eq!(world.lines() == ["info: last 1"], !is_final, "{listener}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn failed_expectations_and_logs_are_reported() {
     assert_eq!(run_script("const run = () => expect('a', 1, 2);").await, "a: 1, not 2");
     let script = "function run() { console.log('%s /%c3 %d', 'a', 1.5, 2); reportError('b'); }";
@@ -102,7 +200,7 @@ async fn what_a_function_throws_is_told() {
     ];
     for (handler, want) in rows {
         let source = format!("export default {{ {handler} }};");
-        let failure = crate::tests::world::failure(generous(), &source).await;
+        let failure = failure(generous(), &source).await;
         assert!(
             matches!(&failure, FunctionError::Threw(why) if why.contains(want)),
             "{handler}: {failure:?}"

@@ -1,6 +1,7 @@
 // `console`: lines for the log of the site.
 
 import host from "./host.js";
+import { findHint } from "./unsupported.js";
 import { now } from "./webidl.js";
 
 const DEEPEST = 4;
@@ -34,7 +35,8 @@ export function shown(value, depth = 0, seen = []) {
 function failure(error) {
   const places = String(error.stack ?? "").split("\n").filter((line) => line.trim() && !line.includes("(web/"));
   const cause = error.cause === undefined ? "" : `\ncaused by ${shown(error.cause)}`;
-  return [`${error.name}: ${error.message}`, ...places].join("\n") + cause;
+  const text = `${error.name}: ${error.message}`;
+  return [text + findHint(text), ...places].join("\n") + cause;
 }
 
 const FORMATS = { s: shown, o: shown, O: shown, d: (value) => parseInt(String(value), 10), f: (value) => parseFloat(String(value)), c: () => "" };

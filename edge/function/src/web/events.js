@@ -2,7 +2,7 @@
 
 import host from "./host.js";
 import { shown } from "./console.js";
-import { setWeakTimeout } from "./wait.js";
+import { safely, setWeakTimeout } from "./wait.js";
 import { isObject, now, tagClasses, toDictionary, toUnsigned } from "./webidl.js";
 
 const PHASES = { NONE: 0, CAPTURING_PHASE: 1, AT_TARGET: 2, BUBBLING_PHASE: 3 };
@@ -87,8 +87,10 @@ function removeListener(target, listener) {
   listenersOf(target).splice(listenersOf(target).indexOf(listener), 1);
 }
 
-/// Returns false if a listener called `preventDefault()`.
-export function dispatch(target, event, isTrusted = true) {
+export const hasGlobalListener = (type) => globalListeners.some((one) => one.type === type);
+
+/// Returns false if a listener called `preventDefault()`. `run` makes each call, and decides what an exception does.
+export function dispatch(target, event, isTrusted = true, run = safely) {
   const state = stateOf(event);
   if (state.currentTarget) throw new DOMException("this event is being dispatched", "InvalidStateError");
   Object.assign(state, { target, currentTarget: target, isTrusted });
@@ -97,9 +99,7 @@ export function dispatch(target, event, isTrusted = true) {
     if (listener.once) removeListener(target, listener);
     const { callback } = listener;
     state.isPassive = listener.passive;
-    try {
-      if (typeof callback === "function") callback.call(target, event); else callback.handleEvent(event);
-    } catch (error) { reportError(error); }
+    run(() => (typeof callback === "function" ? callback.call(target, event) : callback.handleEvent(event)));
   }
   Object.assign(state, { currentTarget: null, isPassive: false, isStopped: false, cancelBubble: false });
   return !state.isPrevented;

@@ -1,4 +1,4 @@
-// `fetch`, which goes through the cache of the edge.
+// `fetch` and `env.ASSETS`, which go through the cache of the edge.
 
 import host from "./host.js";
 import { receiveBody, takeBody } from "./body.js";
@@ -13,16 +13,25 @@ import { INTERNAL } from "./webidl.js";
 /** @import { RequestState } from "./message.js" */
 /** @import { Prepared } from "./output.js" */
 
-/** @param {unknown} input @param {any} [init] @returns {Promise<Response>} */
-export function fetch(input, init = undefined) {
+/** @param {unknown} input @param {any} [init] */
+export function fetch(input, init = undefined) { return sendRequest(input, init, false); }
+
+/** Fetches from the function's own site, whatever host the URL has. */
+export const ASSETS = { fetch: (/** @type {unknown} */ input, /** @type {any} */ init) => sendRequest(input, init, true) };
+
+/** The edge completes a path with the scheme and host of the client's request. @param {string} url @param {boolean} isAsset */
+const toTarget = (url, isAsset) => (isAsset ? url.replace(/^https?:\/\/[^/]*/, "") : url);
+
+/** @param {unknown} input @param {any} init @param {boolean} isAsset @returns {Promise<Response>} */
+function sendRequest(input, init, isAsset) {
   try {
     const request = init === undefined && input instanceof Request ? input : new Request(input, init);
     const state = getRequestState(request), { url, signal } = state, ticket = state.ticket ?? host.ticket();
     signal?.throwIfAborted();
     const options = collectOptions(state, init?.skipAccessRules === true);
     const prepared = prepareMessage(ticket, toHeaderText(state.headers), takeBody(request), false);
-    if (state.redirect !== "manual" || signal !== undefined || !("body" in prepared)) return followRedirects(ticket, state, prepared, options);
-    const ask = host.fetch(ticket, state.method, url, prepared.headers, prepared.body, options);
+    if (state.redirect !== "manual" || signal !== undefined || !("body" in prepared)) return followRedirects(ticket, state, prepared, isAsset, options);
+    const ask = host.fetch(ticket, state.method, toTarget(url, isAsset), prepared.headers, prepared.body, options);
     const open = Promise.withResolvers(), { promise, resolve } = open;
     open.resolve = (status, headers = "", body = null) => resolve(new Response(INTERNAL, { status, headers, url }, receiveBody(ticket, body)));
     waits.set(ask, open);
@@ -40,12 +49,15 @@ function collectOptions({ headers, cf, cache }, skipAccessRules) {
   return { assigned: isUntouched ? [] : listAssigned(headers), skipAccessRules, cache, cf: JSON.stringify(cf) };
 }
 
-/** @param {number} ticket @param {RequestState} state @param {Prepared | Promise<Prepared>} prepared @param {object} [options] */
-async function followRedirects(ticket, state, prepared, options) {
+/**
+ * @param {number} ticket @param {RequestState} state @param {Prepared | Promise<Prepared>} prepared @param {boolean} isAsset
+ * @param {object} [options]
+ */
+async function followRedirects(ticket, state, prepared, isAsset, options) {
   const { redirect, signal } = state;
   let { method, url } = state, { headers, body } = prepared instanceof Promise ? await prepared : prepared;
   for (let isRedirected = false; ; isRedirected = true) {
-    const [status, received, content] = await wait(ticket, host.fetch(ticket, method, url, headers, body, options), signal);
+    const [status, received, content] = await wait(ticket, host.fetch(ticket, method, toTarget(url, isAsset), headers, body, options), signal);
     const location = REDIRECTS.includes(status) ? findHeader(received, "location") : null;
     if (location === null || redirect === "manual") {
       return new Response(INTERNAL, { status, headers: received, url, isRedirected }, receiveBody(ticket, content, signal));
@@ -59,6 +71,7 @@ async function followRedirects(ticket, state, prepared, options) {
       [method, body, headers] = ["GET", null, replaceLines(headers, "\ncontent-")];
     }
     url = to.href;
+    isAsset &&= to.host === from.host && to.protocol === from.protocol;
     // The function vouches for the URL that it names, and its key is for that one, not for one that a redirect names.
     options &&= { ...options, skipAccessRules: false, cf: state.cf && JSON.stringify({ ...state.cf, cacheKey: undefined }) };
   }

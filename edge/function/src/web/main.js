@@ -6,22 +6,30 @@ import "./regexp.js";
 import { takeBody } from "./body.js";
 import { Cache, caches } from "./cache.js";
 import { shown } from "./console.js";
-import { reportRejection } from "./events.js";
-import { fetch } from "./fetch.js";
+import { hasGlobalListener, reportRejection } from "./events.js";
+import { ASSETS, fetch } from "./fetch.js";
+import { dispatchFetch, FetchEvent } from "./fetch-event.js";
 import { forwardResult, watchResult } from "./forward.js";
 import { Headers } from "./headers.js";
 import { HTMLRewriter } from "./html.js";
 import { getResponseState, receiveRequest, reportUnsupported, Request, Response, toHeaderText } from "./message.js";
 import { prepareMessage } from "./output.js";
+import { watchEnv } from "./unsupported.js";
 import { clearTimeout, setInterval, setTimeout } from "./wait.js";
 
 export { trackAdoption } from "./forward.js";
+export { findHint } from "./unsupported.js";
 export { settle } from "./wait.js";
 
-const globals = { Cache, Headers, HTMLRewriter, Request, Response, caches, clearInterval: clearTimeout, clearTimeout, fetch, setInterval, setTimeout };
-for (const [name, value] of Object.entries(globals)) {
-  Object.defineProperty(globalThis, name, { value, writable: true, configurable: true, enumerable: false });
+/** @param {object} values */
+function defineGlobals(values) {
+  for (const [name, value] of Object.entries(values)) {
+    Reflect.defineProperty(globalThis, name, { value, writable: true, configurable: true, enumerable: false });
+  }
 }
+
+defineGlobals({ Cache, FetchEvent, Headers, HTMLRewriter, Request, Response, caches, fetch });
+defineGlobals({ clearInterval: clearTimeout, clearTimeout, setInterval, setTimeout });
 
 /** @type {{ fetch: Function }} */
 let handler;
@@ -34,14 +42,17 @@ const rejections = new Map();
 
 /** Takes what the module of the site exports. @param {any} exported @param {object} values */
 export function start(exported, values) {
-  if (typeof exported?.fetch !== "function") {
-    throw new TypeError("the module needs `export default { async fetch(request, env, ctx) { ... } }`");
+  const hasExport = typeof exported?.fetch === "function";
+  if (!hasExport && !hasGlobalListener("fetch")) {
+    throw new TypeError('the module needs `export default { async fetch(request, env, ctx) { ... } }`, or `addEventListener("fetch", ...)`');
   }
   for (const name of ["scheduled", "queue", "email", "tail"]) {
-    if (typeof exported[name] === "function") reportUnsupported(`the handler ${name}()`);
+    if (typeof exported?.[name] === "function" || hasGlobalListener(name)) reportUnsupported(`the handler ${name}()`);
   }
-  handler = exported;
-  env = values;
+  if (hasExport && hasGlobalListener("fetch")) reportUnsupported('a "fetch" listener in addition to an exported handler');
+  handler = hasExport ? exported : { fetch: dispatchFetch };
+  env = watchEnv({ ASSETS, ...values });
+  if (!hasExport) defineGlobals(env);
 }
 
 /** @param {Promise<unknown>} promise @param {unknown} reason @param {boolean} isHandled */

@@ -70,11 +70,12 @@ impl Isolate {
         };
         watch_promises(&runtime, find_entry("trackRejection")?, find_entry("trackAdoption")?);
         let start = find_entry("start")?;
+        let find_hint = find_entry("findHint")?;
         let file = load.file.clone();
         context.with(|ctx| {
             load_module(&ctx, start, load)
                 .catch(&ctx)
-                .map_err(|error| convert_exception(&error, &file))
+                .map_err(|error| add_hint(&ctx, find_hint, convert_exception(&error, &file)))
         })?;
         let mut isolate = Self {
             serve: find_entry("serve")?,
@@ -211,6 +212,13 @@ fn load_module<'js>(ctx: &Ctx<'js>, start: Entry, load: Load) -> rquickjs::Resul
     }
     let handler: Value<'js> = module.namespace()?.get("default")?;
     start.restore(ctx)?.call((handler, env))
+}
+
+/// Adds the name of the missing feature, if one has caused `error`.
+fn add_hint(ctx: &Ctx<'_>, find_hint: Entry, mut error: ThrownError) -> ThrownError {
+    let hint = find_hint.restore(ctx).and_then(|find| find.call::<_, String>((&*error.message,)));
+    error.message += &hint.catch(ctx).unwrap_or_default();
+    error
 }
 
 /// Converts an exception, with its position in `file`.

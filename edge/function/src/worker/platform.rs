@@ -26,6 +26,7 @@ const MODULES: &[(&str, &str)] = &[
     ("web/crypto.js", include_str!("../web/crypto.js")),
     ("web/der.js", include_str!("../web/der.js")),
     ("web/events.js", include_str!("../web/events.js")),
+    ("web/fetch-event.js", include_str!("../web/fetch-event.js")),
     ("web/fetch.js", include_str!("../web/fetch.js")),
     ("web/forward.js", include_str!("../web/forward.js")),
     ("web/globals.js", include_str!("../web/globals.js")),
@@ -45,6 +46,7 @@ const MODULES: &[(&str, &str)] = &[
     ("web/tee.js", include_str!("../web/tee.js")),
     ("web/text.js", include_str!("../web/text.js")),
     ("web/transform.js", include_str!("../web/transform.js")),
+    ("web/unsupported.js", include_str!("../web/unsupported.js")),
     ("web/url-pattern.js", include_str!("../web/url-pattern.js")),
     ("web/url.js", include_str!("../web/url.js")),
     ("web/wait.js", include_str!("../web/wait.js")),
@@ -86,6 +88,22 @@ fn find_source(name: &str) -> Option<&'static str> {
     MODULES.iter().find(|(module, _)| *module == name).map(|(_, source)| *source)
 }
 
+/// Why an import cannot work, if a bundler would not help.
+fn explain_missing_module(name: &str) -> Option<&'static str> {
+    let extension = name.split('?').next()?.rsplit_once('.').map(|(_, extension)| extension);
+    if name.starts_with("node:") {
+        Some("the only Node.js module is node:buffer")
+    } else if name.starts_with("cloudflare:") {
+        Some("functions have no cloudflare: modules; env and ctx are arguments of the handler")
+    } else if name == "__STATIC_CONTENT_MANIFEST" {
+        Some("functions have no key-value store (KV); env.ASSETS fetches static files")
+    } else if extension == Some("wasm") {
+        Some("functions have no WebAssembly")
+    } else {
+        None
+    }
+}
+
 struct Imports;
 
 impl Resolver for Imports {
@@ -99,9 +117,8 @@ impl Resolver for Imports {
         if matches!(name, "node:buffer" | "buffer") {
             return Ok("web/buffer.js".to_owned());
         }
-        if name.starts_with("node:") {
-            let why = format!("cannot import {name:?}: the only Node.js module is node:buffer");
-            return Err(Exception::throw_type(ctx, &why));
+        if let Some(why) = explain_missing_module(name) {
+            return Err(Exception::throw_type(ctx, &format!("cannot import {name:?}: {why}")));
         }
         let relative =
             name.strip_prefix("./").filter(|_| base == IMPORTER || find_source(base).is_some());

@@ -34,7 +34,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_edge_access::countries::Country;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_function::call::{
-    CallOutcome as Ended, FetchOptions, FunctionBody, FunctionError, FunctionRequest,
+    CallOutcome as Ended, FetchOptions, FunctionBody, FunctionError, FunctionRequest, LogLevel,
 };
 use meridian_edge_http::client_body::ClientBody;
 use parking_lot::Mutex;
@@ -229,7 +229,7 @@ async fn call_function(
     match reply {
         Ok(response) => visit.count_response(response),
         Err(failure) => {
-            visit.write_log(&format!("{}: {failure}", failure.label()));
+            visit.write_log(LogLevel::Error, &format!("{}: {failure}", failure.label()));
             handle_failure(&visit, &failure).await
         }
     }

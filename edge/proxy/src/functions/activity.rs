@@ -115,10 +115,26 @@ pub struct LogLine {
 #[derive(Debug, Default)]
 pub struct FunctionActivity {
     log: Mutex<LogBuffer>,
-    /// The start of the current period, and its warnings.
-    warned: Mutex<Option<(Instant, BTreeSet<String>)>>,
+    pub(crate) warnings: RecentLines,
+    /// What was copied to the edge's log. Separate, so that warnings cannot crowd out errors.
+    pub(crate) copied_warnings: RecentLines,
+    pub(crate) copied_errors: RecentLines,
     versions: Mutex<Versions>,
     pub fetches: LastFetches,
+}
+
+/// The start of the current period, and its lines.
+#[derive(Debug, Default)]
+pub(crate) struct RecentLines(Mutex<Option<(Instant, BTreeSet<String>)>>);
+
+impl RecentLines {
+    /// Whether to log a line now. Each request may cause the same one.
+    pub(crate) fn admit_line(&self, text: &str, now: Instant) -> bool {
+        let mut recent = self.0.lock();
+        recent.take_if(|(since, _)| now.saturating_duration_since(*since) >= WARNING_PERIOD);
+        let (_, texts) = recent.get_or_insert_with(|| (now, BTreeSet::new()));
+        texts.len() < MAX_WARNINGS && texts.insert(text.to_owned())
+    }
 }
 
 #[derive(Debug, Default)]
@@ -142,14 +158,6 @@ impl FunctionActivity {
             let Some(oldest) = log.lines.pop_front() else { break };
             log.bytes -= oldest.text.len();
         }
-    }
-
-    /// Whether to log a warning now. Each request may cause the same one.
-    pub(crate) fn admit_warning(&self, text: &str, now: Instant) -> bool {
-        let mut warned = self.warned.lock();
-        warned.take_if(|(since, _)| now.saturating_duration_since(*since) >= WARNING_PERIOD);
-        let (_, texts) = warned.get_or_insert_with(|| (now, BTreeSet::new()));
-        texts.len() < MAX_WARNINGS && texts.insert(text.to_owned())
     }
 
     /// The lines from this number on, and the number of the next one.

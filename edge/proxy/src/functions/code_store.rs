@@ -105,9 +105,12 @@ pub struct WatchedFile {
     pub(crate) activity: Mutex<BTreeMap<String, Arc<FunctionActivity>>>,
 }
 
-/// A hint to append to the load error of `file`, if its extension shows that it is not plain
+/// A hint to append to a syntax error of `file`, if its extension shows that it is not plain
 /// JavaScript.
-pub fn suggest_bundling(file: &str) -> String {
+pub fn suggest_bundling(file: &str, message: &str) -> String {
+    if !message.starts_with("SyntaxError") {
+        return String::new();
+    }
     let language = match file.rsplit('.').next().unwrap_or_default().to_ascii_lowercase().as_str() {
         "ts" | "mts" | "cts" | "tsx" => "TypeScript",
         "jsx" => "JSX",
@@ -172,7 +175,7 @@ impl WatchedFile {
             .await
             .map_err(CodeError::from);
         if let Err(error) = &mut loaded {
-            error.message += &suggest_bundling(&self.name());
+            error.message += &suggest_bundling(&self.name(), &error.message);
             self.activity
                 .lock()
                 .values()

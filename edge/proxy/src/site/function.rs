@@ -8,8 +8,9 @@ use arc_swap::ArcSwapOption;
 use meridian_config::site_function::{Function, OnError};
 use meridian_config::units::{CodeName, Ratio, Region};
 use meridian_edge_base::message::unkeyed_input::OverriddenParts;
+use meridian_edge_function::call::LogLevel;
 use meridian_edge_semantics::time::Now;
-use tracing::info;
+use tracing::{info, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::functions::activity::{FunctionActivity, mask_secrets};
@@ -108,13 +109,28 @@ impl SiteFunction {
     /// Logs a warning about something that the edge did not do as the function requested, unless it
     /// was logged recently.
     pub(crate) fn warn(&self, version: &str, text: &str, now: Now) {
-        let text: String = mask_secrets(text.to_owned(), &self.config.secrets)
-            .chars()
-            .take(MAX_WARNING_LEN)
-            .collect();
-        if self.activity.admit_warning(&text, now.mono) {
+        let text = self.shorten_line(text);
+        if self.activity.warnings.admit_line(&text, now.mono) {
             self.log(version, &format!("warn: {text}"), now);
         }
+    }
+
+    /// Writes an error or a warning to the edge's own log, unless it was written recently.
+    pub(crate) fn copy_to_edge_log(&self, level: LogLevel, text: &str, now: Now) {
+        let recent = match level {
+            LogLevel::Debug | LogLevel::Info => return,
+            LogLevel::Warn => &self.activity.copied_warnings,
+            LogLevel::Error => &self.activity.copied_errors,
+        };
+        let detail = remove_queries(&self.shorten_line(text));
+        if recent.admit_line(&detail, now.mono) {
+            warn!(site = self.site, detail, "function reported a problem");
+        }
+    }
+
+    /// Masks first, because a truncated secret would not be recognized.
+    fn shorten_line(&self, text: &str) -> String {
+        mask_secrets(text.to_owned(), &self.config.secrets).chars().take(MAX_WARNING_LEN).collect()
     }
 
     /// Whether a request continues without the function if the function fails.
@@ -183,6 +199,15 @@ impl SiteFunction {
         let new = || FunctionVersion::new(&self.site, &file, &text, &self.config, &self.activity);
         Some(Arc::clone(version.get_or_init(|| Arc::new(new()))))
     }
+}
+
+/// Removes the query of each URL in `text`, which may have a token or personal data.
+fn remove_queries(text: &str) -> String {
+    let words = text.split(' ').map(|word| match word.split_once('?') {
+        Some((path, _)) if path.contains('/') => path,
+        _ => word,
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Hashes a client to a position between 0 and 1, independently for each site.

@@ -46,6 +46,7 @@ pub(super) fn run_test(args: &FunctionTestArgs) -> Result<(), CommandError> {
         origin: origin.map(|origin| origin.with_timeout(FETCH_TIMEOUT)),
         bodies: Mutex::default(),
         fetch_origins: args.fetch_origins.clone(),
+        client_scheme: if call.url.starts_with("https:") { "https" } else { "http" },
         client_headers: call.headers.clone(),
         cache: Mutex::default(),
     });
@@ -103,6 +104,7 @@ struct TestHost {
     /// The server that handles the function's `fetch()` calls.
     origin: Option<Client>,
     fetch_origins: Vec<OriginUrl>,
+    client_scheme: &'static str,
     /// The headers of the client's request.
     client_headers: HeaderMap,
     cache: Mutex<LocalCache>,
@@ -154,6 +156,10 @@ impl TestHost {
     }
 
     async fn send_fetch(&self, mut call: FunctionRequest) -> Result<FunctionResponse, String> {
+        if call.url.starts_with('/') {
+            let host = self.client_headers.get(HOST).and_then(|host| host.to_str().ok());
+            call.url = [self.client_scheme, "://", host.unwrap_or_default(), &call.url].concat();
+        }
         print_notice(&format!("fetch {} {}", call.method, call.url));
         let url: http::Uri = call.url.parse().map_err(|error| format!("{}: {error}", call.url))?;
         check_options(&call, &print_warning)?;

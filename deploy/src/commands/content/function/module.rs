@@ -143,7 +143,8 @@ pub(crate) fn check_module_file(file: &Path) -> Result<PathBuf, CommandError> {
 pub(super) fn format_script_error(file: &str, error: &ScriptError) -> String {
     let at =
         error.position.as_ref().map(|position| format!(":{}:{}", position.line, position.column));
-    format!("{file}{}: {}{}", at.unwrap_or_default(), error.message, suggest_bundling(file))
+    let hint = suggest_bundling(file, &error.message);
+    format!("{file}{}: {}{hint}", at.unwrap_or_default(), error.message)
 }
 
 /// `NAME=VALUE` pairs for `env`.

@@ -79,10 +79,11 @@ pub(super) struct CallLog {
 
 impl Invocation {
     /// Adds a line to the log of the site.
-    pub(super) fn write_log(&self, text: &str) {
+    pub(super) fn write_log(&self, level: LogLevel, text: &str) {
         let Some(function) = &self.site.function else { return };
         let version = self.version.as_ref().map_or("", |version| version.short_name());
         function.log(version, text, self.core.now());
+        self.copy_to_edge_log(level, text);
     }
 
     /// Warns that the edge has ignored or changed something that the function requested.
@@ -90,6 +91,15 @@ impl Invocation {
         let Some(function) = &self.site.function else { return };
         let version = self.version.as_ref().map_or("", |version| version.short_name());
         function.warn(version, text, self.core.now());
+        self.copy_to_edge_log(LogLevel::Warn, text);
+    }
+
+    /// Only a single edge does this: `meridian function logs` needs a control plane.
+    fn copy_to_edge_log(&self, level: LogLevel, text: &str) {
+        let is_single = self.core.edge.ready_after.is_none();
+        if is_single && let Some(function) = &self.site.function {
+            function.copy_to_edge_log(level, text, self.core.now());
+        }
     }
 
     fn calls(&self) -> MutexGuard<'_, CallLog> {
@@ -359,7 +369,10 @@ impl Invocation {
 }
 
 impl Host for Invocation {
-    fn fetch(&self, call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
+    fn fetch(&self, mut call: FunctionRequest) -> HostFuture<'_, Result<FunctionResponse, String>> {
+        if call.url.starts_with('/') {
+            call.url = [self.subrequest.scheme, "://", &self.authority, &call.url].concat();
+        }
         Box::pin(self.run_fetch(call))
     }
 
@@ -380,9 +393,9 @@ impl Host for Invocation {
 
     fn log(&self, level: LogLevel, line: String) {
         match level {
-            LogLevel::Info => self.write_log(&line),
+            LogLevel::Info => self.write_log(level, &line),
             LogLevel::Debug | LogLevel::Warn | LogLevel::Error => {
-                self.write_log(&format!("{}: {line}", level.label()));
+                self.write_log(level, &format!("{}: {line}", level.label()));
             }
         }
     }
