@@ -5,17 +5,20 @@ use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 
-use crate::access::fixtures::{cacheable, check_edge, echo_header, function, get, rule, site};
+use crate::access::fixtures::{
+    OFFICE, cacheable, check_edge, echo_header, function, get, rule, site,
+};
 
 const ANNA: (&str, &str) = ("cookie", "sso=anna");
 const BEN: (&str, &str) = ("cookie", "sso=ben");
 
-/// An application, a service that knows users by a cookie, and an edge with `text`, in which `AUTH` is that service.
+/// An application, a service that knows users by a cookie or a key, and an edge with `text`, in which `AUTH` is that service.
 async fn start(text: &str) -> (ScriptedOrigin, ScriptedOrigin, EdgeProcess) {
     let (origin, auth) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
     origin.script_default(cacheable("page"));
     auth.script_fn("", |seen: &ReceivedRequest| {
-        match seen.header("cookie").and_then(|line| line.strip_prefix("sso=")) {
+        let session = seen.header("cookie").and_then(|line| line.strip_prefix("sso="));
+        match session.or(seen.header("x-api-key")) {
             Some("guest") => ok(""),
             Some(user) => status(202).header("remote-user", user).header("set-cookie", "fresh=1"),
             None => status(401).header("www-authenticate", "Basic").body("log in"),
@@ -47,6 +50,106 @@ async fn the_service_decides_each_request() {
     assert_eq!(get(&edge, "/x/..%2fstaff/a", &[ANNA]).await.status, 400);
     assert_eq!(get(&edge, "/open", &[]).await.text(), "page");
     assert_eq!((origin.all_requests().len(), auth.all_requests().len()), (2, 7));
+}
+
+#[tokio::test]
+async fn the_service_gets_end_to_end_headers_only() {
+    let text = "forward_auth = { AUTH, copy_headers = ['Remote-User'] }";
+    let text = rule("/a", "rewrite = '/b'") + &rule("/*", text);
+    let (_origin, auth, edge) = start(&text).await;
+    let sent = [
+        ("x-api-key", "anna"),
+        ("accept-encoding", "br"),
+        ("content-type", "text/plain"),
+        ("pragma", "no-cache"),
+        ("proxy-authorization", "Basic YTpi"),
+        ("sec-fetch-mode", "navigate"),
+        ("x-twice", "1"),
+        ("x-twice", "2"),
+    ];
+    let dropped = "x-hop keep-alive range if-none-match if-modified-since available-dictionary forwarded \
+        x-forwarded-uri x_forwarded_uri x.forwarded.uri x-forwarded-user x-original-method x_original.url \
+        x-original-forwarded-for x-real-ip x.real.ip x-rewrite-url x-http-method meridian-visitor remote-user";
+    let dropped = dropped.split_whitespace().map(|name| (name, "GET"));
+    let headers: Vec<_> = dropped.chain(sent).chain([("connection", "x-hop")]).collect();
+    let url = format!("{}/a", edge.url());
+    assert_eq!(Client::request(Method::GET, &url, &headers, "body".into()).await.status, 200);
+    let checks = auth.all_requests();
+    assert_eq!(checks.len(), 2, "before and after the rewrite");
+    for check in checks {
+        let mut rest = check.headers.clone();
+        let own = "host x-forwarded-for x-forwarded-host x-forwarded-method x-forwarded-proto \
+            x-forwarded-uri x-original-method x-original-uri x-original-url x-real-ip";
+        for name in own.split_whitespace() {
+            assert_eq!(rest.get_all(name).iter().count(), 1, "{name}");
+            rest.remove(name);
+        }
+        let mut got: Vec<_> =
+            rest.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap())).collect();
+        let mut want = sent;
+        got.sort_unstable();
+        want.sort_unstable();
+        assert_eq!(got, want);
+    }
+}
+
+#[tokio::test]
+async fn sends_the_url_once_if_the_header_is_known() {
+    let names = ["x-forwarded-uri", "x-original-uri", "x-original-url"];
+    let rows = [
+        ("/check", "", &names[..]),
+        ("/check?to=/api/authz/forward-auth", "", &names[..]),
+        ("/check", "url_header = 'X-Forwarded-Uri'", &names[..1]),
+        ("/api/authz/forward-auth", "url_header = 'X-Original-URI'", &names[1..2]),
+        ("/api/authz/forward-auth", "", &names[..1]),
+        ("/sso/api/authz/auth-request?a=1", "", &names[2..]),
+    ];
+    let (origin, auth) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    auth.script_default(status(403));
+    let rules = rows.iter().enumerate().map(|(index, (path, key, _))| {
+        let keys = format!("url = '{}{path}'\ntimeout = '1m'\n{key}", auth.url());
+        rule(&format!("/{index}"), &format!("[rule.forward_auth]\n{keys}"))
+    });
+    let edge = EdgeProcess::start(&origin, site(&rules.collect::<String>())).await;
+    for (index, (path, key, want)) in rows.into_iter().enumerate() {
+        let target = format!("/{index}?{}", "a".repeat(1_300));
+        assert_eq!(get(&edge, &target, &[]).await.status, 403);
+        let check = auth.all_requests().pop().unwrap();
+        let copies =
+            check.headers.iter().filter(|(_, value)| value.as_bytes().ends_with(target.as_bytes()));
+        let mut got: Vec<_> = copies.map(|(name, _)| name.as_str()).collect();
+        got.sort_unstable();
+        assert_eq!(got, want, "{path} {key}");
+    }
+}
+
+/// Anubis applies its policy at the check and again at the challenge.
+#[tokio::test]
+async fn the_anubis_recipe_shows_it_one_client() {
+    let page = include_str!("../../deploy/manual/guides/authentication.md");
+    let recipe = page.split("```").find(|block| block.contains("anubis/api/check")).unwrap();
+    let (origin, anubis) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
+    anubis.script_default(status(401).header("content-encoding", "gzip").body("compressed"));
+    let text = (recipe.strip_prefix("toml").unwrap())
+        .replace("http://127.0.0.1:8923", &anubis.url())
+        .replace("on_error", "timeout = '1m'\non_error");
+    let edge = EdgeProcess::start(&origin, site(&text)).await;
+    let browser = [
+        ("user-agent", "Mozilla/5.0"),
+        ("accept-encoding", "gzip, br"),
+        ("accept-language", "de"),
+        ("pragma", "no-cache"),
+        ("sec-fetch-mode", "navigate"),
+    ];
+    let headers = [&browser[..], &[OFFICE, ("x-real-ip", "192.0.2.1")]].concat();
+    let redirect = get(&edge, "/page", &headers).await;
+    assert_eq!(redirect.header("content-encoding"), None);
+    get(&edge, redirect.header("location").unwrap(), &headers).await;
+    let [check, challenge] = &anubis.all_requests()[..] else { panic!("not two requests") };
+    for (name, value) in browser.into_iter().chain([("x-real-ip", OFFICE.1)]) {
+        assert_eq!([check.header(name), challenge.header(name)], [Some(value); 2], "{name}");
+    }
+    assert_eq!(check.header("cdn-loop"), None, "Anubis would challenge curl and git");
 }
 
 #[tokio::test]
@@ -105,6 +208,22 @@ async fn a_function_fetches_with_the_login_of_its_client() {
     echo_header(&origin, "/staff/a", "remote-user");
     assert_eq!(get(&edge, "/open", &[]).await.status, 401);
     assert_eq!(get(&edge, "/open", &[ANNA]).await.text(), "anna");
+}
+
+#[tokio::test]
+async fn a_function_neither_lends_nor_hides_a_key() {
+    let (_file, table) = function(
+        "const headers = url.search ? { 'x-api-key': 'root' } : {};
+         return fetch(new URL(url.pathname.replace('/via', ''), url), { headers });",
+    );
+    let text = rule("/all", "forward_auth = { AUTH }")
+        + &rule("/misses", "forward_auth = { AUTH, on = 'misses' }")
+        + &table;
+    let (_origin, _auth, edge) = start(&text).await;
+    for path in ["/via/all", "/via/misses"] {
+        assert_eq!(get(&edge, &format!("{path}?lend"), &[]).await.status, 401, "{path}");
+        assert_eq!(get(&edge, path, &[("x-api-key", "anna")]).await.status, 200, "{path}");
+    }
 }
 
 #[tokio::test]

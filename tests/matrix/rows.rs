@@ -204,6 +204,7 @@ fn list_applications() -> Vec<Row> {
         fetch("anna"),
         Exchange::hit(visit("sso", "anna"), page()),
         fetch("ben"),
+        Exchange::forward(anonymous("sso").header("x-badge", "valid"), page()),
         Exchange::refuse(anonymous("sso"), "401"),
         Exchange::forward(upload.clone(), ok()).origin_gets(upload.header("remote-user", "anna")),
     ];

@@ -34,6 +34,7 @@ const OUTCOMES: &[&str] = &[
     "passed networks at the rewrite",
     "passed networks at the fetch",
     "passed forward_auth at the URL",
+    "passed forward_auth with a valid badge",
     "passed guard at the URL",
     "passed the function's own check",
     "refused by the guard",

@@ -106,6 +106,23 @@ async fn catches_missing_access_rules() {
 }
 
 #[tokio::test]
+async fn catches_verdicts_that_are_reused_for_a_session() {
+    let layer = |history: &History, request: &Request, response: &mut Response| {
+        let session = request.headers.cookie("session");
+        let admitted = history.exchanges.iter().rfind(|one| {
+            one.response.status == 200
+                && one.request.target == request.target
+                && one.request.headers.cookie("session") == session
+        });
+        if let Some(admitted) = admitted.filter(|_| response.status == 401) {
+            *response = admitted.response.clone();
+        }
+    };
+    let wanted = [(Property::Access, "forward_auth with a revoked badge")];
+    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+}
+
+#[tokio::test]
 async fn catches_withdrawn_pages_that_replace_errors() {
     let layer = |history: &History, request: &Request, response: &mut Response| {
         if response.status >= 500 {

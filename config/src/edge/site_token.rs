@@ -59,7 +59,7 @@ const ALLOWED_KEYS: &[(&[&str], &str)] = &[
     (&["rule.networks"], "allow deny allow_countries deny_countries"),
     (&["rule.basic_auth"], "realm users htpasswd"),
     (&["rule.signed"], "keys parameter cookie leeway"),
-    (&["rule.forward_auth"], "copy_headers on on_401 on_error timeout"),
+    (&["rule.forward_auth"], "url_header copy_headers on on_401 on_error timeout"),
     (
         &["rule.rate_limits"],
         "by rate burst in_flight count_hits headers region ipv4_prefix ipv6_prefix per_address max_counters",

@@ -13,7 +13,7 @@ use crate::violation::{KeyPath, Violation};
 const MAX_HEADERS: usize = 16;
 
 /// An auth service, such as Authelia, oauth2-proxy or Anubis. It gets a GET with the client's
-/// cookies and `Authorization`, and the request in `X-Forwarded-*`. A 2xx lets the request pass, and
+/// end-to-end headers, and the request in `X-Forwarded-*`. A 2xx lets the request pass, and
 /// a 3xx or 4xx goes to the client. `{}` cancels earlier rules.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(from = "RawForwardAuth", into = "RawForwardAuth")]
@@ -22,6 +22,12 @@ pub struct ForwardAuth {
     /// query.
     /// Example: `"http://127.0.0.1:9091/api/authz/forward-auth"`
     pub url: Option<AuthUrl>,
+    /// The one header from which the service reads the request's URL. A long URL then takes a third
+    /// of the space.
+    /// Default: the one that Authelia reads if the path of `url` ends in `/api/authz/forward-auth` or
+    /// `/api/authz/auth-request`, otherwise all three.
+    /// Example: `"X-Forwarded-Uri"`
+    pub url_header: Option<UrlHeader>,
     /// Identity headers, which are copied from the service's response to the request. Those of
     /// clients are removed on all paths. Their values are part of the cache key, and such responses
     /// stay off the disk. Without any, all users who may pass share one cached response.
@@ -48,6 +54,8 @@ struct RawForwardAuth {
     #[serde(skip_serializing_if = "Option::is_none")]
     url: Option<AuthUrl>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    url_header: Option<UrlHeader>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     copy_headers: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     on: Option<AuthScope>,
@@ -61,8 +69,9 @@ struct RawForwardAuth {
 
 impl From<RawForwardAuth> for ForwardAuth {
     fn from(raw: RawForwardAuth) -> Self {
-        let RawForwardAuth { url, copy_headers, on, on_401, on_error, timeout } = raw;
+        let RawForwardAuth { url, url_header, copy_headers, on, on_401, on_error, timeout } = raw;
         let given = [
+            url_header.is_some(),
             copy_headers.is_some(),
             on.is_some(),
             on_401.is_some(),
@@ -73,6 +82,7 @@ impl From<RawForwardAuth> for ForwardAuth {
         Self {
             is_blank: url.is_none() && given.contains(&true),
             url,
+            url_header,
             copy_headers: copy_headers.unwrap_or(default.copy_headers),
             on: on.unwrap_or(default.on),
             on_401,
@@ -89,6 +99,7 @@ impl From<ForwardAuth> for RawForwardAuth {
         }
         Self {
             url: rule.url,
+            url_header: rule.url_header,
             copy_headers: Some(rule.copy_headers),
             on: Some(rule.on),
             on_401: rule.on_401,
@@ -102,6 +113,7 @@ impl Default for ForwardAuth {
     fn default() -> Self {
         Self {
             url: None,
+            url_header: None,
             copy_headers: Vec::new(),
             on: AuthScope::All,
             on_401: None,
@@ -110,6 +122,20 @@ impl Default for ForwardAuth {
             is_blank: false,
         }
     }
+}
+
+/// A header that tells an auth service the URL of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+pub enum UrlHeader {
+    /// The path and query, as Traefik and Caddy send them.
+    #[serde(rename = "X-Forwarded-Uri")]
+    ForwardedUri,
+    /// The path and query, as in the example of nginx's `auth_request`.
+    #[serde(rename = "X-Original-URI")]
+    OriginalUri,
+    /// The whole URL, as ingress-nginx sends it.
+    #[serde(rename = "X-Original-URL")]
+    OriginalUrl,
 }
 
 /// Which requests an auth service checks.

@@ -231,6 +231,9 @@ fn check_url(
         // removed rather than rejected, because some load balancers always add one.
         remove_url_overrides(request.headers_mut());
     }
+    if site.function.is_some() && !site.auth.is_empty() {
+        progress.access.credentials.keep_headers(request.headers());
+    }
     if let Some(rule) = required.miss_auth.indices().next_back() {
         progress.access.miss_auth = rule.try_into().ok();
     }

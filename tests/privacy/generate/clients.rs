@@ -129,6 +129,9 @@ pub(super) fn add_identity(dice: &mut Dice, site: &Site, mix: &Mix, request: &mu
     } else if dice.chance(mix.bot_share) {
         headers.set("user-agent", Some(BOT));
     }
+    if has_auth {
+        headers.set("x-badge", dice.maybe(0.2, &["valid", "revoked"]));
+    }
     if let Some(cookie) = dice.maybe(mix.cookie_share, &["theme=dark", "consent=yes"]) {
         add_cookie(headers, cookie);
     }

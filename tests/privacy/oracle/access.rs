@@ -107,7 +107,11 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
             for (key, is_met) in &needs {
                 let spelling = if index == 0 { "" } else { ", other spelling" };
                 let applied = if method == "DELETE" { ", method override" } else { "" };
-                let what = format!("{key} at the {}", hop.cause);
+                let badge = visit.request.headers.get("x-badge").filter(|_| *key == "forward_auth");
+                let what = match badge {
+                    Some(badge) => format!("{key} with a {badge} badge"),
+                    None => format!("{key} at the {}", hop.cause),
+                };
                 match is_met {
                     true => verdict.add_outcome(format!("passed {what}")),
                     false => verdict.add_violation(Access, format!("{what}{spelling}{applied}")),

@@ -400,7 +400,8 @@ pub(crate) fn full_limit() -> RateLimit {
     }
 }
 
-const FORWARD_AUTH: &str = "url = 'http://a'\ncopy_headers = ['A']\non_401 = '/'";
+const FORWARD_AUTH: &str =
+    "url = 'http://a'\nurl_header = 'X-Original-URL'\ncopy_headers = ['A']\non_401 = '/'";
 
 fn build_compression() -> Compression {
     Compression {

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderValue, Uri};
@@ -23,6 +24,8 @@ pub(crate) struct Credentials {
     pub(super) rewritten_from: Option<Uri>,
     /// The client's cookies, for subrequests.
     pub(super) cookies: Option<HeaderValue>,
+    /// The client's headers, for the subrequests of a site with an auth service.
+    client_headers: Option<Arc<HeaderMap>>,
     /// Whether the request's headers come from a function rather than from the client.
     is_subrequest: bool,
     /// Set for subrequests, as a function may change the header that names the country.
@@ -60,11 +63,19 @@ impl Credentials {
         self.authorization.as_ref()
     }
 
-    /// For a subrequest, returns `headers` with the client's own cookies and `Authorization`
-    /// restored. Otherwise returns them unchanged.
+    /// Keeps a client's headers for [`Self::restore`].
+    pub(super) fn keep_headers(&mut self, headers: &HeaderMap) {
+        if !self.is_subrequest {
+            self.client_headers.get_or_insert_with(|| Arc::new(headers.clone()));
+        }
+    }
+
+    /// The client's own headers, for a request that has `headers`. A function can neither hide one
+    /// from an auth service, nor lend the client a key that is meant for the origin.
     pub(super) fn restore<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
         let mut restored = Cow::Borrowed(headers);
         if self.is_subrequest {
+            restored = Cow::Owned(self.client_headers.as_deref().cloned().unwrap_or_default());
             for (name, value) in [(COOKIE, &self.cookies), (AUTHORIZATION, &self.authorization)] {
                 restored.to_mut().remove(&name);
                 restored.to_mut().extend(value.clone().map(|value| (name, value)));

@@ -3,38 +3,43 @@
 //! # Invariants
 //! - Only a 2xx lets a request pass, or a failure with `on_error = "pass"`, which is for misses only.
 //! - The service is asked about the URL that the origin will get, and about each method that the origin may use.
-//! - Verdicts are not cached, so a logout takes effect at once.
+//! - The service gets the client's end-to-end headers, but none that could pass for the edge's own.
+//! - Verdicts are never reused: any header may decide, and a logout takes effect at once.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use meridian_config::site_rule::forward_auth::OnAuthError;
+use meridian_config::site_rule::forward_auth::{OnAuthError, UrlHeader};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::HeaderAction;
-use meridian_edge_base::message::unkeyed_input::list_method_overrides;
+use meridian_edge_base::message::unkeyed_input::{
+    is_forwarding_header, is_override, list_method_overrides,
+};
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_semantics::dictionary::is_dictionary_header;
+use meridian_edge_semantics::hop_by_hop::is_hop_by_hop;
 use meridian_edge_upstream::request::OriginRequest;
 use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::shield_protocol::is_internal;
 use meridian_edge_upstream::subrequest::send_subrequest;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, Grant, client_address};
+use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
+use crate::downstream::client_request::is_range_or_condition;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
 use crate::site::forward_auth::AuthService;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
-
-/// The client's headers that the service receives, apart from its credentials.
-const FORWARDED_HEADERS: [&str; 5] =
-    ["accept", "accept-language", "user-agent", "x-requested-with", "proxy-authorization"];
 
 type AuthResult = Result<Grant, Box<Response<Body>>>;
 
@@ -63,8 +68,13 @@ pub(crate) fn check_miss(
     site: &Arc<Site>,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
+    progress: Option<&AccessProgress>,
 ) -> impl Future<Output = AuthResult> + Send + use<> {
     let headers = WithheldHeaders::from_extensions(request.extensions()).restore(request.headers());
+    let headers = match progress {
+        Some(progress) => progress.access.credentials.restore(&headers),
+        None => Cow::Borrowed(&*headers),
+    };
     AuthCheck::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
 }
 
@@ -102,29 +112,31 @@ impl AuthCheck {
         };
         let url = format!("{scheme}://{host}{path}");
         let address = client.to_string();
+        let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
+        let url_header = service.as_ref().and_then(|service| service.url_header);
+        let reads = |header| url_header.is_none_or(|only| only == header);
         let forwarded = [
-            ("x-forwarded-proto", scheme),
-            ("x-forwarded-host", host),
-            ("x-forwarded-uri", path),
-            ("x-forwarded-for", &address),
-            ("x-real-ip", &address),
-            ("x-original-uri", path),
-            ("x-original-url", &url),
+            Some(("x-forwarded-proto", scheme)),
+            Some(("x-forwarded-host", host)),
+            Some(("x-forwarded-for", &address)),
+            Some(("x-real-ip", &address)),
+            reads(UrlHeader::ForwardedUri).then_some(("x-forwarded-uri", path)),
+            reads(UrlHeader::OriginalUri).then_some(("x-original-uri", path)),
+            reads(UrlHeader::OriginalUrl).then_some(("x-original-url", &url)),
         ];
-        let forwarded = forwarded
-            .map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
-        let is_sent = |name: &HeaderName| {
-            name == header::AUTHORIZATION || FORWARDED_HEADERS.contains(&name.as_str())
-        };
-        let sent = client_headers.iter().filter(|(name, _)| is_sent(name));
+        let forwarded = (forwarded.into_iter().flatten())
+            .filter_map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
+        // An identity is from an earlier check, and cookies are joined below.
+        let sent = client_headers.iter().filter(|(name, _)| {
+            is_sent(name) && !site.auth.is_identity_header(name) && *name != header::COOKIE
+        });
         let mut headers: Vec<_> = sent.map(|(name, value)| (name.clone(), value.clone())).collect();
         let cookies: Vec<_> =
             client_headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let cookies =
             HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok().filter(|line| !line.is_empty());
         headers.extend(cookies.map(|line| (header::COOKIE, line)));
-        headers.extend(forwarded.into_iter().flatten());
-        let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
+        headers.extend(forwarded);
         let core = Arc::clone(core);
         let site = Arc::clone(site);
         let method = method.clone();
@@ -195,6 +207,7 @@ impl AuthCheck {
         let url = utf8_percent_encode(&self.url, NON_ALPHANUMERIC).to_string();
         if let Some(login) = login.and_then(|login| login.replace("$url", &url).parse().ok()) {
             (head.status, body) = (StatusCode::FOUND, Bytes::new());
+            head.headers.remove(header::CONTENT_ENCODING);
             head.headers.remove(header::WWW_AUTHENTICATE);
             head.headers.insert(header::LOCATION, login);
         }
@@ -220,6 +233,24 @@ impl AuthCheck {
             respond::problem(&self.method, StatusCode::SERVICE_UNAVAILABLE, "auth_failed", detail);
         Box::new(self.core.count_response(&self.site, Outcome::Rejected, response))
     }
+}
+
+/// Whether the service gets this header of the client as it is.
+fn is_sent(name: &HeaderName) -> bool {
+    // Gateways such as PHP read `X_Real.IP` as `X-Real-IP`.
+    let folded = name.as_str().replace(|char: char| !char.is_ascii_alphanumeric(), "-");
+    let describes_request =
+        ["x-forwarded-", "x-original-"].iter().any(|one| folded.starts_with(one))
+            || is_forwarding_header(&folded)
+            || is_override(&folded)
+            || is_internal(name)
+            || matches!(*name, header::HOST | header::FORWARDED);
+    // These would apply to the check itself: its 304 would confirm the client's copy of the page.
+    let affects_exchange = is_range_or_condition(name)
+        || is_dictionary_header(name)
+        || matches!(*name, header::CONTENT_LENGTH | header::EXPECT)
+        || is_hop_by_hop(name) && name != header::PROXY_AUTHORIZATION;
+    !describes_request && !affects_exchange
 }
 
 /// The request's method, and the one from its method override headers, which only some origins

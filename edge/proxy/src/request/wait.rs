@@ -74,9 +74,9 @@ async fn wait_for_access_rule(suspended: &mut Suspended, mut check: PendingDecis
 }
 
 async fn wait_for_miss_auth(suspended: &mut Suspended, plan: FetchPlan) -> Resumption {
-    let Suspended { core, site, request, state, edits, .. } = suspended;
+    let Suspended { core, site, request, state, progress, edits } = suspended;
     // Boxed, so that the other waits do not pay for the size of a request to the service.
-    let check = Box::pin(forward_auth::check_miss(core, site, request, state));
+    let check = Box::pin(forward_auth::check_miss(core, site, request, state, progress.as_ref()));
     match check.await {
         Ok(grant) => {
             state.miss_auth = None;

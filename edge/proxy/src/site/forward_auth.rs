@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue};
 use meridian_config::edge::Site as SiteConfig;
-use meridian_config::site_rule::forward_auth::ForwardAuth;
+use meridian_config::site_rule::forward_auth::{ForwardAuth, UrlHeader};
 use meridian_edge_upstream::server::Upstream;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
@@ -18,6 +18,8 @@ pub(crate) struct AuthService {
     pub(crate) upstream: Arc<Upstream>,
     /// The path and query of requests to the service.
     pub(crate) target: String,
+    /// `None`: it may read any of them, and a missing one could open a path.
+    pub(crate) url_header: Option<UrlHeader>,
     pub(crate) copy_headers: Box<[HeaderName]>,
 }
 
@@ -38,10 +40,12 @@ impl SiteAuth {
         let build = |config: &ForwardAuth| {
             let url = config.url.as_ref()?;
             let upstream = origins.get(names.iter().position(|name| **name == url.server)?)?;
+            let target = url.format_target(site.find_url(&url.server)?);
             Some(Arc::new(AuthService {
                 config: config.clone(),
                 upstream: Arc::clone(upstream),
-                target: url.format_target(site.find_url(&url.server)?),
+                url_header: config.url_header.or_else(|| find_url_header(&target)),
+                target,
                 copy_headers: config
                     .copy_headers
                     .iter()
@@ -60,6 +64,10 @@ impl SiteAuth {
 
     pub(crate) fn find_service(&self, rule: usize) -> Option<&Arc<AuthService>> {
         self.services.get(rule)?.as_ref()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.services.is_empty()
     }
 
     pub fn uses(&self, upstream: &Arc<Upstream>) -> bool {
@@ -101,7 +109,7 @@ impl SiteAuth {
     }
 
     /// Whether an auth service names the user in this header.
-    pub(super) fn is_identity_header(&self, name: &HeaderName) -> bool {
+    pub(crate) fn is_identity_header(&self, name: &HeaderName) -> bool {
         self.identity_headers.contains(name)
     }
 
@@ -113,5 +121,14 @@ impl SiteAuth {
                 out.extend(percent_encode(value.as_bytes(), NON_ALPHANUMERIC));
             }
         }
+    }
+}
+
+/// The header that an endpoint of Authelia reads. By default, it refuses a head above 4 KiB.
+fn find_url_header(target: &str) -> Option<UrlHeader> {
+    match target.split('?').next()?.rsplit_once("/api/authz/")?.1 {
+        "forward-auth" => Some(UrlHeader::ForwardedUri),
+        "auth-request" => Some(UrlHeader::OriginalUrl),
+        _ => None,
     }
 }
