@@ -11,6 +11,8 @@ use crate::role::resolve;
 use crate::units::{HumanDuration, deserialize_listen};
 use crate::violation::{KeyPath, Violation};
 
+const MAX_OTHER_SERVERS: usize = 8;
+
 /// Further sources of client locations, and the load limit of edges. Use the same settings on
 /// replicas and front doors.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize, Serialize)]
@@ -63,6 +65,12 @@ pub struct Dns {
     /// The name of this server, for the delegation. It must be outside the zone.
     /// Example: `"ns1.example"`
     pub server: String,
+    /// The other names in the delegation, if several front doors serve the zone. Resolvers replace
+    /// the delegation with the zone's own NS records, so each front door must list all. At most 8,
+    /// outside the zone.
+    /// Example: `["ns2.example"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_servers: Vec<String>,
     /// How long resolvers may cache an answer, in whole seconds. Clients may use a dead edge for
     /// this long.
     /// Range: 10ms to 1d.
@@ -91,11 +99,21 @@ impl Dns {
         errors: &mut Vec<Violation>,
     ) {
         check_domain(&at.key("zone"), &self.zone, errors);
-        check_domain(&at.key("server"), &self.server, errors);
-        if self.server == self.zone || self.server.ends_with(&format!(".{}", self.zone)) {
-            let rule =
-                format!("must be outside the zone {}: names in it resolve to edges", self.zone);
-            errors.push(at.key("server").invalid(&self.server, rule).with(&at.key("zone")));
+        let mut check_server = |here: &KeyPath<'_>, server: &String| {
+            check_domain(here, server, errors);
+            if *server == self.zone || server.ends_with(&format!(".{}", self.zone)) {
+                let rule =
+                    format!("must be outside the zone {}: names in it resolve to edges", self.zone);
+                errors.push(here.invalid(server, rule).with(&at.key("zone")));
+            }
+        };
+        check_server(&at.key("server"), &self.server);
+        let here = at.key("other_servers");
+        for (index, server) in self.other_servers.iter().enumerate() {
+            check_server(&here.index(index), server);
+        }
+        if self.other_servers.len() > MAX_OTHER_SERVERS {
+            errors.push(here.error(format!("must have at most {MAX_OTHER_SERVERS} entries")));
         }
         let day = HumanDuration::secs(86_400);
         check_timeout(&at.key("ttl"), self.ttl, day, errors);

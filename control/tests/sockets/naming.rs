@@ -83,6 +83,7 @@ async fn resolves_to_the_nearest_healthy_edges() {
             listen: any_port(),
             zone: "cdn.example".to_owned(),
             server: "ns1.example".to_owned(),
+            other_servers: Vec::new(),
             ttl: HumanDuration::secs(20),
             answers: NonZeroU32::MIN,
         });
@@ -127,6 +128,7 @@ async fn spreads_clients_over_all_edges_of_a_region() {
             listen: any_port(),
             zone: "cdn.example".to_owned(),
             server: "ns1.example".to_owned(),
+            other_servers: Vec::new(),
             ttl: HumanDuration::secs(20),
             answers: NonZeroU32::new(2).unwrap(),
         });

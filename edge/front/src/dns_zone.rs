@@ -6,13 +6,14 @@
 //! # Invariants
 //! - No input causes a panic. Only queries get a response, so two servers never answer each other
 //!   endlessly.
-//! - A response is hardly longer than its query, and never longer than its sender accepts.
+//! - A response has only the records of its question, and is never longer than its sender accepts.
 //! - If a response depends on the client's subnet, it says that it is valid only for this subnet,
 //!   so that resolvers do not cache it for others.
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use meridian_config::control::steering::Dns;
@@ -58,8 +59,8 @@ pub(crate) struct Zone {
     name: Vec<u8>,
     /// The RDATA of the zone's SOA record.
     soa: Vec<u8>,
-    /// The RDATA of the zone's NS record.
-    ns: Vec<u8>,
+    /// The RDATA of the zone's NS records.
+    servers: BTreeSet<Vec<u8>>,
     ttl: u32,
     max_answers: usize,
 }
@@ -78,6 +79,7 @@ impl Zone {
             |text: &str| encode_name(text).ok_or_else(|| format!("{text} is not a domain name"));
         let zone = name(&dns.zone)?;
         let ns = name(&dns.server)?;
+        let servers = dns.other_servers.iter().chain([&dns.server]).map(|server| name(server));
         let ttl = u32::try_from(dns.ttl.get().as_secs()).unwrap_or(u32::MAX);
         // There are no secondary servers, so the serial and their timers do not matter.
         let serial = 1;
@@ -88,7 +90,7 @@ impl Zone {
         let mailbox = name(&format!("hostmaster.{}", dns.zone))?;
         Ok(Self {
             soa: [ns.as_slice(), &mailbox, numbers.as_flattened()].concat(),
-            ns,
+            servers: servers.collect::<Result<_, _>>()?,
             ttl,
             max_answers: usize::try_from(dns.answers.get()).unwrap_or(usize::MAX),
             name: zone,
@@ -109,16 +111,15 @@ impl Zone {
         let query = Query::parse(&header, bytes);
         let mut response = DnsResponse::new(header, query, ResponseCode::NoError, MAX_PAYLOAD);
         let edns = query.and_then(|query| query.edns);
+        let option = edns.and_then(|edns| edns.option(CLIENT_SUBNET));
+        let subnet = option.and_then(parse_subnet);
         response.code = match query {
             _ if header.opcode() != OPCODE_QUERY => ResponseCode::NotImplemented,
             None => ResponseCode::FormatError,
             Some(_) if edns.is_some_and(|edns| edns.version > 0) => ResponseCode::BadVersion,
+            Some(_) if option.is_some() && subnet.is_none() => ResponseCode::FormatError,
             Some(query) => {
-                let option = edns.and_then(|edns| edns.option(CLIENT_SUBNET));
-                let subnet = option.and_then(parse_subnet);
-                response.option = option
-                    .filter(|_| subnet.is_some())
-                    .map(|option| (CLIENT_SUBNET, with_full_scope(option)));
+                response.option = option.map(|option| (CLIENT_SUBNET, with_full_scope(option)));
                 // A prefix length of 0 means that the client withholds its address.
                 let client = subnet.filter(|subnet| subnet.bits > 0);
                 let client = client.map_or(from, |subnet| subnet.address);
@@ -177,7 +178,10 @@ impl Zone {
             kind::SOA if offset == 0 => {
                 response.answers.push(record(0, kind::SOA, self.soa.clone()))
             }
-            kind::NS if offset == 0 => response.answers.push(record(0, kind::NS, self.ns.clone())),
+            kind::NS if offset == 0 => {
+                let servers = self.servers.iter().cloned();
+                response.answers.extend(servers.map(|server| record(0, kind::NS, server)));
+            }
             // An empty response would mean that the name has no addresses either.
             kind::ANY => response.answers.push(record(0, kind::HINFO, ANY_HINFO.to_vec())),
             kind::AXFR | kind::IXFR => return ResponseCode::Refused, // zone transfers are not supported
@@ -200,16 +204,21 @@ fn format_name(question: &Question<'_>) -> Option<String> {
     Some(labels.collect::<Option<Vec<_>>>()?.join(".").to_ascii_lowercase())
 }
 
-/// The subnet in an option; `None` if it is invalid.
+/// The subnet in an option; `None` if it is malformed (RFC 7871 §6, §7.2.1).
 fn parse_subnet(data: &[u8]) -> Option<Subnet> {
-    let [0, family, bits, _scope, prefix @ ..] = data else { return None };
+    let [0, family, bits, 0, prefix @ ..] = data else { return None };
     let mut octets = [0; 16];
     let length = match family {
+        0 => 0, // `dig +subnet=0` withholds the family too
         1 => 4,
         2 => 16,
         _ => return None,
     };
-    if prefix.len() > length || usize::from(*bits) > length * 8 {
+    let unused_bits = (8 - u32::from(*bits) % 8) % 8;
+    if usize::from(*bits) > length * 8
+        || prefix.len() != usize::from(bits.div_ceil(8))
+        || prefix.last().is_some_and(|last| last.trailing_zeros() < unused_bits)
+    {
         return None;
     }
     octets.iter_mut().zip(prefix).for_each(|(octet, prefix)| *octet = *prefix);

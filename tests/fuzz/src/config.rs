@@ -21,6 +21,7 @@ pub(crate) mod control {
         pub(crate) struct Dns {
             pub(crate) zone: String,
             pub(crate) server: String,
+            pub(crate) other_servers: Vec<String>,
             pub(crate) ttl: crate::config::Value<std::time::Duration>,
             pub(crate) answers: crate::config::Value<u32>,
         }

@@ -56,6 +56,7 @@ pub(crate) fn check_input(input: &[u8]) -> Checked {
     let zone = Zone::from_config(&Dns {
         zone: "example".to_owned(),
         server: "ns.example".to_owned(),
+        other_servers: Vec::new(),
         ttl: Value(Duration::from_secs(30)),
         answers: Value(ADDRESSES),
     });
@@ -97,7 +98,10 @@ fn check_exchange(zone: &Zone, input: &[u8], transport: Transport) -> Checked {
             && options.iter().all(|opt| opt.owner.labels.is_empty() && has_whole_options(opt.data));
         return require(!is_valid, "valid query rejected", &query);
     }
-    require(response.flags & 0xf != FORMAT_ERROR, "format error with a question", &response)?;
+    // Only a client subnet can be malformed in a query that was parsed.
+    let has_options = options.iter().any(|opt| !opt.data.is_empty());
+    let is_accepted = response.flags & 0xf != FORMAT_ERROR;
+    require(is_accepted || has_options, "format error with a question", &response)?;
     require_equal(&response.questions, &query.questions, "question differs")?;
     require_equal(response.additional.len(), options.len(), "number of OPT records differs")?;
     check_names(&response)

@@ -137,6 +137,7 @@ pub(crate) fn full_front() -> Front {
             listen: "127.0.0.1:3".parse().unwrap(),
             zone: "a".to_owned(),
             server: "b".to_owned(),
+            other_servers: vec!["c".to_owned()],
             ttl: HumanDuration::secs(1),
             answers: NonZeroU32::MIN,
         }),

@@ -97,6 +97,12 @@ fn dns_servers_are_outside_their_zone() {
                 "dns.server = 'a.cdn.example': must be outside the zone cdn.example: names in it \
                  resolve to edges",
             ),
+            ("dns.other_servers = ['ns.example', 'ns2.example']", ""),
+            (
+                "dns.other_servers = ['cdn.example']",
+                "dns.other_servers[0] = 'cdn.example': must be outside the zone cdn.example: names \
+                 in it resolve to edges",
+            ),
             ("dns.answers = 9", "must be at most 8"),
             ("dns.ttl = '25h'", "must be at most 1d"),
             (

@@ -16,6 +16,7 @@ fn zone() -> Zone {
         listen: "127.0.0.1:0".parse().unwrap(),
         zone: "cdn.example".to_owned(),
         server: "ns1.example".to_owned(),
+        other_servers: vec!["ns2.example".to_owned(), "ns1.example".to_owned()],
         ttl: meridian_config::units::HumanDuration::secs(20),
         answers: std::num::NonZeroU32::new(2).unwrap(),
     };
@@ -93,11 +94,13 @@ fn resolves_by_subnet_or_resolver_address() {
         ("Www.CDN.example", &[0, 1, 24, 0, 198, 51, 100][..], "198.51.100.0", Some(24)),
         ("a.b.cdn.example", &[0, 1, 0, 0], "192.0.2.53", Some(0)), // the client does not want to be located
         ("cdn.example", &[0, 2, 32, 0, 0x20, 1, 0xd, 0xb8], "2001:db8::", Some(32)),
-        ("cdn.example", &[0, 1, 33, 0, 1, 2, 3, 4], "192.0.2.53", None), // not a valid subnet
+        ("cdn.example", &[0, 1, 22, 0, 198, 51, 100], "198.51.100.0", Some(22)),
+        ("cdn.example", &[0, 0, 0, 0], "192.0.2.53", Some(0)),
     ];
     for (name, data, want, scope) in rows {
         let edges = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(|ip| ip.parse().unwrap());
-        let query = query(0, name, [kind::A, CLASS_IN], Some((0, &subnet(data))));
+        let option = if data.is_empty() { Vec::new() } else { subnet(data) };
+        let query = query(0, name, [kind::A, CLASS_IN], Some((0, &option)));
         let answer = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, |asked| {
             assert_eq!((asked.from.to_string(), asked.v6), (want.to_owned(), false), "{name}");
             Some(edges.to_vec())
@@ -121,6 +124,26 @@ fn resolves_by_subnet_or_resolver_address() {
 }
 
 #[test]
+fn rejects_malformed_subnets() {
+    let rows: [(&str, &[u8]); 8] = [
+        ("empty", &[]),
+        ("an unknown family", &[0, 3, 8, 0, 1]),
+        ("an address without a family", &[0, 0, 8, 0, 1]),
+        ("a long prefix", &[0, 1, 33, 0, 1, 2, 3, 4, 0]),
+        ("too few octets", &[0, 1, 24, 0, 198, 51]),
+        ("too many octets", &[0, 1, 24, 0, 198, 51, 100, 0]),
+        ("bits beyond the prefix", &[0, 1, 22, 0, 198, 51, 102]),
+        ("a scope", &[0, 1, 24, 24, 198, 51, 100]),
+    ];
+    for (what, data) in rows {
+        let query = query(0, "cdn.example", [kind::SOA, CLASS_IN], Some((0, &subnet(data))));
+        let answer = zone().respond(&query, RESOLVER, Transport::Udp, no_txt, nowhere).unwrap();
+        // Without the OPT record, the resolver would conclude that the server lacks EDNS.
+        assert_eq!(reported(&answer), (RESPONSE | 1, [0, 0, 1]), "{what}");
+    }
+}
+
+#[test]
 fn answers_resolvers_that_request_signatures() {
     let edge = || Some(vec![RESOLVER]);
     for (extended, want) in [(0, 0), (0x8000, 0x8000), (0xffff, 0x8000)] {
@@ -138,7 +161,7 @@ fn distinguishes_missing_records_from_foreign_names() {
     let rows = [
         // name, type, flags, answers, authorities
         ("cdn.example", kind::SOA, AUTHORITATIVE, 1, 0),
-        ("cdn.example", kind::NS, AUTHORITATIVE, 1, 0),
+        ("cdn.example", kind::NS, AUTHORITATIVE, 2, 0),
         ("a.cdn.example", kind::NS, AUTHORITATIVE, 0, 1),
         ("a.cdn.example", kind::SOA, AUTHORITATIVE, 0, 1),
         ("cdn.example", kind::AAAA, AUTHORITATIVE, 0, 1), // there are edges, but none with IPv6
