@@ -308,6 +308,10 @@ impl Ca {
                 let to_seconds = |time: i64| Seconds::try_from(time).unwrap_or(0);
                 let start = window.start.unix_timestamp();
                 let end = window.end.unix_timestamp();
+                if end <= start {
+                    // RFC 9773 §4.2: this is the same as no response.
+                    return Err(AcmeError::transient("the renewal window ends before it starts"));
+                }
                 Ok(Some((to_seconds(start), to_seconds(end), retry_after.as_secs())))
             }
             Err(Error::Unsupported(_)) => Ok(None),

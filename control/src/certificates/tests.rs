@@ -377,6 +377,17 @@ async fn renews_within_the_window_of_the_ca() {
 }
 
 #[tokio::test]
+async fn ignores_a_window_that_does_not_end_after_its_start() {
+    for end in [3_600, 7_200] {
+        let world = World::new(true, |ca| ca.window = Some((7_200, end)));
+        world.pass(3 * HOUR).await;
+        assert_eq!(world.ca.issued(), 1, "{end}");
+        let order = world.order();
+        assert!(order.window.is_none() && order.ask_window > world.board.now(), "{end}");
+    }
+}
+
+#[tokio::test]
 async fn a_stale_window_costs_at_most_four_certificates_a_week() {
     let world = World::new(true, |ca| ca.window = Some((-9 * 86_400, -8 * 86_400)));
     world.pass(6 * DAY).await;
