@@ -100,7 +100,8 @@ async fn clients_see_what_is_left() {
     let edge = EdgeProcess::start(&origin, rules(text)).await;
     for left in [2, 1, 0] {
         let reply = edge.get(PAGE).await; // one miss, then hits of the fast path
-        assert_eq!(reply.header("ratelimit-policy"), Some("\"all\";q=3;w=3600;burst=3"));
+        let policy = "\"all\";q=3;w=3600;burst=3;meridian-burst=3";
+        assert_eq!(reply.header("ratelimit-policy"), Some(policy));
         let told = reply.header("ratelimit").unwrap();
         assert!(told.starts_with(&format!("\"all\";a={left};w=")), "{told}");
     }
