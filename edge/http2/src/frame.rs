@@ -108,6 +108,13 @@ impl<'b> Frame<'b> {
         self.payload.try_into().map_err(|_other| WRONG_SIZE)
     }
 
+    /// The first `N` bytes of a payload that has at least as many, and the rest.
+    pub(crate) fn split_payload<const N: usize>(
+        self,
+    ) -> Result<(&'b [u8; N], &'b [u8]), ProtocolError> {
+        self.payload.split_first_chunk().ok_or(WRONG_SIZE)
+    }
+
     /// The payload without padding, and without `skipped` bytes that come first.
     pub(crate) fn unpadded_payload(self, skipped: usize) -> Result<&'b [u8], ProtocolError> {
         let mut rest = self.payload;

@@ -125,7 +125,7 @@ impl Session {
                 check_dependency(frame.id, &frame.fixed_payload::<5>()?).map(|()| None)
             }
             (frame::PRIORITY_UPDATE, 0) => {
-                let (id, value) = frame.payload.split_first_chunk().ok_or(INVALID_VALUE)?;
+                let (id, value) = frame.split_payload()?;
                 let id = u32::from_be_bytes(*id) & frame::MAX_U31;
                 Ok(Some(Event::Priority(id, Priority::parse(value))))
             }
@@ -136,6 +136,7 @@ impl Session {
             (frame::PING, 0) => self.handle_ping(frame),
             // A client's GOAWAY forbids new streams to the server, not to the client itself (§6.8).
             (frame::GOAWAY, 0) => {
+                frame.split_payload::<8>()?;
                 self.graceful_shutdown();
                 Ok(None)
             }

@@ -140,8 +140,6 @@ fn faults_end_the_connection() {
         ("a ping of a stream", frame(PING, 0, 3, &[0; 8]), Code::Protocol),
         ("an empty increment", update(0, 0), Code::Protocol),
         ("small frames", setting(frame::MAX_FRAME_SIZE, 0x3fff), Code::Protocol),
-        ("a short ping", frame(PING, 0, 0, &[0; 7]), Code::FrameSize),
-        ("half a setting", frame(SETTINGS, 0, 0, &[0; 3]), Code::FrameSize),
         ("the head of a long frame", vec![0, 0x40, 1, DATA, 0, 0, 0, 0, 3], Code::FrameSize),
         ("a large window", update(0, frame::MAX_U31), Code::FlowControl),
         ("a large first window", setting(frame::INITIAL_WINDOW_SIZE, 1 << 31), Code::FlowControl),
@@ -162,6 +160,37 @@ fn faults_end_the_connection() {
         let said = events(&mut session, &[upload(3, None), bytes].concat());
         assert_eq!(said.last(), Some(&format!("{code:?}")), "{what}");
         assert_eq!(sent(&mut session), [away(3, code)], "{what}");
+    }
+}
+
+#[test]
+fn checks_the_length_of_each_frame_type() {
+    type IsValid = fn(usize) -> bool;
+    let rows: [(u8, u8, u32, IsValid); 14] = [
+        // type, flags, stream
+        (DATA, 0, 3, |_| true),
+        (DATA, PADDED, 3, |length| length >= 1),
+        (HEADERS, 0, 5, |_| true),
+        (HEADERS, PADDED, 5, |length| length >= 1),
+        (HEADERS, HAS_PRIORITY, 5, |length| length >= 5),
+        (HEADERS, PADDED | HAS_PRIORITY, 5, |length| length >= 6),
+        (PRIORITY, 0, 3, |length| length == 5),
+        (RST_STREAM, 0, 3, |length| length == 4),
+        (SETTINGS, 0, 0, |length| length.is_multiple_of(6)),
+        (SETTINGS, ACK, 0, |length| length == 0),
+        (PING, 0, 0, |length| length == 8),
+        (GOAWAY, 0, 0, |length| length >= 8),
+        (WINDOW_UPDATE, 0, 3, |length| length == 4),
+        (PRIORITY_UPDATE, 0, 0, |length| length >= 4),
+    ];
+    for (kind, flags, id, is_valid) in rows {
+        for length in 0..=13 {
+            let mut session = connected();
+            let bytes = frame(kind, flags, id, &vec![0; length]);
+            events(&mut session, &[upload(3, None), bytes].concat());
+            let is_refused = sent(&mut session).contains(&away(3, Code::FrameSize));
+            assert_eq!(is_refused, !is_valid(length), "type {kind}, flags {flags}, {length} bytes");
+        }
     }
 }
 
