@@ -27,6 +27,7 @@ use meridian_control_tls::connect::Connector;
 use meridian_control_tls::handshake::HandshakeError;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_control_tls::roots;
+use meridian_control_wire::uncounted::UNCOUNTED;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -83,6 +84,7 @@ pub(crate) struct Client {
     ca: Option<ClusterCa>,
     timeout: Duration,
     max_size: usize,
+    is_uncounted: bool,
 }
 
 /// A request, before it is addressed to one of the listeners.
@@ -123,6 +125,7 @@ impl Client {
             ca: None,
             timeout: CALL_TIMEOUT,
             max_size: MAX_RESPONSE_SIZE,
+            is_uncounted: false,
         })
     }
 
@@ -198,6 +201,12 @@ impl Client {
     #[must_use]
     pub(crate) fn with_max_size(self, max_size: usize) -> Self {
         Self { max_size, ..self }
+    }
+
+    /// Sets whether replicas leave the calls out of their statistics.
+    #[must_use]
+    pub(crate) fn with_uncounted(self, is_uncounted: bool) -> Self {
+        Self { is_uncounted, ..self }
     }
 
     /// Sets the `Host` of the requests.
@@ -496,6 +505,9 @@ impl Client {
             .header(ACCEPT, "application/json, application/problem+json, text/plain, */*")
             .header(USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION")))
             .bearer_auth(token);
+        if self.is_uncounted {
+            builder = builder.header(UNCOUNTED, "yes");
+        }
         if let Some((name, value)) = &call.header {
             builder = builder.header(name, *value);
         }

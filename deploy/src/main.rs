@@ -107,7 +107,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Api(args) => api::print_openapi(&args),
         Command::Status(args) => status::run_status(&args),
         Command::Open(args) => browse::run_open(&args),
-        Command::Console(args) => console::run_console(&args),
+        Command::Console(args) => console::run_console(&args, status::console_check::check_cluster),
         Command::Trust(args) => trust::trust(&args.stores),
         Command::Untrust(args) => trust::untrust(&args.stores),
         Command::Logs(args) => logs::print_logs(&args),

@@ -1,11 +1,12 @@
 //! Periodic tasks: closes idle upstream connections, updates breakers, runs health checks, expires
-//! pins, acquires the disk cache directory, refreshes error pages, and reloads changed certificates
-//! and function files.
+//! pins, acquires the disk cache directory, refreshes error pages, samples the traffic history, and
+//! reloads changed certificates and function files.
 
 mod error_pages;
 pub(crate) mod memory;
 mod origin_checks;
 pub(crate) mod sweep;
+mod traffic_history;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +17,6 @@ use meridian_control_node::sys::{self};
 use meridian_control_node::tasks::Tasks;
 use meridian_edge_base::error::RunError;
 use meridian_edge_proxy::functions::file_watcher::watch_function_files;
-use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
 use tokio::time::sleep;
@@ -46,6 +46,8 @@ pub(crate) async fn run_maintenance(
     tasks.spawn(stop.clone().run_until_cancelled_owned(reloading));
     let refreshing = error_pages::refresh_error_pages(Arc::clone(&edge));
     tasks.spawn(stop.clone().run_until_cancelled_owned(refreshing));
+    let sampling = traffic_history::sample_traffic(Arc::clone(&edge));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(sampling));
     // With a journal, this process already owns the directory. Trying to acquire it again would
     // record there that the edge ran without it.
     let owns_dir = edge.journal.is_persistent();
@@ -56,7 +58,6 @@ pub(crate) async fn run_maintenance(
         tasks.spawn(stop.clone().run_until_cancelled_owned(rewrite_popular(Arc::clone(&edge))));
     }
     let mut is_watching = false;
-    let mut minute = 0;
     health_checks.sync_with(&edge, &edge.list_upstreams());
     while stop.run_until_cancelled(sleep(TICK_INTERVAL)).await.is_some() {
         let now = edge.clock.mono();
@@ -77,7 +78,7 @@ pub(crate) async fn run_maintenance(
         }
         health_checks.sync_with(&edge, &upstreams);
         problems::refresh(&edge);
-        maintain_traffic(&edge, &mut minute).await;
+        maintain_traffic(&edge).await;
         let functions = &edge.functions;
         if !is_watching && !functions.code_store.files().is_empty() {
             let watching = watch_function_files(
@@ -164,35 +165,15 @@ fn reload_changed_files(edge: &Edge) {
     edge.list_upstreams().iter().for_each(|upstream| upstream.reload_files(now));
 }
 
-/// Max per-minute rows of traffic history for all sites together, 112 bytes each: a day for 100
-/// sites with traffic.
-const MAX_ROWS: usize = 100 * MAX_MINUTES;
-
-/// Advances the per-minute traffic history, ends idle tails, and replays trials. Call it once a
-/// second. `minute` is the minute of the last call.
-async fn maintain_traffic(edge: &Edge, minute: &mut u64) {
+/// Ends idle tails, and replays trials. Call it once a second.
+async fn maintain_traffic(edge: &Edge) {
     let now = edge.clock.now();
     let traffic = Arc::clone(&edge.traffic);
     traffic.refill_samplers();
     traffic.tails.expire(now.mono);
-    let seconds = unix_time(now.wall).as_secs();
-    if std::mem::replace(minute, seconds / 60) != seconds / 60 {
-        close_minute(edge, seconds);
-    }
     if traffic.trials.is_active()
         && let Err(error) = sys::blocking(move || traffic.trials.replay_queued(now.mono)).await
     {
         tracing::error!(%error, "cannot replay a trial");
-    }
-}
-
-fn close_minute(edge: &Edge, now: u64) {
-    let sites = edge.sites.load();
-    let counts: Vec<TrafficCounts> =
-        sites.all().iter().map(|site| TrafficCounts::read(&site.counters)).collect();
-    let active = counts.iter().filter(|counts| counts.requests() > 0).count();
-    let max = (MAX_ROWS / active.max(1)).clamp(1, MAX_MINUTES);
-    for (site, counts) in sites.all().iter().zip(counts) {
-        site.traffic.history.lock().advance(now, counts, max);
     }
 }

@@ -88,6 +88,19 @@ impl Collector for ProcessCollector {
 pub struct StatusCodeCounters([AtomicU64; STATUS_CODES.len() + 1]);
 
 impl StatusCodeCounters {
+    /// The number of counters.
+    pub const LEN: usize = STATUS_CODES.len() + 1;
+
+    /// The label value of each counter.
+    pub fn list_labels() -> impl Iterator<Item = &'static str> {
+        STATUS_LABELS.iter().map(String::as_str).chain(["other"])
+    }
+
+    /// The counts, in the order of [`Self::list_labels`].
+    pub fn read(&self) -> [u64; Self::LEN] {
+        self.0.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
     pub fn count(&self, status: u16) {
         let index = STATUS_CODES.iter().position(|code| *code == status);
         if let Some(count) = self.0.get(index.unwrap_or(STATUS_CODES.len())) {
@@ -103,8 +116,10 @@ impl StatusCodeCounters {
                 *total += count.load(Ordering::Relaxed);
             }
         }
-        let labels = STATUS_LABELS.iter().map(String::as_str).chain(["other"]);
-        labels.zip(totals).filter(|(label, total)| *total > 0 || *label == "200").collect()
+        Self::list_labels()
+            .zip(totals)
+            .filter(|(label, total)| *total > 0 || *label == "200")
+            .collect()
     }
 }
 

@@ -202,6 +202,9 @@ pub struct DiskHitRatioEstimate {
 pub struct OriginStatus {
     /// Its name.
     pub name: String,
+    /// `host:port`, or a path. Empty from earlier versions.
+    #[serde(default)]
+    pub address: String,
     /// Another edge of this CDN, in place of an origin.
     pub shield: bool,
     /// Whether it is considered reachable.
@@ -229,6 +232,23 @@ pub struct OriginStatus {
     /// The median time to its response headers; `null` before the first one.
     #[serde(default)]
     pub latency_seconds: Option<f64>,
+    /// Its last failure, even if it has recovered.
+    #[serde(default)]
+    pub last_error: Option<OriginError>,
+    /// Since when it has failed without a success, in seconds since 1970.
+    #[serde(default)]
+    pub failing_since: Option<u64>,
+}
+
+/// A failed request or health check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OriginError {
+    /// The error as in `Proxy-Status`, such as `connection_refused`; or `status` or `health_check`.
+    pub kind: String,
+    /// One line for people.
+    pub message: String,
+    /// Its time, in seconds since 1970.
+    pub at: u64,
 }
 
 /// The breaker of an origin.

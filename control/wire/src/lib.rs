@@ -14,6 +14,7 @@
 //! - [`edge_status`], [`explain`], [`function`], [`edge_admin`]: the admin listener of an edge
 //! - [`traffic`]: why requests miss, top lists and the tail. [`trial`]: a proposed site in live
 //!   traffic
+//! - [`series`]: the responses of an edge over time, for charts
 //! - [`outage`]: what survives an origin outage, and rehearsals of one
 //! - [`join`]: invitations, joined and removed nodes, and the list of replicas
 //! - [`uncounted`]: the header that marks the console's requests
@@ -65,6 +66,7 @@ pub mod rollout;
 pub mod secret;
 pub mod seed;
 pub mod selector;
+pub mod series;
 pub mod site_history;
 pub mod site_purge;
 pub mod steering;

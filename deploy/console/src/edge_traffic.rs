@@ -124,11 +124,11 @@ fn parse_positions(from: &str) -> Result<BTreeMap<String, u64>, Problem> {
     positions.ok_or_else(|| bad_query("from must be the `next` of the last response".to_owned()))
 }
 
-fn bad_query(detail: String) -> Problem {
+pub(crate) fn bad_query(detail: String) -> Problem {
     Problem::new(Code::BadRequest, detail)
 }
 
-fn build_target(path: &str, parameters: &BTreeMap<&str, String>) -> String {
+pub(crate) fn build_target(path: &str, parameters: &BTreeMap<&str, String>) -> String {
     let pairs = parameters
         .iter()
         .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
@@ -159,7 +159,8 @@ fn merge_tails(responses: Responses<TailPage>, positions: &BTreeMap<String, u64>
     let mut next = Vec::new();
     for (edge, response) in responses {
         match response {
-            Ok(page) => {
+            Ok(mut page) => {
+                page.split_failures();
                 next.push(format!("{edge}:{}", page.next));
                 tail.lost = tail.lost.saturating_add(page.lost);
                 let lines = page.lines.into_iter();

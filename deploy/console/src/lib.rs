@@ -11,6 +11,8 @@
 //!   `node_client` connections to nodes
 //! - `edge_traffic` fetches the traffic reports and the tails of all edges, through `edge_admin` ·
 //!   [`outage`] what survives an origin outage · [`sites`] the site editor
+//! - [`problems`] what `status --check` finds · `series` the data of charts · `events` their marks ·
+//!   `memo` shares recent results
 //!
 //! # Invariants
 //! - Every change needs the key of this console process. Without it, only a browser on this machine
@@ -24,6 +26,7 @@ pub mod cluster;
 pub mod error;
 pub mod load_tests;
 pub mod outage;
+pub mod problems;
 pub mod request_rates;
 pub mod sites;
 pub mod traffic;
@@ -36,12 +39,15 @@ mod edge_admin;
 mod edge_traffic;
 mod edges;
 mod event_feed;
+mod events;
 mod lab;
+mod memo;
 mod node_client;
 mod nodes;
 mod partitions;
 mod poller;
 mod routes;
+mod series;
 mod service;
 mod state;
 mod subscriptions;
@@ -68,12 +74,15 @@ use crate::changes::Change;
 use crate::cluster::{DescribeCluster, DescribeClusterAt};
 use crate::error::ConsoleError;
 use crate::event_feed::{CHANGE_EVENT, CLUSTER_EVENT, EventFeed, SECOND_EVENT};
+use crate::events::EventSource;
 use crate::lab::Lab;
 use crate::lab::cluster::Launcher;
 use crate::load_tests::{LoadCommand, LoadTests};
 use crate::node_client::NodeClient;
 use crate::nodes::Nodes;
+use crate::problems::{CheckCluster, ProblemSource};
 use crate::request_rates::RequestCounts;
+use crate::series::SeriesSource;
 use crate::service::Service;
 use crate::state::Console;
 use crate::subscriptions::Subscriptions;
@@ -112,6 +121,8 @@ pub struct Settings {
     pub key: String,
     /// Describes the cluster; `None` while it is not known. Called once a second.
     pub describe: DescribeCluster,
+    /// Finds the problems of the cluster.
+    pub check: CheckCluster,
     /// A directory that replaces the embedded static files, for development.
     pub web_dir: Option<PathBuf>,
     /// Describes the private clusters of experiments, which are started with the same program as
@@ -191,6 +202,9 @@ impl BoundConsole {
             loads: Arc::new(LoadTests::new(settings.load, Arc::clone(&feed), stop.clone())),
             feed,
             lab,
+            problems: ProblemSource::new(settings.check),
+            series: SeriesSource::new(),
+            events: EventSource::new(),
         });
         let publishing =
             publish_cluster(&console, ClusterWatcher::with_client(client, settings.describe));
@@ -250,6 +264,7 @@ async fn publish_cluster(console: &Console, mut watcher: ClusterWatcher) {
         if view.nodes.is_empty() {
             continue; // the cluster is not known yet
         }
+        console.problems.observe(watcher.snapshot(), &view);
         view.broken.extend(console.lab.active_faults());
         let feed = &console.feed;
         if view != published {

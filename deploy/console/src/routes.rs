@@ -6,11 +6,14 @@ use serde_json::Value;
 
 use crate::edge_traffic::Tail;
 use crate::edges::{OriginsView, StoresView};
+use crate::events::{EventList, PurgesWithSites};
 use crate::lab::record::LabView;
 use crate::lab::{StartRequest, StepRequest};
 use crate::load_tests::{LoadList, LoadRequest, LoadView};
 use crate::outage;
 use crate::partitions::{ChangedLinks, CutRequest};
+use crate::problems::ProblemList;
+use crate::series::SeriesView;
 use crate::sites::edge_queries::Trial;
 use crate::sites::stored::SiteList;
 use crate::sites::{RolloutStart, SiteCheck, SiteEdit, SiteSaved, SiteState, SiteText, TrialStart};
@@ -41,6 +44,10 @@ pub(crate) enum Operation {
     RunStep,
     ShowOrigins,
     ShowCaches,
+    ShowProblems,
+    ShowSeries,
+    ListEvents,
+    ListPurges,
     ShowTraffic,
     PollTail,
     ShowOutage,
@@ -75,6 +82,8 @@ pub(crate) fn build_openapi() -> Value {
 }
 
 const KEY: &[Access] = &[Access::ConsoleKey];
+const RANGE: Parameter = Parameter::query("range", "`5m`, `1h` or `24h`. Default: `5m`");
+const SITE: Parameter = Parameter::query("site", "Default: all sites");
 const TRIAL_ID: &[Parameter] = &[Parameter::query("id", "The id that started the trial")];
 
 const fn get(path: &'static str, summary: &'static str) -> Endpoint {
@@ -181,6 +190,31 @@ pub(crate) static ROUTES: &[Route] = &[
         operation: Operation::ShowCaches,
     },
     Route {
+        endpoint: get("/v1/problems", "Lists the problems of `status --check`, worst first")
+            .returns::<ProblemList>(),
+        operation: Operation::ShowProblems,
+    },
+    Route {
+        endpoint: get("/v1/series", "Shows requests, bytes, statuses and latency over time")
+            .parameters(&[RANGE, SITE, Parameter::query("region", "Default: all regions")])
+            .returns::<SeriesView>(),
+        operation: Operation::ShowSeries,
+    },
+    Route {
+        endpoint: get(
+            "/v1/events",
+            "Lists purges, and with the key also site changes and rollouts",
+        )
+        .parameters(&[RANGE, SITE])
+        .returns::<EventList>(),
+        operation: Operation::ListEvents,
+    },
+    Route {
+        endpoint: get("/v1/purges", "Lists the last purges with their sites")
+            .returns::<PurgesWithSites>(),
+        operation: Operation::ListPurges,
+    },
+    Route {
         endpoint: get(
             "/v1/traffic",
             "Shows the causes of misses, top lists and history of all edges",
@@ -216,7 +250,7 @@ pub(crate) static ROUTES: &[Route] = &[
         )
         .access(KEY)
         .parameters(&[
-            Parameter::query("site", "Default: all sites"),
+            SITE,
             Parameter::query("after", "How long the outage has lasted, such as `1h`"),
         ])
         .returns::<outage::Report>(),

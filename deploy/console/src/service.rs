@@ -147,6 +147,16 @@ impl Console {
             Operation::RunStep => json(ok, &lab.step(name, parse_json(&body)?).await?),
             Operation::ShowOrigins => json(ok, &edges::fetch_origins(&self.nodes).await),
             Operation::ShowCaches => json(ok, &edges::cache_usage(&self.nodes)),
+            Operation::ShowProblems => {
+                json(ok, &self.problems.fetch(&self.nodes, &self.series).await)
+            }
+            Operation::ShowSeries => json(ok, &self.series.fetch_view(&self.nodes, query).await?),
+            Operation::ListEvents => {
+                json(ok, &self.events.fetch_events(&self.nodes, query, caller).await?)
+            }
+            Operation::ListPurges => {
+                json(ok, &self.events.fetch_purges(&self.nodes, caller).await?)
+            }
             // These check the key again, because `watch=` polls bypass the access check in
             // `route_request`.
             Operation::ShowTraffic => {

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use crate::access::AccessControl;
 use crate::assets::Assets;
 use crate::event_feed::EventFeed;
+use crate::events::EventSource;
 use crate::lab::Lab;
 use crate::load_tests::LoadTests;
 use crate::nodes::Nodes;
+use crate::problems::ProblemSource;
+use crate::series::SeriesSource;
 use crate::subscriptions::Subscriptions;
 
 #[derive(Debug)]
@@ -19,4 +22,7 @@ pub(crate) struct Console {
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) loads: Arc<LoadTests>,
     pub(crate) lab: Arc<Lab>,
+    pub(crate) problems: ProblemSource,
+    pub(crate) series: SeriesSource,
+    pub(crate) events: EventSource,
 }

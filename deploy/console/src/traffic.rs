@@ -92,7 +92,10 @@ pub fn merge(edges: Vec<(String, Result<EdgeTraffic, String>)>, site: Option<&st
     let mut unreachable = Vec::new();
     for (edge, response) in edges {
         match response {
-            Ok(traffic) => responses.push(traffic),
+            Ok(mut traffic) => {
+                traffic.split_failures();
+                responses.push(traffic);
+            }
             Err(error) => unreachable.push(Unreachable { edge, error }),
         }
     }

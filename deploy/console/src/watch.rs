@@ -18,7 +18,7 @@ use crate::changes::{Change, diff_breakers, diff_views};
 use crate::cluster::{DescribeCluster, Role};
 use crate::node_client::{NodeClient, ReadConsistency};
 use crate::nodes::Topology;
-use crate::poller::ClusterPoller;
+use crate::poller::{ClusterPoller, ClusterSnapshot};
 use crate::request_rates::{RateMeter, RequestCounts};
 use crate::view::{ClusterView, build_view};
 
@@ -92,6 +92,11 @@ impl ClusterWatcher {
         changes.extend(self.fetch_log_changes().await);
         self.view = now.clone();
         ClusterTick { view: now, edges, changes }
+    }
+
+    /// The reports of the last poll.
+    pub(crate) const fn snapshot(&self) -> &ClusterSnapshot {
+        &self.poller.snapshot
     }
 
     /// The current nodes and leader, for other parts of the console.

@@ -134,6 +134,7 @@ fn settings(replica: SocketAddr) -> Settings {
         hosts: Vec::new(),
         key: KEY.to_owned(),
         describe: Arc::new(move || Some(cluster.clone())),
+        check: Arc::new(|| Box::pin(async { Default::default() })),
         web_dir: None,
         describe_at: Arc::new(|_folder| None),
         recovery_file: None,

@@ -72,7 +72,7 @@ fn encode_responses(
         MetricType::Counter,
     )?;
     let rows = sites.all().iter().flat_map(|site| {
-        let cores = site.counters.iter().filter_map(|core| core.responses.codes());
+        let cores = site.counters.iter().flat_map(|core| core.responses.codes());
         let totals = StatusCodeCounters::sum(cores).into_iter();
         totals.map(|(code, count)| (Labels::new(&site.name).with_kind("code", code), count))
     });
@@ -84,8 +84,9 @@ fn encode_responses(
         MetricType::Counter,
     )?;
     let rows = sites.all().iter().map(|site| {
-        let sent =
-            site.counters.iter().map(|core| load_counter(&core.responses.bytes_sent)).sum::<u64>();
+        let cores = site.counters.iter().map(|core| &core.responses);
+        let counters = cores.flat_map(|core| [&core.bytes_sent, &core.edge_bytes_sent]);
+        let sent = counters.map(load_counter).sum::<u64>();
         (Labels::new(&site.name), sent)
     });
     limit.encode_counters("edge_sent", metric, rows)

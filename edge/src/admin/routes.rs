@@ -17,6 +17,7 @@ use meridian_control_wire::outage::{OutageQuery, OutageVerdicts, Rehearsal, Rehe
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
+use meridian_control_wire::series::EdgeSeries;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_control_wire::uncounted::UncountedMark;
@@ -106,6 +107,15 @@ pub(super) const ROUTES: &[Route] = &[
             .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
         handler: Handler::Immediate(Admin::get_site),
+    },
+    Route {
+        endpoint: Endpoint::get("/v1/series", "Counts the responses to clients over time")
+            .parameters(&[
+                Parameter::query("range", "`5m`, `1h` or `24h`; default `5m`"),
+                Parameter::query("site", "The name of a site; default: all sites"),
+            ])
+            .returns::<EdgeSeries>(),
+        handler: Handler::Immediate(Admin::get_series),
     },
     Route {
         endpoint: Endpoint::get("/v1/traffic", "Shows why requests miss, top lists and history")

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use meridian_control_wire::edge_status::{
-    BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginStatus, PurgeStatus,
+    BreakerStatus, CacheStatus, ControlStatus, EdgeStatus, OriginError, OriginStatus, PurgeStatus,
     RequestCounts, SiteStatus,
 };
 use meridian_control_wire::seed::Timestamp;
@@ -12,6 +12,7 @@ use meridian_edge_base::sys::process_metrics;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::{Edge, problems};
+use meridian_edge_proxy::tls::unix_time;
 use meridian_edge_upstream::resilience::breaker::TransitionReason;
 use meridian_edge_upstream::server::Upstream;
 
@@ -108,8 +109,12 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
     let now = edge.clock.mono();
     let breaker = guard.breaker(now);
     let changes = TransitionReason::ALL.iter().zip(&guard.counters.changes);
+    let failure = guard.counters.last_failure.read();
+    let wall = unix_time(edge.clock.now().wall);
+    let to_seconds = |time| wall.saturating_sub(now.saturating_duration_since(time)).as_secs();
     OriginStatus {
         name: upstream.name.clone(),
+        address: upstream.address.clone(),
         shield: upstream.is_shield,
         up: guard.is_up(now),
         breaker: BreakerStatus {
@@ -132,6 +137,12 @@ fn build_origin_status(edge: &Edge, upstream: &Upstream) -> OriginStatus {
         requests_waiting: upstream.bulkhead.waiting().into(),
         body_bytes: load(&upstream.counters.body_bytes),
         latency_seconds: guard.latency(0.5).map(|time| time.as_secs_f64()),
+        failing_since: failure.as_ref().and_then(|failure| failure.failing_since).map(to_seconds),
+        last_error: failure.map(|failure| OriginError {
+            kind: failure.kind.to_owned(),
+            message: failure.message,
+            at: to_seconds(failure.at),
+        }),
     }
 }
 

@@ -1,23 +1,28 @@
 //! `/v1/traffic`, its tail, `/v1/comparisons/{name}` and `/v1/trials/{name}`. They show URLs and client
-//! addresses, so reading needs the scope `operate`, too.
+//! addresses, so reading needs the scope `operate`, too. `/v1/series` has only counts, like `/metrics`.
 //!
 //! - [`unstable`] finds pages that differ between identical requests
 
 mod unstable;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
 use meridian_config::shared::Scope;
 use meridian_control_node::sys;
-use meridian_control_wire::traffic::{Cause, EdgeTraffic, Minute, TailFilter, UnstablePage};
+use meridian_control_wire::series::{EdgeSeries, SeriesRange};
+use meridian_control_wire::traffic::{
+    Cause, EdgeTraffic, Minute, TailFilter, TailPage, UnstablePage,
+};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::Site;
 use meridian_edge_proxy::site::outcome::Outcome;
-use meridian_edge_proxy::site::traffic::history::{MAX_MINUTES, TrafficCounts};
+use meridian_edge_proxy::site::traffic::counts::TrafficCounts;
+use meridian_edge_proxy::site::traffic::history::MAX_MINUTES;
 use meridian_edge_proxy::site::traffic::trials::{Trial, TrialError};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
@@ -31,6 +36,8 @@ use crate::admin::traffic::unstable::find_unstable;
 use crate::control_plane::site_builder::build_proposed_site;
 
 const DEFAULT_ROWS: usize = 20;
+/// Max sites that a series lists.
+const MAX_SITES: usize = 200;
 
 /// The status, code and text of an error response.
 pub(super) type AdminError = (StatusCode, &'static str, String);
@@ -69,18 +76,24 @@ impl Admin {
         }
     }
 
+    /// `GET /v1/series`.
+    pub(super) fn get_series(&self, call: &SyncCall<'_>) -> Response<Body> {
+        into_response(call.method, read_series(&self.edge, call.query))
+    }
+
     /// `GET /v1/traffic/tail`.
     pub(super) fn get_tail(&self, call: &SyncCall<'_>) -> Response<Body> {
         if let Err(denial) = self.authorize(call.headers, Scope::Operate) {
             return auth_error_response(call.method, &denial);
         }
         let tails = &self.edge.traffic.tails;
-        let page = parse_filter(&self.edge, call.query).and_then(|filter| {
+        let mut page = parse_filter(&self.edge, call.query).and_then(|filter| {
             tails.poll(filter, self.edge.clock.mono()).ok_or_else(|| {
                 let detail = format!("traffic.max_tails = {} tails are running", tails.max);
                 (StatusCode::TOO_MANY_REQUESTS, "too_many_tails", detail)
             })
         });
+        page.iter_mut().for_each(TailPage::fold_failures);
         into_response(call.method, page)
     }
 
@@ -191,9 +204,8 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
         }
     }
     let all = edge.sites.load();
-    let count = |site: &Site| site.counters.iter().map(|core| core.requests()).sum();
     let mut report = EdgeTraffic {
-        sites: all.all().iter().map(|site| (site.name.clone(), count(site))).collect(),
+        sites: all.all().iter().map(|site| (site.name.clone(), count_requests(site))).collect(),
         memory_gain: estimate_memory_gain(edge),
         top: edge.traffic.top_lists.read(site.as_ref().map(|site| site.name.as_str()), rows),
         ..EdgeTraffic::default()
@@ -205,7 +217,36 @@ fn read_traffic(edge: &Edge, query: &str) -> Result<EdgeTraffic, AdminError> {
         let is_uniform = site.config.rule.iter().all(|rule| rule.query.is_none());
         report.query = serde_json::to_value(&site.query).ok().filter(|_| is_uniform);
     }
+    report.fold_failures();
     Ok(report)
+}
+
+fn count_requests(site: &Site) -> u64 {
+    site.counters.iter().map(|core| core.requests()).sum()
+}
+
+fn read_series(edge: &Edge, query: &str) -> Result<EdgeSeries, AdminError> {
+    let mut site = None;
+    let mut range = SeriesRange::default();
+    for (name, value) in parse_query(query).map_err(bad_request)? {
+        match name.as_str() {
+            "site" => site = Some(value),
+            "range" => range = value.parse().map_err(bad_request)?,
+            _ => return Err(bad_request(format!("{name:?} is unknown: use site and range"))),
+        }
+    }
+    let all = edge.sites.load();
+    let series = match site.map(|name| all.by_name(&name)) {
+        Some(Some(site)) => site.traffic.history.lock().read_series(range),
+        Some(None) => EdgeSeries::default(),
+        None => edge.traffic.history.lock().read_series(range),
+    };
+    let mut sites: Vec<_> =
+        all.all().iter().map(|site| (&site.name, count_requests(site))).collect();
+    sites.sort_unstable_by_key(|(name, requests)| (Reverse(*requests), *name));
+    let busiest =
+        sites.into_iter().take(MAX_SITES).map(|(name, requests)| (name.clone(), requests));
+    Ok(EdgeSeries { sites: busiest.collect(), ..series })
 }
 
 /// Adds the totals, the details and the last `minutes` of these sites.
@@ -217,15 +258,13 @@ fn add_counts(report: &mut EdgeTraffic, sites: &[Arc<Site>], now: u64, minutes: 
     for site in sites {
         // Read before the counts, so that the details of a cause never exceed its count.
         site.traffic.findings.lock().add_details_to(&mut report.details);
-        let counts = TrafficCounts::read(&site.counters);
+        let counts = TrafficCounts::read(&site.counters, &site.traffic.origin_bytes);
         let history = site.traffic.history.lock();
         totals.add(&counts);
         report.since = report.since.min(history.since);
-        for (minute, counts) in history.list_minutes(counts).filter(|(minute, _)| *minute >= first)
-        {
-            by_minute.entry(minute).or_default().add(&counts);
-        }
+        history.add_minutes(&mut by_minute, first, &counts);
     }
+    by_minute.retain(|_, counts| counts.requests() > 0);
     report.totals = totals.to_totals();
     let to_minute =
         |(minute, counts): (u64, TrafficCounts)| Minute { at: minute, totals: counts.to_totals() };

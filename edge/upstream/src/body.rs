@@ -6,7 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,8 @@ pub struct Transfer {
     tap: Option<Box<BodyTap>>,
     /// Collects a last-resort copy of the body.
     copy: Option<Box<BodyCopy>>,
+    /// The site's count of bytes from origins.
+    site_bytes: Option<Arc<AtomicU64>>,
 }
 
 impl UpstreamBody {
@@ -92,6 +94,7 @@ impl UpstreamBody {
             watch: None,
             tap: None,
             copy: None,
+            site_bytes: None,
         });
         if has_length {
             transfer.apply_non_stream_limits(upstream);
@@ -147,6 +150,14 @@ impl UpstreamBody {
         while matches!(&self, Self::Arriving(transfer) if transfer.copy.is_some())
             && let Some(Ok(_)) = self.frame().await
         {}
+    }
+
+    /// Adds the length of the body to `counter`, now or as it is read.
+    pub fn count_bytes_in(&mut self, counter: &Arc<AtomicU64>) {
+        match self {
+            Self::Complete(bytes) => _ = counter.fetch_add(bytes.len() as u64, Ordering::Relaxed),
+            Self::Arriving(transfer) => transfer.site_bytes = Some(Arc::clone(counter)),
+        }
     }
 
     /// Reports the progress to `call`, now or at the end.
@@ -260,6 +271,9 @@ impl HttpBody for UpstreamBody {
                 }
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 lease.count_bytes(bytes as u64);
+                if let Some(counter) = &this.site_bytes {
+                    counter.fetch_add(bytes as u64, Ordering::Relaxed);
+                }
                 this.idle_timer = None;
                 if let Some(data) = frame.data_ref() {
                     this.tap.iter_mut().for_each(|tap| tap.add_data(data));

@@ -165,11 +165,12 @@ impl ConnectionLease {
 
     /// Records an incomplete body as a failure, and drops the connection.
     pub(crate) fn abort(self, source: BodyError) {
-        if let Some(call) = self.call {
-            call.report_failure(self.upstream.clock.mono());
-        }
         let upstream = self.upstream.name.clone();
-        self.upstream.record_failure(&FetchError::HttpResponseIncomplete { upstream, source });
+        let error = FetchError::HttpResponseIncomplete { upstream, source };
+        if let Some(call) = self.call {
+            call.report_error(&error, self.upstream.clock.mono());
+        }
+        self.upstream.record_failure(&error);
     }
 
     /// Records received body bytes.

@@ -20,6 +20,7 @@ use crate::request::OriginRequest;
 use crate::request_headers::RequestHeaderLines;
 use crate::resilience::deadline::Deadline;
 use crate::resilience::health::HealthSignal;
+use crate::resilience::last_failure::HEALTH_CHECK;
 use crate::server::Upstream;
 
 /// Checks `upstream` periodically and forever, if configured. `find_host` returns the `Host` that
@@ -38,13 +39,18 @@ pub async fn run_health_checks(
         let host = host.and_then(|host| HeaderValue::from_str(&normalize_authority(&host)).ok());
         let host = host.unwrap_or_else(|| upstream.authority.clone());
         let result = run_check(&upstream, &path, &host).await;
+        let last_failure = &upstream.guard.counters.last_failure;
         if let Err(error) = &result {
+            let message = format!("the health check failed: {error}");
+            last_failure.record(HEALTH_CHECK, message, upstream.clock.mono());
             let origin = upstream.name.as_str();
             if was_healthy {
                 warn!(origin, ?host, error, "health checks started to fail");
             } else {
                 debug!(origin, error, "health check failed");
             }
+        } else {
+            last_failure.record_success(true);
         }
         was_healthy = result.is_ok();
         let signal =

@@ -6,7 +6,7 @@
 //! - [`bulkhead`] with its [`permit`]s, and [`gradient`]: concurrency limits
 //! - [`retry`], [`budget`], [`backoff`] retries · [`load_balancing`] the order of origins
 //! - [`deadline`], [`slow_call`], [`latency`], [`silence`], [`body_rate`] response timeouts
-//! - [`health`], [`window`] evaluate recent calls and checks
+//! - [`health`], [`window`] evaluate recent calls and checks · [`last_failure`] for operators
 
 mod backoff;
 pub(crate) mod body_rate;
@@ -25,6 +25,7 @@ pub(crate) mod failure_scope;
 mod gradient;
 pub mod guard;
 pub(crate) mod health;
+pub mod last_failure;
 mod latency;
 pub mod load_balancing;
 pub mod permit;

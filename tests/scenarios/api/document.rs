@@ -36,7 +36,7 @@ const EDGE: &str = "\
     GET /healthz, GET /metrics, GET /readyz, GET /v1/explain, GET /v1/openapi.json, \
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/outage, POST /v1/purges, \
-    POST /v1/comparisons/{name}, POST /v1/rehearsals, \
+    POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
@@ -47,6 +47,7 @@ const CONSOLE: &str = "\
     DELETE /v1/lab/{id}, POST /v1/lab/{id}/steps, GET /v1/live, GET /v1/loads, POST /v1/loads, \
     GET /v1/loads/{id}, DELETE /v1/loads/{id}, GET /v1/nodes/{path}, POST /v1/nodes/{path}, \
     PUT /v1/nodes/{path}, GET /v1/openapi.json, GET /v1/origins, GET /v1/outage, GET /v1/stores, \
+    GET /v1/problems, GET /v1/series, GET /v1/events, GET /v1/purges, \
     GET /v1/sites, GET /v1/sites/{name}, PUT /v1/sites/{name}, POST /v1/sites/{name}/check, \
     POST /v1/sites/{name}/rollout, GET /v1/sites/{name}/state, GET /v1/sites/{name}/trial, \
     PUT /v1/sites/{name}/trial, DELETE /v1/sites/{name}/trial, GET /v1/traffic, GET /v1/traffic/tail";

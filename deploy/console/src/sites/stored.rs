@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::request::Builder;
 use http::{HeaderValue, Request, StatusCode};
+use meridian_config::host_pattern::HostPattern;
 use meridian_config::site_secrets::redact_site;
 use meridian_config::units::SiteName;
 use meridian_control_node::problem::{Code, Problem};
@@ -70,6 +71,27 @@ struct ListedSite {
     source: Source,
     /// `hosts`, `default`, `origin` and `origins`, as far as they are known.
     settings: BTreeMap<String, Value>,
+}
+
+impl SiteList {
+    /// The site that serves `host`: by its most specific pattern, or else the default site. `None`
+    /// if there is none, or if it may be one whose hosts are not known.
+    pub(crate) fn find_by_host(&self, host: &str) -> Option<String> {
+        let matches = self.sites.iter().flat_map(|(name, site)| {
+            let hosts = site
+                .settings
+                .get("hosts")
+                .and_then(|hosts| Vec::<HostPattern>::deserialize(hosts).ok());
+            let matching = hosts.into_iter().flatten().filter(|pattern| pattern.matches(host));
+            matching.map(move |pattern| (!pattern.is_wildcard(), pattern.as_str().len(), name))
+        });
+        let best = matches.max().map(|(.., name)| name);
+        let are_known = self.sites.values().all(|site| !site.settings.is_empty());
+        let is_default =
+            |site: &ListedSite| site.settings.get("default") == Some(&Value::Bool(true));
+        let default = self.sites.iter().find(|(_, site)| are_known && is_default(site));
+        best.or(default.map(|(name, _)| name)).cloned()
+    }
 }
 
 impl StoredSite {

@@ -267,3 +267,18 @@ fn weights_the_gain_from_more_memory_by_requests() {
     });
     assert!(find_row(&[&busy, &quiet], "").hint.unwrap().contains("15.0 points"));
 }
+
+#[test]
+fn failures_have_their_own_cause_whatever_the_version_of_the_edge() {
+    let mut old = EdgeTraffic::default();
+    add_misses(&mut old, Cause::NotStored, "server-error", 3, "/");
+    add_misses(&mut old, Cause::NotStored, "private", 5, "/");
+    let mut new = EdgeTraffic::default();
+    add_misses(&mut new, Cause::Failed, "server-error", 20, "/");
+    new.fold_failures();
+    assert!(!json!(new).to_string().contains(r#""cause":"failed""#), "older readers reject it");
+    assert_eq!(new.totals.causes, [(Cause::NotStored, 20)].into());
+    let report = merge(vec![("old".to_owned(), Ok(old)), ("new".to_owned(), Ok(new))], None);
+    let rows: Vec<_> = report.causes.iter().map(|row| (row.cause, row.requests)).collect();
+    assert_eq!(rows, [(Cause::Failed, 23), (Cause::NotStored, 5)]);
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use meridian_config::preset::Preset;
 use meridian_control_wire::traffic::{
-    COOKIE, Cause, Detail, EdgeTraffic, HEADER, OTHER_NAME, PARAMETER, SERVER_ERROR, SET_COOKIE,
+    COOKIE, Cause, Detail, EdgeTraffic, HEADER, OTHER_NAME, PARAMETER, SERVED_STALE, SET_COOKIE,
     UNCHANGED,
 };
 
@@ -43,6 +43,10 @@ pub fn summarize_cause(row: &Detail) -> String {
         (Cause::Method, _) => format!("{detail} requests are not cached"),
         (Cause::NotStored, "") => "The response could not be cached".to_owned(),
         (Cause::NotStored, _) => format!("The response was not cached: {}", explain_reason(detail)),
+        (Cause::Failed, SERVED_STALE) => {
+            "The origin failed or was too slow, and the client got a stale response".to_owned()
+        }
+        (Cause::Failed, _) => "The origin failed, and the client got a 5xx error".to_owned(),
     };
     if row.prefix.len() > 1 {
         format!("{text} (paths starting with {}).", row.prefix)
@@ -98,7 +102,6 @@ pub(crate) fn explain_reason(reason: &str) -> String {
         "max-body" => "its body is too large",
         "no-room" => "there was no memory for it",
         "incomplete" => "its body was cut off",
-        SERVER_ERROR => "it is a server error",
         other => other,
     };
     text.to_owned()
@@ -135,7 +138,8 @@ pub(super) fn suggest_remedy(row: &Detail, traffic: &EdgeTraffic) -> Option<Stri
         }
         (Cause::NotStored, "cookie") => return Some(suggest_harmless_cookies(&traffic.cookies)),
         (Cause::NotStored, "max-body") => "Raise cache.max_body at the edges to cache it.",
-        (Cause::NotStored, SERVER_ERROR) => "meridian traffic top --by errors lists the URLs.",
+        (Cause::Failed, SERVED_STALE) => "meridian status lists the origins that fail.",
+        (Cause::Failed, _) => "meridian traffic top --by errors lists the URLs.",
         _ => return None,
     };
     Some(text.to_owned())

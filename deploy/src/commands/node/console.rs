@@ -8,8 +8,10 @@ use meridian_config::hex;
 use meridian_config::shared::{Log, Scope};
 use meridian_console::cluster::{Cluster as Shown, DescribeCluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
+use meridian_console::problems::CheckResult;
 use meridian_console::{Settings, bind};
 use meridian_control::joins::directory::NodeDirectory;
+use meridian_control_node::boxed::BoxFuture;
 use meridian_control_node::tokens::read_secret;
 use tokio_util::sync::CancellationToken;
 
@@ -30,9 +32,15 @@ use crate::telemetry;
 /// Random bytes in a key: too many to be guessed, and few enough for a link.
 const KEY_BYTES: usize = 16;
 
-/// Runs the console until a signal.
-pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
+/// Finds the problems of the cluster in a directory, or behind the URLs of its replicas.
+type Check = fn(Option<PathBuf>, Vec<String>) -> BoxFuture<'static, CheckResult>;
+
+/// Runs the console until a signal. `check` is passed in because `status` uses this module.
+pub(crate) fn run_console(args: &ConsoleArgs, check: Check) -> Result<(), CommandError> {
     let describe = cluster_source(args)?;
+    let dir =
+        if args.supervised { Some(supervisor_dir(args).to_owned()) } else { args.dir.clone() };
+    let controls = args.control.clone();
     if !args.supervised {
         let message =
             format!("another process listens at {} already: choose --listen", args.listen);
@@ -54,6 +62,7 @@ pub(crate) fn run_console(args: &ConsoleArgs) -> Result<(), CommandError> {
         hosts: args.host.clone(),
         key: key.clone(),
         describe,
+        check: Arc::new(move || check(dir.clone(), controls.clone())),
         web_dir: args.web.clone(),
         describe_at: Arc::new(describe_local),
         recovery_file: args.supervised.then(|| supervisor_dir(args).join("data/console.json")), // `up` restarts the console

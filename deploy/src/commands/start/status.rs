@@ -4,6 +4,7 @@
 //! without the control plane.
 
 pub(crate) mod certificates;
+pub(crate) mod console_check;
 mod control_plane;
 mod nodes;
 pub(crate) mod origins;
@@ -70,6 +71,15 @@ struct Status {
     problems: Vec<Problem>,
 }
 
+/// Who wants the status.
+#[derive(Clone, Copy)]
+enum Caller<'c> {
+    /// The command, with the admin URLs of further front doors.
+    Command(&'c [String]),
+    /// The console, whose frequent checks must not appear in the statistics that it shows.
+    Console,
+}
+
 /// Collects and prints the status.
 pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
     let runtime = runtime(1)?;
@@ -95,7 +105,8 @@ pub(crate) fn run_status(args: &StatusArgs) -> Result<(), CommandError> {
                 );
             }
             is_remote = target.cluster.is_none();
-            (runtime.block_on(collect_cluster(&target, args)), target.control_url)
+            let status = collect_cluster(&target, &args.target, Caller::Command(&args.front));
+            (runtime.block_on(status), target.control_url)
         }
     };
     let status = match result {
@@ -148,22 +159,31 @@ async fn collect_edge(edge: &SingleEdge) -> Result<Status, CommandError> {
     Ok(Status { problems: collect_problems(&nodes, None), nodes, notes, ..Status::default() })
 }
 
-async fn collect_cluster(target: &Target, args: &StatusArgs) -> Result<Status, CommandError> {
-    let replicas = list_replicas(target, &args.target)?;
+async fn collect_cluster(
+    target: &Target,
+    args: &TargetArgs,
+    caller: Caller<'_>,
+) -> Result<Status, CommandError> {
+    let is_console = matches!(caller, Caller::Console);
+    let replicas = list_replicas(target, args)?;
     let mut known = match &target.cluster {
         Some(cluster) => local_nodes(cluster, replicas),
         None => replicas,
     };
-    known.extend(
-        args.front.iter().map(|url| NodeStatus {
+    match caller {
+        Caller::Command(fronts) => known.extend(fronts.iter().map(|url| NodeStatus {
             admin: Some(url.clone()),
             ..new_status(url, "front", None, url)
+        })),
+        // Checks the admin listener, and requests no page.
+        Caller::Console => known.iter_mut().filter(|node| node.role == "front").for_each(|front| {
+            front.url = front.admin.as_ref().unwrap_or(&front.url).clone();
         }),
-    );
+    }
     let mut nodes = query_nodes(target, known).await?;
     let mut view = match select_replica(&nodes) {
-        Some(replica) => read_view(target, replica).await?,
-        None => describe_outage(&nodes, &args.target),
+        Some(replica) => read_view(target, replica, is_console).await?,
+        None => describe_outage(&nodes, args),
     };
     let is_remote = target.cluster.is_none();
     if is_remote {
@@ -176,8 +196,8 @@ async fn collect_cluster(target: &Target, args: &StatusArgs) -> Result<Status, C
     let edges = registry.unwrap_or_default();
     let nodes = nodes.into_iter().map(|node| with_control_state(node, edges)).collect();
     let serves = match &target.cluster {
-        Some(cluster) => describe_served(cluster).await,
-        None => None,
+        Some(cluster) if !is_console => describe_served(cluster).await,
+        _ => None,
     };
     Ok(Status {
         front: target.cluster.as_ref().map(|cluster| cluster.front.clone()),

@@ -17,6 +17,7 @@ use meridian_edge_base::sys::meter::Meter;
 use crate::downstream::access_log::line::{PendingLine, RequestSummary};
 use crate::site::counters::SiteCounters;
 use crate::site::outcome::Outcome;
+use crate::site::response_counters::{ResponseCounters, SentResponse};
 
 /// Updates the metrics and logs on drop.
 #[derive(Debug, Default)]
@@ -30,6 +31,10 @@ pub(crate) struct RequestRecord {
     is_done: bool,
     /// The response goes to a child edge.
     pub(crate) is_for_edge: bool,
+    /// The response is stale, in place of an error.
+    pub(crate) is_fallback: bool,
+    /// `None`: not sent yet, or sent in one write with the last byte.
+    first_byte: Option<Duration>,
     pub(crate) outcome: Option<Outcome>,
     /// Why the request went upstream.
     cause: Option<Cause>,
@@ -72,6 +77,8 @@ impl RequestRecord {
             meter: Meter::Off,
             is_done: false,
             is_for_edge: false,
+            is_fallback: false,
+            first_byte: None,
             outcome,
             cause: None,
             status: 0,
@@ -94,6 +101,8 @@ impl RequestRecord {
             meter,
             is_done: false,
             is_for_edge: false,
+            is_fallback: false,
+            first_byte: None,
             outcome: Some(outcome),
             cause: None,
             status: 0,
@@ -125,8 +134,13 @@ impl RequestRecord {
 
     /// Records the time to first byte of a response that is not complete yet.
     pub(crate) fn record_first_byte(&mut self) {
-        if let (Some(line), Some(RequestStart { clock, at })) = (&mut self.line, &self.start) {
-            line.record_first_byte(|| clock.now().saturating_duration_since(*at));
+        let (None, Some(RequestStart { clock, at })) = (self.first_byte, &self.start) else {
+            return;
+        };
+        let elapsed = clock.now().saturating_duration_since(*at);
+        self.first_byte = Some(elapsed);
+        if let Some(line) = &mut self.line {
+            line.record_first_byte(|| elapsed);
         }
     }
 
@@ -172,8 +186,15 @@ impl RequestRecord {
 
     fn count(&self, elapsed: Duration) {
         let Some(site) = self.site.as_ref().filter(|_| !self.is_done) else { return };
-        self.meter
-            .record(|| site.responses.count(self.status, self.outcome, self.is_for_edge, elapsed));
+        let response = SentResponse {
+            status: self.status,
+            outcome: self.outcome,
+            is_for_edge: self.is_for_edge,
+            is_fallback: self.is_fallback || matches!(self.cause, Some(Cause::Failed)),
+            first_byte: self.first_byte.unwrap_or(elapsed),
+            duration: elapsed,
+        };
+        self.meter.record(|| site.responses.count(&response));
     }
 }
 
@@ -189,7 +210,9 @@ impl Drop for RequestRecord {
         let elapsed = clock.now().saturating_duration_since(at);
         self.count(elapsed);
         if let Some(site) = &self.site {
-            self.meter.add(&site.responses.bytes_sent, self.bytes_sent);
+            let ResponseCounters { bytes_sent, edge_bytes_sent, .. } = &site.responses;
+            let counter = if self.is_for_edge { edge_bytes_sent } else { bytes_sent };
+            self.meter.add(counter, self.bytes_sent);
         }
         if let Some(line) = self.line.take() {
             line.finish(&RequestSummary {

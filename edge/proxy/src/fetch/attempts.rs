@@ -406,6 +406,10 @@ impl<'a> Attempts<'a> {
                     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
                         transfer.watch_shield(liveness, can_fail_over);
                     }
+                } else if let Some(bytes) =
+                    self.core.meters.edge.select(&self.site.traffic.origin_bytes)
+                {
+                    response.body_mut().count_bytes_in(bytes);
                 }
                 if let Some(call) = call.report_response(response.status(), latency, now) {
                     response.body_mut().report_to(call, now);

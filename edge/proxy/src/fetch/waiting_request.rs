@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Response, StatusCode, header};
+use meridian_control_wire::traffic::{Cause, SERVED_STALE};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_cache::purge::epochs::{RequiredEpoch, Tags};
 use meridian_edge_cache::store::CacheObject;
@@ -30,6 +31,7 @@ use crate::respond::from_store::repeat_lookup;
 use crate::respond::{self, shield_headers};
 use crate::site::fallback::Fallback;
 use crate::site::outcome::Outcome;
+use crate::site::traffic::findings::MissDetail;
 use crate::state::request_context::RequestContext;
 
 /// The reason for a stale response: the origin takes too long.
@@ -443,12 +445,8 @@ impl Waiter<'_> {
             let ttl = ttl.min(Some(0));
             let detail = Some(NotStoredReason::LAST_RESORT.0);
             let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
-            core.count_stale(site);
-            return Some(self.finish_response(last_resort::serve_copy(
-                self.context,
-                stored,
-                &status,
-            )));
+            let copy = last_resort::serve_copy(self.context, stored, &status);
+            return Some(self.finish_fallback(copy));
         }
         let is_breaker_open = detail == Some(BREAKER_OPEN);
         let lag = site.is_unconfirmed(stored).then(|| site.describe_lag(now.mono)).flatten();
@@ -463,8 +461,19 @@ impl Waiter<'_> {
         }
         let detail = self.lag_policy.detail().or(detail);
         let status = CacheStatus { fwd_status: code, ttl, detail, ..self.cache_status() };
+        Some(self.finish_fallback(self.serve_cached(stored, now, &status)))
+    }
+
+    /// Counts a stale response in place of an error.
+    fn finish_fallback(&self, response: Response<Body>) -> Response<Body> {
+        let RequestContext { core, site, client, .. } = self.context;
         core.count_stale(site);
-        Some(self.finish_response(self.serve_cached(stored, now, &status)))
+        *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
+        let mut response = self.finish_response(response);
+        if let Some(record) = &mut response.body_mut().record {
+            record.is_fallback = true;
+        }
+        response
     }
 
     fn serve_cached(

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use meridian_control_node::metrics::StatusCodeCounters;
 use meridian_control_wire::rollout::RolloutCounts;
+use meridian_control_wire::series::{BUCKETS, ResponseKind, find_bucket};
+use meridian_edge_semantics::decide::Fwd;
 
 use crate::site::outcome::Outcome;
 
@@ -35,14 +37,60 @@ pub struct ResponseCounters {
     /// have another version of the site.
     edge_statuses: [AtomicU64; STATUS_CLASSES.len()],
     /// Allocated with the first response, since most sites of a large edge are idle.
-    codes: OnceLock<Box<StatusCodeCounters>>,
+    clients: OnceLock<Box<ClientCounters>>,
+    edge_codes: OnceLock<Box<StatusCodeCounters>>,
     /// The responses in `statuses` that came from upstream.
     forwarded: AtomicU64,
-    /// Bytes of bodies.
+    /// Bytes of bodies to clients.
     pub bytes_sent: AtomicU64,
+    pub edge_bytes_sent: AtomicU64,
     pub hits: DurationHistogram,
     /// Durations of all responses other than hits.
     pub misses: DurationHistogram,
+}
+
+/// The responses to clients. Those to other edges are left out, so that the series of a cluster
+/// count each request once.
+#[derive(Debug)]
+pub(crate) struct ClientCounters {
+    /// In the order of [`ResponseKind::ALL`].
+    pub(crate) kinds: [AtomicU64; ResponseKind::ALL.len()],
+    pub(crate) codes: StatusCodeCounters,
+    pub(crate) first_byte: [AtomicU64; BUCKETS],
+}
+
+impl Default for ClientCounters {
+    fn default() -> Self {
+        let first_byte = [const { AtomicU64::new(0) }; BUCKETS];
+        Self { kinds: Default::default(), codes: StatusCodeCounters::default(), first_byte }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SentResponse {
+    pub(crate) status: u16,
+    pub(crate) outcome: Option<Outcome>,
+    pub(crate) is_for_edge: bool,
+    /// Its origin has failed.
+    pub(crate) is_fallback: bool,
+    pub(crate) first_byte: Duration,
+    pub(crate) duration: Duration,
+}
+
+impl SentResponse {
+    const fn classify(&self) -> ResponseKind {
+        match self.outcome {
+            _ if self.status >= 500 => ResponseKind::Error,
+            _ if self.is_fallback => ResponseKind::Stale,
+            Some(Outcome::Hit | Outcome::Collapsed) => ResponseKind::Hit,
+            Some(Outcome::HitStale) => ResponseKind::Stale,
+            Some(Outcome::Forwarded(Fwd::Bypass | Fwd::Method | Fwd::Request)) => {
+                ResponseKind::Bypass
+            }
+            Some(Outcome::Forwarded(_)) => ResponseKind::Miss,
+            _ => ResponseKind::Local,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -54,19 +102,26 @@ pub struct DurationHistogram {
 
 impl ResponseCounters {
     /// Counts a response.
-    pub(crate) fn count(
-        &self,
-        status: u16,
-        outcome: Option<Outcome>,
-        is_for_edge: bool,
-        duration: Duration,
-    ) {
+    pub(crate) fn count(&self, response: &SentResponse) {
+        let SentResponse { status, outcome, is_for_edge, duration, .. } = *response;
         let statuses = if is_for_edge { &self.edge_statuses } else { &self.statuses };
         let class = usize::from(status / 100).checked_sub(1);
         if let Some(count) = class.and_then(|class| statuses.get(class)) {
             count.fetch_add(1, Ordering::Relaxed);
         }
-        self.codes.get_or_init(Box::default).count(status);
+        if is_for_edge {
+            self.edge_codes.get_or_init(Box::default).count(status);
+        } else {
+            let ClientCounters { kinds, codes, first_byte } =
+                &**self.clients.get_or_init(Box::default);
+            codes.count(status);
+            if let Some(count) = kinds.get(response.classify() as usize) {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+            if let Some(count) = first_byte.get(find_bucket(response.first_byte)) {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        }
         if outcome.is_some_and(Outcome::is_hit) {
             return self.hits.count(duration);
         }
@@ -83,9 +138,15 @@ impl ResponseCounters {
         both.map(|count| count.load(Ordering::Relaxed)).sum()
     }
 
-    /// Responses by status code, to clients and to other edges; `None` before the first.
-    pub fn codes(&self) -> Option<&StatusCodeCounters> {
-        self.codes.get().map(Box::as_ref)
+    /// Responses by status code, to clients and to other edges.
+    pub fn codes(&self) -> impl Iterator<Item = &StatusCodeCounters> {
+        let clients = self.clients().map(|clients| &clients.codes);
+        clients.into_iter().chain(self.edge_codes.get().map(Box::as_ref))
+    }
+
+    /// `None` before the first response to a client.
+    pub(crate) fn clients(&self) -> Option<&ClientCounters> {
+        self.clients.get().map(Box::as_ref)
     }
 
     pub fn read_for_rollout(&self) -> RolloutCounts {
@@ -122,7 +183,7 @@ mod tests {
     use std::sync::atomic::Ordering;
     use std::time::Duration;
 
-    use super::{Outcome, ResponseCounters};
+    use super::{Outcome, ResponseCounters, SentResponse};
 
     #[test]
     fn responses_are_counted_by_class() {
@@ -134,8 +195,9 @@ mod tests {
             (101, false, Duration::from_millis(30)),
             (502, false, Duration::from_secs(11)),
         ];
-        for (status, is_hit, took) in rows {
-            counters.count(status, is_hit.then_some(Outcome::Hit), false, took);
+        for (status, is_hit, duration) in rows {
+            let outcome = is_hit.then_some(Outcome::Hit);
+            counters.count(&SentResponse { status, outcome, duration, ..SentResponse::default() });
         }
         let statuses = counters.statuses.each_ref().map(|count| count.load(Ordering::Relaxed));
         assert_eq!(statuses, [1, 2, 1, 0, 1]);

@@ -1,7 +1,7 @@
 //! Traffic analytics, for `meridian traffic`, `site try` and the console.
 //!
-//! - [`site_traffic`], [`findings`], [`history`]: the details of a site's misses, and its counts by
-//!   minute
+//! - [`site_traffic`], [`findings`], [`history`], [`counts`]: the details of a site's misses, and its
+//!   counts over time
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
@@ -12,6 +12,7 @@
 //! - Memory is bounded. Values of cookies are kept only as hashes, except while a request waits for
 //!   a trial. Values of parameters are in no report.
 
+pub mod counts;
 pub mod findings;
 pub mod history;
 pub(crate) mod inputs;
@@ -28,7 +29,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use meridian_config::edge::traffic::Traffic as Config;
+use parking_lot::Mutex;
 
+use crate::site::traffic::history::TrafficHistory;
 use crate::site::traffic::recent_paths::RecentPaths;
 use crate::site::traffic::tails::Tails;
 use crate::site::traffic::targets::Targets;
@@ -51,6 +54,8 @@ pub struct TrafficAnalytics {
     pub targets: Targets,
     pub tails: Tails,
     pub trials: Trials,
+    /// Of all sites together. It stays complete however many sites share the memory.
+    pub history: Mutex<TrafficHistory>,
     /// Two samplers per core: one for all requests and one for misses.
     samplers: Box<[[Sampler; 2]]>,
 }
@@ -80,6 +85,7 @@ impl TrafficAnalytics {
             targets: Targets::new(config.top),
             tails: Tails::new(config.max_tails),
             trials: Trials::new(config.max_trial.get()),
+            history: Mutex::default(),
             samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
         })
     }

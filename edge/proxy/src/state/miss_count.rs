@@ -57,8 +57,8 @@ pub fn strip_query(target: &str) -> &str {
     target.split_once('?').map_or(target, |(path, _)| path)
 }
 
-/// Precedence: why the request bypassed the cache, then why its response was not cached, then why
-/// an earlier response is gone.
+/// Precedence: why the request bypassed the cache, then a failure, then why its response was not
+/// cached, then why an earlier response is gone.
 fn choose_cause(
     site: &Site,
     client: &ClientRequest,
@@ -75,7 +75,7 @@ fn choose_cause(
         }
         Fwd::Bypass => return MissDetail::new(Cause::Rule, "uncacheable-request"),
         Fwd::Request => return MissDetail::new(Cause::Rule, "request-cache-control"),
-        _ if status.is_server_error() => return MissDetail::new(Cause::NotStored, SERVER_ERROR),
+        _ if status.is_server_error() => return MissDetail::new(Cause::Failed, SERVER_ERROR),
         _ if client.method == Method::HEAD => MissDetail::new(Cause::Method, "HEAD"),
         Fwd::Stale => MissDetail::new(Cause::Expired, ""),
         Fwd::VaryMiss => MissDetail::new(Cause::Variant, ""),

@@ -28,6 +28,7 @@ use crate::resilience::budget::{self, RetryBudget};
 use crate::resilience::failure_scope::CallKey;
 use crate::resilience::gradient::GradientLimiter;
 use crate::resilience::health::{self, HealthSignal, HealthTracker};
+use crate::resilience::last_failure::{self, LastFailure};
 use crate::resilience::latency::{AdaptiveTimeout, LatencyHistogram};
 
 #[derive(Debug)]
@@ -96,6 +97,7 @@ pub struct GuardCounters {
     pub checks_failed: AtomicU64,
     /// Transitions of the breaker, in the order of [`TransitionReason::ALL`].
     pub changes: [AtomicU64; TransitionReason::ALL.len()],
+    pub last_failure: LastFailure,
 }
 
 /// A random number in `0.0..1.0`.
@@ -395,7 +397,14 @@ impl UpstreamCall {
         if let Some(elapsed) = elapsed {
             self.guard.latency.lock().record(elapsed, now);
         }
-        if self.guard.failure_statuses.contains(&status.as_u16()) {
+        let is_failure = self.guard.failure_statuses.contains(&status.as_u16());
+        if is_failure || status.is_server_error() && self.guard.liveness.is_none() {
+            let message = format!("{} answered {status}", self.guard.name);
+            self.guard.counters.last_failure.record(last_failure::STATUS, message, now);
+        } else {
+            self.guard.counters.last_failure.record_success(false);
+        }
+        if is_failure {
             self.report_failure(now);
             return None;
         }
@@ -420,8 +429,7 @@ impl UpstreamCall {
         self.report(CallResult::Success, now);
     }
 
-    /// Reports an invalid or incomplete response.
-    pub(crate) fn report_failure(mut self, now: Instant) {
+    fn report_failure(mut self, now: Instant) {
         let path = self.is_connected.then_some(self.key.path);
         let changed = self.guard.health.lock().record_failure(path, now);
         self.guard.log_health_change(changed);
@@ -429,7 +437,7 @@ impl UpstreamCall {
         self.report(CallResult::Failure, now);
     }
 
-    /// Reports a call that ended without a response.
+    /// Reports a call that ended without a complete response.
     pub fn report_error(mut self, error: &FetchError, now: Instant) {
         if self.ended
             || error.is_client_error()
@@ -443,6 +451,7 @@ impl UpstreamCall {
             self.guard.latency.lock().record(*limit, now);
         }
         self.is_connected = !error.is_connect_error();
+        self.guard.counters.last_failure.record(error.token(), error.to_string(), now);
         self.report_failure(now);
     }
 

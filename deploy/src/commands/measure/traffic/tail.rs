@@ -113,7 +113,8 @@ async fn poll_edges(sources: &mut [Source], filters: &[String]) -> PollResult {
         let edge = &source.edge.name;
         let was_failing = std::mem::replace(&mut source.is_failing, page.is_err());
         let problem = match page {
-            Ok(page) => {
+            Ok(mut page) => {
+                page.split_failures();
                 source.next = Some(page.next);
                 let lines = page.lines.into_iter();
                 poll.lines.extend(lines.map(|request| EdgeLine { edge: edge.clone(), request }));

@@ -78,7 +78,7 @@ pub(super) fn select_replica(nodes: &[NodeStatus]) -> Option<&NodeStatus> {
     nodes.iter().filter(|node| node.replica.is_some()).min_by_key(|node| lacks_quorum(node))
 }
 
-fn lacks_quorum(replica: &NodeStatus) -> bool {
+pub(super) fn lacks_quorum(replica: &NodeStatus) -> bool {
     replica.problems.iter().flatten().any(|problem| problem.code == "no_quorum")
 }
 
@@ -86,8 +86,10 @@ fn lacks_quorum(replica: &NodeStatus) -> bool {
 pub(super) async fn read_view(
     target: &Target,
     replica: &NodeStatus,
+    is_uncounted: bool,
 ) -> Result<ControlView, CommandError> {
     let client = Client::new(&replica.url, target.token.clone())?.with_timeout(NODE_TIMEOUT);
+    let client = client.with_uncounted(is_uncounted);
     let discover = async {
         match target.cluster {
             Some(_) => Ok(Vec::new()),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus};
+use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, OriginStatus};
 use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::Timestamp;
@@ -39,6 +39,9 @@ pub(super) struct NodeStatus {
     pub(super) memory: Option<MemoryStatus>,
     /// The origins, as this edge sees them.
     pub(super) origins: Vec<OriginView>,
+    /// The same, as the edge has sent them.
+    #[serde(skip)]
+    pub(super) upstreams: Vec<OriginStatus>,
     /// The progress of a control replica.
     pub(super) replica: Option<ReplicaStatus>,
     /// When its node certificate expires.
@@ -112,6 +115,7 @@ pub(super) fn new_status(
         traffic: None,
         memory: None,
         origins: Vec::new(),
+        upstreams: Vec::new(),
         replica: None,
         certificate_expires: None,
         note: None,
@@ -203,6 +207,7 @@ impl NodeStatus {
         }
         self.traffic = Some(Traffic::from_status(&status));
         self.origins = list_origins(&status);
+        self.upstreams = status.origins;
         self.certificate_expires = status.certificate_expires;
         self.problems = Some(require_problems(status.problems));
         // Earlier versions have no budget.

@@ -16,9 +16,9 @@ const MAX_NAMES: usize = 5;
 /// A problem, and the node that has or reports it.
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
-    node: String,
+    pub(super) node: String,
     #[serde(flatten)]
-    problem: NodeProblem,
+    pub(super) problem: NodeProblem,
 }
 
 impl Problem {

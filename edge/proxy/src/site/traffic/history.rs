@@ -1,106 +1,151 @@
-//! The counts of a site for each minute of the last day.
+//! The counts of a site over the last day, at three resolutions. A timer samples the counters, so
+//! requests do not touch it.
+//!
+//! # Invariants
+//! - The rows of all sites together take at most [`MAX_BYTES`]. A site that exceeds its share loses
+//!   its oldest rows, and its series says so.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
 
-use meridian_control_wire::traffic::{Cause, Totals};
+use meridian_control_wire::series::{EdgeSeries, SeriesRange};
 
-use crate::site::counters::SiteCounters;
+use crate::site::traffic::counts::{TrafficCounts, read_number, write_number};
 
 /// The minutes of a day.
 pub const MAX_MINUTES: usize = 1_440;
+const MAX_BYTES: usize = 48 << 20;
+/// Max share of one history, which is enough for a day of the largest rows in practice.
+const MAX_SHARE: usize = 1_536 << 10;
 
-/// Requests, hits, errors, the total wait time of misses, and then one count per `Cause`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TrafficCounts([u64; 4 + Cause::ALL.len()]);
+/// The bytes for the rows of each site, if `sites` of them have had requests.
+pub fn compute_share(sites: usize) -> usize {
+    (MAX_BYTES / sites.max(1)).min(MAX_SHARE)
+}
 
-impl TrafficCounts {
-    /// The sum over all cores.
-    pub fn read(cores: &[Arc<SiteCounters>]) -> Self {
-        let mut sum = Self::default();
-        for core in cores {
-            let [errors, micros] = [&core.server_errors, &core.miss_micros]
-                .map(|counter| counter.load(Ordering::Relaxed));
-            let causes = Cause::ALL.map(|cause| core.read_cause(cause));
-            let hits = core.hits();
-            // Read last, so that it includes all of the others while requests are being counted.
-            let values = [core.requests(), hits, errors, micros].into_iter().chain(causes);
-            sum.0.iter_mut().zip(values).for_each(|(sum, value)| *sum += value);
+/// The counts of each step at one resolution. Times are Unix seconds.
+#[derive(Debug, Default)]
+struct Timeline {
+    /// The start of the current step.
+    open_at: u64,
+    /// The packed counts at that time.
+    baseline: Box<[u8]>,
+    /// The completed steps with traffic, oldest first: each its start, its length and its counts.
+    rows: Vec<u8>,
+    /// The end of the last row that was dropped.
+    dropped_until: u64,
+}
+
+/// Splits off the start and the packed counts of the first row.
+fn read_row<'r>(rows: &mut &'r [u8]) -> Option<(u64, &'r [u8])> {
+    let at = read_number(rows)?;
+    let length = usize::try_from(read_number(rows)?).ok()?;
+    Some((at, rows.split_off(..length)?))
+}
+
+impl Timeline {
+    /// Closes the current step if it is over, and returns its counts.
+    fn advance(&mut self, start: u64, counts: &TrafficCounts) -> Option<TrafficCounts> {
+        let ended_at = std::mem::replace(&mut self.open_at, start);
+        let delta = (ended_at != start).then(|| counts.subtract(&self.baseline))?;
+        let packed = delta.pack();
+        if !packed.is_empty() {
+            let mut head = Vec::new();
+            write_number(&mut head, ended_at);
+            write_number(&mut head, packed.len() as u64);
+            self.rows.reserve_exact(head.len() + packed.len());
+            self.rows.extend(head.into_iter().chain(packed));
+            self.baseline = counts.pack().into();
         }
-        sum
+        Some(delta)
     }
 
-    pub fn add(&mut self, other: &Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(sum, value)| *sum += value);
+    /// Drops the rows before `oldest`, and further ones until they fit into `max_bytes`.
+    fn trim(&mut self, oldest: u64, step: u64, max_bytes: usize) {
+        let mut rest = self.rows.as_slice();
+        let mut kept = rest.len();
+        while let Some((at, _)) =
+            read_row(&mut rest).filter(|(at, _)| *at < oldest || kept > max_bytes)
+        {
+            self.dropped_until = at + step;
+            kept = rest.len();
+        }
+        self.rows.drain(..self.rows.len() - kept);
+        self.rows.shrink_to_fit();
     }
 
-    fn subtract(mut self, earlier: &Self) -> Self {
-        self.0
-            .iter_mut()
-            .zip(earlier.0)
-            .for_each(|(count, value)| *count = count.saturating_sub(value));
-        self
-    }
-
-    pub const fn requests(&self) -> u64 {
-        self.0[0]
-    }
-
-    pub fn to_totals(self) -> Totals {
-        let [requests, hits, errors, miss_micros, causes @ ..] = self.0;
-        let answered = hits + causes.iter().sum::<u64>();
-        let requests = requests.max(answered);
-        let causes = Cause::ALL.into_iter().zip(causes).filter(|(_, count)| *count > 0).collect();
-        Totals { requests, hits, local: requests - answered, causes, errors, miss_micros }
+    /// Adds the steps from `first` on to `sums`, with the current one up to `counts`.
+    fn add_to(&self, sums: &mut BTreeMap<u64, TrafficCounts>, first: u64, counts: &TrafficCounts) {
+        let mut rows = self.rows.as_slice();
+        let open = counts.subtract(&self.baseline).pack();
+        let all = std::iter::from_fn(|| read_row(&mut rows)).chain([(self.open_at, &*open)]);
+        for (at, packed) in all.filter(|(at, packed)| *at >= first && !packed.is_empty()) {
+            sums.entry(at).or_default().add_packed(packed);
+        }
     }
 }
 
-/// Per-minute counts of a site. Times are Unix seconds.
 #[derive(Debug, Default)]
 pub struct TrafficHistory {
-    /// When the site's counters started.
+    /// When the counters started.
     pub since: u64,
-    /// The start of the current minute, and the counts at that time.
-    open: (u64, TrafficCounts),
-    /// Completed minutes; only those with requests.
-    closed: VecDeque<(u64, TrafficCounts)>,
+    samples: Timeline,
+    /// These cover a day, too: the report of misses has them.
+    minutes: Timeline,
+    quarter_hours: Timeline,
 }
 
 impl TrafficHistory {
-    pub(crate) fn new(now: u64) -> Self {
-        Self {
-            since: now,
-            open: (now - now % 60, TrafficCounts::default()),
-            closed: VecDeque::new(),
-        }
+    pub fn new(now: u64) -> Self {
+        let mut history = Self { since: now, ..Self::default() };
+        history.advance(now, &TrafficCounts::default(), 0);
+        history
     }
 
-    /// Closes the current minute if it is over, and keeps at most `max` minutes.
-    pub fn advance(&mut self, now: u64, counts: TrafficCounts, max: usize) {
-        let minute = now - now % 60;
-        if minute == self.open.0 {
-            return;
-        }
-        let ended = self.read_open(counts);
-        let excess = (self.closed.len() + 1).saturating_sub(max);
-        self.closed.drain(..excess.min(self.closed.len()));
-        self.closed.extend(ended);
-        self.closed.retain(|(start, _)| start + 60 * MAX_MINUTES as u64 > minute);
-        self.closed.shrink_to(max);
-        self.open = (minute, counts);
+    /// Records the current `counts`, and returns their increase since the last sample. The rows
+    /// take at most `share` bytes afterwards.
+    pub fn advance(&mut self, now: u64, counts: &TrafficCounts, share: usize) -> TrafficCounts {
+        let advance = |timeline: &mut Timeline, step: u64, kept: SeriesRange| {
+            let delta = timeline.advance(now - now % step, counts);
+            timeline.trim(now.saturating_sub(kept.seconds()), step, share / 3);
+            delta
+        };
+        let [samples, hour, day] = [SeriesRange::FiveMinutes, SeriesRange::Hour, SeriesRange::Day];
+        advance(&mut self.minutes, hour.step(), day);
+        advance(&mut self.quarter_hours, day.step(), day);
+        advance(&mut self.samples, samples.step(), samples).unwrap_or_default()
     }
 
-    fn read_open(&self, counts: TrafficCounts) -> Option<(u64, TrafficCounts)> {
-        Some((self.open.0, counts.subtract(&self.open.1))).filter(|(_, delta)| delta.requests() > 0)
+    /// The counts at the last sample.
+    pub fn read_sample(&self) -> TrafficCounts {
+        TrafficCounts::unpack(&self.samples.baseline)
     }
 
-    /// All minutes with requests, given the current counts.
-    pub fn list_minutes(
+    /// Adds the minutes from `first` on to `sums`, given the current counts.
+    pub fn add_minutes(
         &self,
-        counts: TrafficCounts,
-    ) -> impl Iterator<Item = (u64, TrafficCounts)> {
-        self.closed.iter().copied().chain(self.read_open(counts))
+        sums: &mut BTreeMap<u64, TrafficCounts>,
+        first: u64,
+        counts: &TrafficCounts,
+    ) {
+        self.minutes.add_to(sums, first, counts);
+    }
+
+    /// The series up to the last sample, without the list of sites.
+    pub fn read_series(&self, range: SeriesRange) -> EdgeSeries {
+        let timeline = match range {
+            SeriesRange::FiveMinutes => &self.samples,
+            SeriesRange::Hour => &self.minutes,
+            SeriesRange::Day => &self.quarter_hours,
+        };
+        let until = self.samples.open_at;
+        let mut sums = BTreeMap::new();
+        timeline.add_to(&mut sums, range.find_start(until), &self.read_sample());
+        EdgeSeries {
+            until,
+            complete_from: Some(self.since.max(timeline.dropped_until)),
+            steps: sums.iter().map(|(at, counts)| counts.to_step(*at)).collect(),
+            sites: BTreeMap::new(),
+        }
     }
 }
 
@@ -108,31 +153,53 @@ impl TrafficHistory {
 mod tests {
     use super::*;
 
-    fn count(requests: u64) -> TrafficCounts {
+    /// Counts that all have this value, which makes the largest rows.
+    fn count(value: u64) -> TrafficCounts {
         let mut counts = TrafficCounts::default();
-        counts.0[0] = requests;
+        counts.add_from(0, std::iter::repeat(value));
         counts
     }
 
-    fn list(history: &TrafficHistory, requests: u64) -> Vec<(u64, u64)> {
-        history.list_minutes(count(requests)).map(|(at, it)| (at, it.requests())).collect()
+    fn list_minutes(history: &TrafficHistory, requests: u64) -> Vec<(u64, u64)> {
+        let mut sums = BTreeMap::new();
+        history.add_minutes(&mut sums, 0, &count(requests));
+        sums.iter().map(|(at, counts)| (*at, counts.requests())).collect()
+    }
+
+    fn list_steps(history: &TrafficHistory, range: SeriesRange) -> Vec<(u64, u64)> {
+        history.read_series(range).steps.iter().map(|step| (step.at, step.client_bytes)).collect()
     }
 
     #[test]
-    fn minutes_hold_differences_and_idle_ones_are_left_out() {
+    fn steps_hold_differences_and_idle_ones_are_left_out() {
         let mut history = TrafficHistory::new(61);
-        for (now, requests) in [(100, 3), (120, 5), (180, 5), (241, 12)] {
-            history.advance(now, count(requests), MAX_MINUTES);
-        }
-        assert_eq!(list(&history, 13), [(60, 5), (180, 7), (240, 1)]);
+        let samples = [(100, 3), (120, 5), (180, 5), (241, 12), (245, 14)];
+        let deltas = samples.map(|(now, value)| history.advance(now, &count(value), MAX_SHARE));
+        assert_eq!(deltas.map(|delta| delta.requests()), [3, 2, 0, 7, 2]);
+        assert_eq!(list_minutes(&history, 15), [(60, 5), (180, 7), (240, 3)]);
+        let want = [(60, 3), (100, 2), (180, 7), (240, 2)];
+        assert_eq!(list_steps(&history, SeriesRange::FiveMinutes), want);
+        assert_eq!(list_steps(&history, SeriesRange::Hour), [(60, 5), (180, 7), (240, 2)]);
+        assert_eq!(list_steps(&history, SeriesRange::Day), [(0, 14)]);
     }
 
     #[test]
     fn it_keeps_a_day_or_its_share_of_the_memory() {
-        for (max, expected) in [(MAX_MINUTES, MAX_MINUTES - 1), (10, 10)] {
+        let end = 1_800 * 60;
+        for sites in [1, 10_000] {
             let mut history = TrafficHistory::new(0);
-            (1..=3_000).for_each(|minute| history.advance(minute * 60, count(minute), max));
-            assert_eq!(list(&history, 3_000).len(), expected);
+            for minute in 1..=1_800 {
+                history.advance(minute * 60, &count(minute * 1_000), compute_share(sites));
+            }
+            let TrafficHistory { samples, minutes, quarter_hours, .. } = &history;
+            let bytes: usize =
+                [samples, minutes, quarter_hours].map(|it| it.rows.capacity()).iter().sum();
+            assert!(bytes * sites <= MAX_BYTES, "{bytes}");
+            let day = history.read_series(SeriesRange::Day);
+            let first = day.steps[0].at;
+            assert_eq!(day.complete_from, Some(first), "it says what is missing");
+            assert_eq!(first == end - 86_400, sites == 1);
+            assert_eq!(list_minutes(&history, 0).len() == MAX_MINUTES, sites == 1);
         }
     }
 }

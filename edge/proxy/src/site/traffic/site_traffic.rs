@@ -1,5 +1,8 @@
 //! The traffic statistics of a site, which survive changes of its configuration.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
 use parking_lot::Mutex;
 
 use crate::site::traffic::findings::Findings;
@@ -9,11 +12,13 @@ use crate::site::traffic::history::TrafficHistory;
 pub struct SiteTraffic {
     pub findings: Mutex<Findings>,
     pub history: Mutex<TrafficHistory>,
+    /// Body bytes from origins. Sites may share an origin, so its own count is not enough.
+    pub origin_bytes: Arc<AtomicU64>,
 }
 
 impl SiteTraffic {
     /// `now` is in seconds since 1970.
     pub fn new(now: u64) -> Self {
-        Self { findings: Mutex::default(), history: Mutex::new(TrafficHistory::new(now)) }
+        Self { history: Mutex::new(TrafficHistory::new(now)), ..Self::default() }
     }
 }

@@ -1,0 +1,433 @@
+//! `GET /v1/problems`: the problems of `meridian status --check`, worst first, with their start and
+//! their effect on visitors.
+//!
+//! - `wording` titles, effects and ranks · `onsets` start times
+//!
+//! # Invariants
+//! - The console decides nothing: the list is that of the command, which [`CheckCluster`] runs.
+//! - The check runs only for callers. Start times come from the polls that run anyway.
+
+mod onsets;
+mod wording;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_node::boxed::BoxFuture;
+use meridian_control_node::sys;
+use meridian_control_wire::edge_status::OriginStatus;
+use meridian_control_wire::node_problem::NodeProblem;
+use meridian_control_wire::series::{ResponseKind, SeriesRange, SeriesStep};
+use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::cluster::{Cluster, Node, Role};
+use crate::memo::Memo;
+use crate::nodes::Nodes;
+use crate::poller::{ClusterSnapshot, EdgeProbe};
+use crate::problems::onsets::{Key, Onset, Onsets};
+use crate::problems::wording::{
+    About, EDGE_LOST, FRONT_LOST, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
+    find_wording, format_share,
+};
+use crate::series::{EdgeResponse, SeriesSource};
+use crate::view::{ClusterView, NodeState};
+
+/// How long a check is reused while the polls show no change.
+const CHECK_TTL: Duration = Duration::from_secs(5);
+const MAX_PROBLEMS: usize = 100;
+/// Max sites for which figures are fetched, each from all edges.
+const MAX_SITES: usize = 4;
+/// Max period of the figures of an effect, in seconds.
+const IMPACT_SECONDS: u64 = 30;
+const NODE_DOWN: &str = "node_down";
+
+/// What `meridian status --check` has found.
+#[derive(Debug, Default)]
+pub struct CheckResult {
+    /// Each with the node that has or reports it.
+    pub problems: Vec<(String, NodeProblem)>,
+    /// The origins and shields, as each edge sees them.
+    pub origins: Vec<OriginStatus>,
+    /// Whether any replica reaches a majority.
+    pub has_quorum: bool,
+}
+
+/// Checks the cluster like `meridian status --check`. A failure is a problem in the result.
+pub type CheckCluster = Arc<dyn Fn() -> BoxFuture<'static, CheckResult> + Send + Sync>;
+
+/// What is wrong in the cluster.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct ProblemList {
+    /// One for each code and subject, worst first; at most 100.
+    problems: Vec<ClusterProblem>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct ClusterProblem {
+    #[serde(flatten)]
+    problem: NodeProblem,
+    /// The nodes that have or report it.
+    nodes: Vec<String>,
+    /// `critical` or `warning`.
+    severity: &'static str,
+    title: String,
+    /// What visitors notice, in full sentences.
+    effect: String,
+    /// The figures in `effect`; `null` without requests, and for most warnings.
+    impact: Option<ProblemImpact>,
+    /// Its start, in seconds since 1970.
+    since: u64,
+    /// Otherwise it was there when the console began to look, and may be older.
+    since_exact: bool,
+    affected: AffectedPart,
+    /// The links that fail.
+    links: Vec<FailingLink>,
+    next: NextStep,
+}
+
+/// Recent requests, since the problem has started.
+#[derive(Debug, Serialize, JsonSchema)]
+struct ProblemImpact {
+    seconds: u64,
+    requests: u64,
+    /// Those served from the cache, fresh or stale.
+    cached: u64,
+    /// Those with a status of 500 or more.
+    failed: u64,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+struct AffectedPart {
+    /// `origin`, `edge`, `replica`, `front`, `site` or `cluster`.
+    kind: &'static str,
+    /// Empty for the cluster; the first one if there are several nodes.
+    name: String,
+    /// The address of an origin.
+    address: Option<String>,
+    region: Option<String>,
+    site: Option<String>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct FailingLink {
+    from: String,
+    /// A node, an origin, or `control` for the control plane.
+    to: String,
+}
+
+/// The page of the console that shows more.
+#[derive(Debug, Serialize, JsonSchema)]
+struct NextStep {
+    page: &'static str,
+    label: &'static str,
+}
+
+pub(crate) struct ProblemSource {
+    check: CheckCluster,
+    results: Memo<CheckResult>,
+    polled: Mutex<Onsets>,
+    /// For problems that only the check finds, such as those of front doors.
+    checked: Mutex<Onsets>,
+}
+
+impl std::fmt::Debug for ProblemSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProblemSource").finish_non_exhaustive()
+    }
+}
+
+/// Nodes with the same problem share an entry, unless they are down or not ready.
+fn build_key(node: &str, problem: &NodeProblem) -> Key {
+    match problem.code.as_str() {
+        NODE_DOWN | "not_ready" => (problem.code.clone(), node.to_owned()),
+        _ => (problem.code.clone(), problem.subject.clone()),
+    }
+}
+
+impl ProblemSource {
+    pub(crate) fn new(check: CheckCluster) -> Self {
+        Self {
+            check,
+            results: Memo::new(CHECK_TTL),
+            polled: Mutex::default(),
+            checked: Mutex::default(),
+        }
+    }
+
+    /// Notes the signs of problems in the last poll. Call it every second.
+    pub(crate) fn observe(&self, snapshot: &ClusterSnapshot, view: &ClusterView) {
+        let of_replicas = snapshot.replicas.values().flat_map(|replica| {
+            replica.problems.iter().chain(replica.reported_problems.values()).flatten()
+        });
+        let of_edges = snapshot.probed.values().filter_map(|probe| match probe {
+            EdgeProbe::Status(status) => status.problems.as_ref(),
+            EdgeProbe::Legacy | EdgeProbe::Unreachable => None,
+        });
+        let keys = of_replicas.chain(of_edges.flatten()).map(|problem| build_key("", problem));
+        let down = view.nodes.iter().filter(|node| node.state == NodeState::Unreachable);
+        let down = down.map(|node| (NODE_DOWN.to_owned(), node.name.clone()));
+        let is_lost =
+            snapshot.replicas.is_empty().then(|| ("control_plane_down".to_owned(), String::new()));
+        self.polled
+            .lock()
+            .observe(keys.chain(down).chain(is_lost).collect(), sys::wall().as_secs());
+    }
+
+    async fn run_check(&self) -> CheckResult {
+        let result = (self.check)().await;
+        let keys = result.problems.iter().map(|(node, problem)| build_key(node, problem));
+        self.checked.lock().observe(keys.collect(), sys::wall().as_secs());
+        result
+    }
+
+    fn find_onset(&self, key: &Key) -> Onset {
+        let polled = self.polled.lock();
+        // Replicas notice a dead edge only after their heartbeat timeout.
+        let of_node =
+            polled.find(&(NODE_DOWN.to_owned(), key.1.clone())).filter(|_| key.0 == "edge_down");
+        let onset = of_node.or(polled.find(key)).or_else(|| self.checked.lock().find(key));
+        onset.unwrap_or(Onset { since: sys::wall().as_secs(), is_exact: false })
+    }
+
+    pub(crate) async fn fetch(&self, nodes: &Nodes, series: &SeriesSource) -> ProblemList {
+        let generation = self.polled.lock().generation;
+        let result = self.results.get(&generation.to_string(), self.run_check()).await;
+        let mut groups = BTreeMap::<Key, (&NodeProblem, Vec<String>)>::new();
+        for (node, problem) in &result.problems {
+            groups
+                .entry(build_key(node, problem))
+                .or_insert((problem, Vec::new()))
+                .1
+                .push(node.clone());
+        }
+        let cluster = nodes.cluster();
+        let context = Context { cluster: &cluster, result: &result };
+        let mut ranked = Vec::new();
+        for (key, (problem, reporters)) in groups {
+            ranked.push(context.describe(problem, reporters, self.find_onset(&key)));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let mut problems: Vec<_> =
+            ranked.into_iter().take(MAX_PROBLEMS).map(|(_, problem)| problem).collect();
+        let mut responses = BTreeMap::new();
+        for problem in &mut problems {
+            if !problem.has_figures() {
+                continue;
+            }
+            let site = problem.affected.site.clone();
+            if !responses.contains_key(&site) && (site.is_none() || responses.len() < MAX_SITES) {
+                let fetched = series.fetch(nodes, SeriesRange::FiveMinutes, site.as_deref()).await;
+                responses.insert(site.clone(), fetched);
+            }
+            responses.get(&site).into_iter().for_each(|responses| problem.add_impact(responses));
+        }
+        ProblemList { problems }
+    }
+}
+
+struct Context<'c> {
+    cluster: &'c Cluster,
+    result: &'c CheckResult,
+}
+
+impl Context<'_> {
+    fn find_node(&self, name: &str) -> Option<&Node> {
+        self.cluster.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The view of the edge at which the origin has failed for longest.
+    fn find_origin(&self, name: &str) -> Option<&OriginStatus> {
+        let views = self.result.origins.iter().filter(|origin| origin.name == name);
+        views.min_by_key(|origin| origin.failing_since.unwrap_or(u64::MAX))
+    }
+
+    fn choose_wording(&self, problem: &NodeProblem, reporter: &str) -> (usize, Wording) {
+        let has_role = |name, role| self.find_node(name).is_some_and(|node| node.role == role);
+        find_wording(match problem.code.as_str() {
+            NODE_DOWN if has_role(reporter, Role::Origin) => "origin_down",
+            "breaker_open" if self.find_origin(&problem.subject).is_some_and(|it| it.shield) => {
+                "shield_breaker_open"
+            }
+            "no_quorum" if self.result.has_quorum => "replica_isolated",
+            code => code,
+        })
+    }
+
+    fn find_affected(&self, about: About, problem: &NodeProblem, reporter: &str) -> AffectedPart {
+        let subject = problem.subject.as_str();
+        let name = match about {
+            About::Site if !subject.is_empty() => {
+                let site = Some(subject.to_owned());
+                return AffectedPart {
+                    kind: "site",
+                    name: subject.to_owned(),
+                    site,
+                    ..AffectedPart::default()
+                };
+            }
+            About::Site | About::Cluster => {
+                return AffectedPart { kind: "cluster", ..AffectedPart::default() };
+            }
+            About::Reporter | About::Cut => reporter,
+            About::Peer | About::Origin => subject,
+        };
+        let node = self.find_node(name);
+        let kind = match node.map(|node| node.role) {
+            _ if about == About::Origin => "origin",
+            Some(Role::Control) => "replica",
+            Some(role) => role.as_str(),
+            None if problem.code.starts_with("replica") => "replica",
+            None if about == About::Peer => "edge",
+            None => "front", // the topology has all other nodes
+        };
+        let address = self.find_origin(name).map(|origin| origin.address.clone());
+        AffectedPart {
+            kind,
+            name: name.to_owned(),
+            address: address.filter(|address| kind == "origin" && !address.is_empty()),
+            region: node.and_then(|node| node.region.clone()),
+            site: name
+                .split_once('/')
+                .filter(|_| kind == "origin")
+                .map(|(site, _)| site.to_owned()),
+        }
+    }
+
+    /// The effect of losing a node of this kind.
+    fn describe_loss(&self, kind: &str) -> &'static str {
+        let is_down = |edge: &Node| {
+            self.result.problems.iter().any(|(node, problem)| match problem.code.as_str() {
+                NODE_DOWN => *node == edge.name,
+                code => code == "edge_down" && problem.subject == edge.name,
+            })
+        };
+        match kind {
+            "edge"
+                if self
+                    .cluster
+                    .nodes
+                    .iter()
+                    .filter(|node| node.role == Role::Edge)
+                    .all(is_down) =>
+            {
+                "No other edge is in service, so visitors cannot reach the site."
+            }
+            "edge" => EDGE_LOST,
+            "replica" => REPLICA_LOST,
+            "origin" => ORIGIN_LOST,
+            _ => FRONT_LOST,
+        }
+    }
+
+    /// The entry for a problem, without figures, and its rank.
+    fn describe(
+        &self,
+        problem: &NodeProblem,
+        nodes: Vec<String>,
+        onset: Onset,
+    ) -> (usize, ClusterProblem) {
+        let reporter = nodes.first().map_or("", String::as_str);
+        let (rank, wording) = self.choose_wording(problem, reporter);
+        let affected = self.find_affected(wording.about, problem, reporter);
+        let origin = self.find_origin(&affected.name).filter(|_| affected.kind == "origin");
+        let failing_since =
+            origin.and_then(|origin| origin.failing_since).filter(|since| *since <= onset.since);
+        let name = match (wording.about, nodes.as_slice()) {
+            (About::Reporter | About::Cut, [first, second]) => format!("{first} and {second}"),
+            (About::Reporter | About::Cut, [first, _, ..]) => {
+                format!("{first} and {} others", nodes.len() - 1)
+            }
+            _ if affected.name.is_empty() => "several sites".to_owned(),
+            _ => affected.address.as_ref().unwrap_or(&affected.name).clone(),
+        };
+        let (role, page, label) = match affected.kind {
+            "origin" => ("Origin", "origins", "Check the origin"),
+            "edge" => ("Edge", "edges", "Check the edges"),
+            "front" => ("Front door", "edges", "Check the nodes"),
+            _ if wording.case == "no_edge" => ("", "edges", "Check the edges"),
+            _ if wording.case == "serving_stale" => ("", "origins", "Check the origin"),
+            _ if wording.case == "server_errors" => ("", "traffic", "See the errors"),
+            "site" => ("", "sites", "Open the site"),
+            _ => ("Replica", "control", "Check the control plane"),
+        };
+        let target = match wording.about {
+            About::Cut => Some("control"),
+            About::Peer | About::Origin if wording.case != "edge_down" => {
+                Some(problem.subject.as_str())
+            }
+            _ => None,
+        };
+        let links = nodes
+            .iter()
+            .filter_map(|from| Some(FailingLink { from: from.clone(), to: target?.to_owned() }));
+        let effect = match wording.effect {
+            "" | EDGE_LOST => self.describe_loss(affected.kind),
+            effect => effect,
+        };
+        let title =
+            wording.title.replace("{Role}", role).replace("{failure}", describe_failure(origin));
+        let described = ClusterProblem {
+            problem: problem.clone(),
+            severity: if wording.is_critical { "critical" } else { "warning" },
+            title: title.replace("{}", &name),
+            effect: effect.to_owned(),
+            impact: None,
+            since: failing_since.unwrap_or(onset.since),
+            since_exact: onset.is_exact || failing_since.is_some(),
+            links: links.collect(),
+            next: NextStep { page, label },
+            affected,
+            nodes,
+        };
+        (rank, described)
+    }
+}
+
+impl ClusterProblem {
+    fn has_figures(&self) -> bool {
+        // Requests that a front door loses reach no edge, so nothing counts them.
+        let is_critical = self.severity == "critical" && self.affected.kind != "front";
+        is_critical || ["serving_stale", "disk_off"].contains(&self.problem.code.as_str())
+    }
+
+    /// Adds the figures of all edges, or of those that have the problem themselves.
+    fn add_impact(&mut self, responses: &[EdgeResponse]) {
+        let answered =
+            || responses.iter().filter_map(|it| Some((&it.edge, it.series.as_ref().ok()?)));
+        let is_edge = self.affected.kind == "edge";
+        let count = answered().filter(|(edge, _)| is_edge && self.nodes.contains(edge)).count();
+        let mut sum = SeriesStep::default();
+        let mut seconds = 0;
+        for (_, series) in answered().filter(|(edge, _)| count == 0 || self.nodes.contains(edge)) {
+            let start = self.since.max(series.until.saturating_sub(IMPACT_SECONDS));
+            for step in series.steps.iter().filter(|step| step.at >= start) {
+                seconds = seconds.max(series.until.saturating_sub(step.at));
+                sum.add(step);
+            }
+        }
+        let requests = sum.count(&ResponseKind::ALL);
+        if requests == 0 {
+            return;
+        }
+        let cached = sum.count(&[ResponseKind::Hit, ResponseKind::Stale]);
+        let failed = sum.count(&[ResponseKind::Error]);
+        let figures = format!(
+            "{} of requests are served from the cache, {} fail.",
+            format_share(cached, requests),
+            format_share(failed, requests)
+        );
+        let total = responses.len();
+        let figures = match count {
+            1.. if count < total => format!("At {count} of {total} edges, {figures}"),
+            0 if is_edge && answered().count() < total => format!("At the other edges, {figures}"),
+            _ => figures,
+        };
+        let replaces_effect =
+            self.affected.kind == "origin" || self.problem.code == "server_errors";
+        self.effect = if replaces_effect { figures } else { format!("{} {figures}", self.effect) };
+        self.impact = Some(ProblemImpact { seconds, requests, cached, failed });
+    }
+}

@@ -1,0 +1,302 @@
+//! `GET /v1/series`: adds up the series of all edges, for the charts.
+//!
+//! # Invariants
+//! - Percentiles come from the sum of the histograms, never from other percentiles.
+//! - An edge that fails, or whose version has no series, is listed and left out.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use meridian_control_node::problem::{Code, Problem};
+use meridian_control_node::sys;
+use meridian_control_wire::series::{
+    EdgeSeries, ResponseKind, SAMPLE_SECONDS, SeriesRange, SeriesStep,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::task::JoinSet;
+
+use crate::cluster::Role;
+use crate::edge_traffic::{bad_query, build_target, parse_query};
+use crate::memo::Memo;
+use crate::node_client::{NodeError, ReadConsistency};
+use crate::nodes::Nodes;
+use crate::traffic::Unreachable;
+
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Max sites in the list.
+const MAX_SITES: usize = 200;
+
+/// The responses to clients over time. Times are seconds since 1970.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct SeriesView {
+    range: SeriesRange,
+    /// Seconds from one point to the next.
+    step: u64,
+    site: Option<String>,
+    region: Option<String>,
+    /// The 200 busiest sites, whichever was asked for.
+    sites: BTreeSet<String>,
+    /// All regions, whichever was asked for.
+    regions: BTreeSet<String>,
+    /// The number of edges whose counts are included.
+    edges: usize,
+    /// The edges whose counts are not.
+    missing: Vec<Unreachable>,
+    /// Earlier points are incomplete: an edge has started then, or has dropped older counts.
+    complete_from: u64,
+    /// Oldest first, without gaps.
+    points: Vec<SeriesPoint>,
+    /// The whole range.
+    total: SeriesPoint,
+    /// The whole range, by region.
+    by_region: BTreeMap<String, SeriesPoint>,
+}
+
+/// The counts of a period.
+#[derive(Debug, Serialize, JsonSchema)]
+struct SeriesPoint {
+    /// Its start.
+    at: u64,
+    /// Its length. The last point may be shorter than a step.
+    seconds: u64,
+    requests: u64,
+    /// They add up to `requests`.
+    results: BTreeMap<ResponseKind, u64>,
+    /// Body bytes sent to clients.
+    client_bytes: u64,
+    /// Body bytes received from origins.
+    origin_bytes: u64,
+    /// By status code; uncommon codes are `other`.
+    statuses: BTreeMap<String, u64>,
+    /// The time to first byte at the edges, in milliseconds; `null` without requests.
+    ttfb_ms: Option<FirstBytePercentiles>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct FirstBytePercentiles {
+    p50: f64,
+    p95: f64,
+    p99: f64,
+}
+
+impl SeriesPoint {
+    fn new(sum: &SeriesStep, start: u64, end: u64) -> Self {
+        let find = |share| sum.find_quantile(share).map(|micros| micros.round() / 1_000.0);
+        let find_all =
+            || Some(FirstBytePercentiles { p50: find(0.5)?, p95: find(0.95)?, p99: find(0.99)? });
+        Self {
+            at: start,
+            seconds: end.saturating_sub(start),
+            requests: sum.count(&ResponseKind::ALL),
+            results: ResponseKind::ALL.map(|kind| (kind, sum.count(&[kind]))).into(),
+            client_bytes: sum.client_bytes,
+            origin_bytes: sum.origin_bytes,
+            statuses: sum.statuses.clone(),
+            ttfb_ms: find_all(),
+        }
+    }
+}
+
+/// The response of one edge.
+#[derive(Debug)]
+pub(crate) struct EdgeResponse {
+    pub(crate) edge: String,
+    region: String,
+    pub(crate) series: Result<EdgeSeries, String>,
+}
+
+/// Fetches the series of the edges.
+#[derive(Debug)]
+pub(crate) struct SeriesSource(Memo<Vec<EdgeResponse>>);
+
+impl SeriesSource {
+    pub(crate) fn new() -> Self {
+        Self(Memo::new(Duration::from_secs(SAMPLE_SECONDS)))
+    }
+
+    /// The responses of all edges. They are fetched once for each sample, a second after it is due.
+    pub(crate) async fn fetch(
+        &self,
+        nodes: &Nodes,
+        range: SeriesRange,
+        site: Option<&str>,
+    ) -> Arc<Vec<EdgeResponse>> {
+        let mut parameters = BTreeMap::from([("range", range.name().to_owned())]);
+        parameters.extend(site.map(|site| ("site", site.to_owned())));
+        let target = build_target("/v1/series", &parameters);
+        let sample = sys::wall().as_secs().saturating_sub(1) / SAMPLE_SECONDS;
+        let count = nodes.cluster().nodes.len(); // it grows while the cluster is being discovered
+        self.0.get(&format!("{sample} {count} {target}"), query_edges(nodes, &target)).await
+    }
+
+    pub(crate) async fn fetch_view(
+        &self,
+        nodes: &Nodes,
+        query: &str,
+    ) -> Result<SeriesView, Problem> {
+        let mut parameters = parse_query(query, &["range", "site", "region"])?;
+        let range = parse_range(parameters.get("range"))?;
+        let site = parameters.remove("site");
+        let responses = self.fetch(nodes, range, site.as_deref()).await;
+        let region = parameters.remove("region");
+        let lacks_site = |response: &EdgeResponse| {
+            response.series.as_ref().is_ok_and(|series| series.complete_from.is_none())
+        };
+        let unknown = if region
+            .as_ref()
+            .is_some_and(|region| responses.iter().all(|it| it.region != *region))
+        {
+            "is in this region"
+        } else if responses.iter().all(lacks_site) {
+            "has this site"
+        } else {
+            ""
+        };
+        if !unknown.is_empty() && !responses.is_empty() {
+            return Err(Problem::new(Code::NotFound, format!("no edge {unknown}")));
+        }
+        Ok(SeriesView { site, ..merge_series(&responses, range, region, sys::wall().as_secs()) })
+    }
+}
+
+pub(crate) fn parse_range(range: Option<&String>) -> Result<SeriesRange, Problem> {
+    range.map_or(Ok(SeriesRange::default()), |range| range.parse().map_err(bad_query))
+}
+
+async fn query_edges(nodes: &Nodes, target: &str) -> Vec<EdgeResponse> {
+    let mut tasks = JoinSet::new();
+    for node in nodes.cluster().nodes.iter().filter(|node| node.role == Role::Edge).cloned() {
+        let client = Arc::clone(&nodes.client);
+        let target = target.to_owned();
+        tasks.spawn(async move {
+            let url = node.api.unwrap_or_default();
+            let series =
+                client.get_json(Role::Edge, &url, &target, ReadConsistency::Local, TIMEOUT);
+            let series = series.await.map_err(|error| match error {
+                NodeError::Status(StatusCode::NOT_FOUND) => {
+                    "its version has no series: upgrade it".to_owned()
+                }
+                error => error.to_string(),
+            });
+            EdgeResponse { region: node.region.unwrap_or_default(), edge: node.name, series }
+        });
+    }
+    let mut responses = tasks.join_all().await;
+    responses.sort_by(|one, other| one.edge.cmp(&other.edge));
+    responses
+}
+
+fn merge_series(
+    responses: &[EdgeResponse],
+    range: SeriesRange,
+    region: Option<String>,
+    now: u64,
+) -> SeriesView {
+    let selected =
+        || responses.iter().filter(|it| region.as_ref().is_none_or(|region| it.region == *region));
+    let answered = || selected().filter_map(|it| Some((&it.region, it.series.as_ref().ok()?)));
+    // The median, so that one edge with a wrong clock does not move the charts.
+    let mut ends: Vec<u64> =
+        answered().filter_map(|(_, it)| it.complete_from.and(Some(it.until))).collect();
+    ends.sort_unstable();
+    let until = ends.get(ends.len() / 2).copied().unwrap_or(now - now % SAMPLE_SECONDS);
+    let start = range.find_start(until);
+    let starts = (0..range.seconds() / range.step()).map(|index| start + index * range.step());
+    let mut steps: BTreeMap<_, _> = starts.map(|at| (at, SeriesStep::default())).collect();
+    let mut total = SeriesStep::default();
+    let mut by_region = BTreeMap::<&String, SeriesStep>::new();
+    for (region, series) in answered() {
+        let of_region = by_region.entry(region).or_default();
+        for step in &series.steps {
+            if let Some(sum) = steps.get_mut(&step.at) {
+                sum.add(step);
+                of_region.add(step);
+                total.add(step);
+            }
+        }
+    }
+    let missing = selected().filter_map(|it| {
+        Some(Unreachable { edge: it.edge.clone(), error: it.series.as_ref().err()?.clone() })
+    });
+    let complete_from = answered().filter_map(|(_, series)| series.complete_from).max();
+    let to_point = |(at, sum): (&u64, _)| SeriesPoint::new(sum, *at, until.min(at + range.step()));
+    let to_total = |sum| SeriesPoint::new(sum, start, until);
+    SeriesView {
+        range,
+        step: range.step(),
+        site: None,
+        sites: list_busiest(responses),
+        regions: responses.iter().map(|it| it.region.clone()).collect(),
+        edges: answered().count(),
+        missing: missing.collect(),
+        complete_from: complete_from.unwrap_or(until).max(start),
+        points: steps.iter().map(to_point).collect(),
+        total: to_total(&total),
+        by_region: by_region
+            .iter()
+            .map(|(region, sum)| ((*region).clone(), to_total(sum)))
+            .collect(),
+        region: region.clone(),
+    }
+}
+
+fn list_busiest(responses: &[EdgeResponse]) -> BTreeSet<String> {
+    let mut sums = BTreeMap::<&String, u64>::new();
+    for (site, requests) in
+        responses.iter().flat_map(|it| &it.series).flat_map(|series| &series.sites)
+    {
+        let sum = sums.entry(site).or_default();
+        *sum = sum.saturating_add(*requests);
+    }
+    let mut sites = Vec::from_iter(sums);
+    sites.sort_by_key(|(_, requests)| Reverse(*requests));
+    sites.into_iter().take(MAX_SITES).map(|(site, _)| site.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_wire::series::{BUCKETS, find_bucket};
+
+    use super::*;
+
+    fn respond(region: &str, until: u64, requests: u64, millis: u64) -> EdgeResponse {
+        let mut first_byte = vec![0; BUCKETS];
+        first_byte[find_bucket(Duration::from_millis(millis))] = requests;
+        let results = [(ResponseKind::Hit, requests)].into();
+        let step =
+            SeriesStep { at: until - until % 60, results, first_byte, ..SeriesStep::default() };
+        let series = EdgeSeries {
+            until,
+            complete_from: Some(0),
+            steps: vec![step],
+            ..EdgeSeries::default()
+        };
+        EdgeResponse { edge: region.to_owned(), region: region.to_owned(), series: Ok(series) }
+    }
+
+    #[test]
+    fn adds_histograms_and_survives_old_edges_and_wrong_clocks() {
+        let responses = [
+            respond("fra", 7_210, 980, 1),
+            respond("iad", 7_210, 20, 400),
+            respond("ahead", 99_999, 5, 1),
+            EdgeResponse { series: Err("old".to_owned()), ..respond("old", 0, 0, 0) },
+        ];
+        let view = merge_series(&responses, SeriesRange::Hour, None, 0);
+        let last = view.points.last().unwrap();
+        assert_eq!(
+            (view.points.len(), last.at, last.seconds, last.requests),
+            (60, 7_200, 10, 1_000)
+        );
+        // Averages of the edges' percentiles would be 200 ms, or 9 ms if weighted.
+        let FirstBytePercentiles { p50, p95, p99 } = view.total.ttfb_ms.unwrap();
+        assert!(p50 < 1.1 && p95 < 1.1 && (393.0..525.0).contains(&p99), "{p50} {p95} {p99}");
+        assert_eq!(view.missing.iter().map(|it| &*it.edge).collect::<Vec<_>>(), ["old"]);
+        let view = merge_series(&responses, SeriesRange::Hour, Some("iad".to_owned()), 0);
+        assert_eq!((view.total.requests, view.missing.len(), view.regions.len()), (20, 0, 4));
+    }
+}

@@ -1,0 +1,49 @@
+//! Samples the counters of all sites into their histories.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_control_wire::series::SAMPLE_SECONDS;
+use meridian_edge_proxy::site::Site;
+use meridian_edge_proxy::site::traffic::counts::TrafficCounts;
+use meridian_edge_proxy::site::traffic::history::{TrafficHistory, compute_share};
+use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::tls::unix_time;
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+/// Sites to sample before other tasks get their turn.
+const BATCH: usize = 100;
+
+/// Samples at multiples of the interval by the wall clock, so that the steps of all edges line up.
+pub(super) async fn sample_traffic(edge: Arc<Edge>) -> Option<Infallible> {
+    let read_clock = || unix_time(edge.clock.now().wall);
+    *edge.traffic.history.lock() = TrafficHistory::new(read_clock().as_secs());
+    let mut last = read_clock().as_secs() / SAMPLE_SECONDS;
+    loop {
+        let now = read_clock();
+        let step = now.as_secs() / SAMPLE_SECONDS;
+        if std::mem::replace(&mut last, step) == step {
+            sleep(Duration::from_secs((step + 1) * SAMPLE_SECONDS).saturating_sub(now)).await;
+        } else {
+            take_sample(&edge, now.as_secs()).await;
+        }
+    }
+}
+
+async fn take_sample(edge: &Edge, now: u64) {
+    let sites = edge.sites.load_full();
+    let is_used = |site: &&Arc<Site>| site.counters.iter().any(|core| core.requests() > 0);
+    let share = compute_share(sites.all().iter().filter(is_used).count());
+    // The total grows by the increase of each site, so it does not fall when one is removed.
+    let mut total = edge.traffic.history.lock().read_sample();
+    for batch in sites.all().chunks(BATCH) {
+        for site in batch {
+            let counts = TrafficCounts::read(&site.counters, &site.traffic.origin_bytes);
+            total.add(&site.traffic.history.lock().advance(now, &counts, share));
+        }
+        yield_now().await;
+    }
+    edge.traffic.history.lock().advance(now, &total, compute_share(1));
+}
