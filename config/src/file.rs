@@ -26,9 +26,17 @@ pub fn read_text(path: &Path) -> Result<String, Violations> {
 
 /// Reads a file that a configuration refers to.
 pub(crate) fn read_regular_file(path: &Path) -> Result<String, String> {
+    read_limited_file(path, MAX_SIZE)
+}
+
+/// Like [`read_regular_file`], for a file with its own size limit.
+pub(crate) fn read_limited_file(path: &Path, limit: ByteSize) -> Result<String, String> {
     // A pipe would block a reload.
     if path.exists() && !path.is_file() {
         return Err(format!("{} is not a regular file", path.display()));
     }
-    read_text_file(path, MAX_SIZE.get()).map_err(|error| format!("{}: {error}", path.display()))
+    read_text_file(path, limit.get()).map_err(|error| match error {
+        TextError::TooLong { .. } => format!("{}: must be at most {limit}", path.display()),
+        error => format!("{}: {error}", path.display()),
+    })
 }

@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::old_names::{RENAMED, RenamedKey, SITE, find_renamed};
 use crate::site_rule::header_template::mark_rules;
+use crate::site_rule::redirect_table::RedirectTable;
 use crate::violation::{KeyPath, Violation, Violations};
 
 /// The dotted path of `name` in `table`.
@@ -47,6 +48,13 @@ pub fn to_stored_site(register: &str, site: &Value) -> Result<Value, Violations>
     let mut site = site.clone();
     let mut errors = Vec::new();
     mark_rules(&mut site, true);
+    // Older edges misread some forms of a redirect table.
+    let rules = site.get_mut("rule").and_then(Value::as_array_mut).into_iter().flatten();
+    for text in rules.filter_map(|rule| rule.get_mut("redirects")) {
+        if let Some(table) = text.as_str().and_then(|text| text.parse::<RedirectTable>().ok()) {
+            *text = table.to_string().into();
+        }
+    }
     rename_keys(&mut site, SITE, Spelling::Old, &KeyPath::root(register), &mut errors);
     Violations::check_empty(errors).map(|()| site)
 }

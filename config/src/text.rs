@@ -1,7 +1,7 @@
 //! Decodes user-supplied text files from editors, spreadsheets and shells of any system.
 //!
-//! All code that reads a hand-written or exported file starts here; line ends, quotes and columns
-//! are left to the parser of its format.
+//! All code that reads a hand-written or exported file starts here. Tables continue in
+//! [`crate::rows`].
 //!
 //! | file | is read as |
 //! | --- | --- |
@@ -9,12 +9,15 @@
 //! | UTF-16 without a mark that begins with an ASCII character | UTF-16 |
 //! | XML that declares an encoding | that encoding |
 //! | gzipped, also in several parts | its content, by the same rules |
-//! | with only carriage returns between its lines | with line feeds ([`read_all_text()`] only) |
 //! | anything else | UTF-8 |
 //!
+//! [`read_all_text()`] also turns a lone carriage return into a line feed, removes the marks of
+//! joined files, and accepts ASCII with the no-break spaces of Windows-1252.
+//!
 //! # Invariants
-//! - Encodings are never guessed from the content: text in an undeclared encoding is rejected with
-//!   its line number.
+//! - Code pages are never guessed: the same byte is `è` in Windows-1252 and `č` in Windows-1250.
+//!   Such text is rejected with its line and column.
+//! - No error quotes the file, which may contain secrets.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -33,8 +36,11 @@ const BUFFER_SIZE: usize = 1 << 16;
 /// Max length of an XML declaration.
 const MAX_DECLARATION: usize = 256;
 
-/// Max length of an excerpt in an error, in characters.
-const MAX_EXCERPT: usize = 60;
+/// The no-break space of all Windows and ISO 8859 code pages.
+const NO_BREAK_SPACE: u8 = 0xa0;
+
+/// The first bytes of ZIP archives such as `.xlsx`, and of `.xls`.
+const ARCHIVES: [&[u8]; 2] = [b"PK\x03\x04", b"\xd0\xcf\x11\xe0"];
 
 /// Why a file cannot be read as text.
 #[derive(Debug, thiserror::Error)]
@@ -48,16 +54,24 @@ pub enum TextError {
         /// The limit, in bytes.
         limit: u64,
     },
-    /// The file is a ZIP archive, such as a spreadsheet.
+    /// The file is a ZIP archive or a spreadsheet.
     #[error("is a spreadsheet or an archive: export it as text or CSV, in UTF-8")]
     Archive,
     /// The file is not UTF-8 and declares no other encoding.
-    #[error("line {line}: {value:?} is not UTF-8: save the file as UTF-8")]
+    #[error(
+        "line {line}: character {column} is not UTF-8, but perhaps Windows-1252: save the file as UTF-8"
+    )]
     Encoding {
         /// The first invalid line, counted from 1.
         line: usize,
-        /// The start of that line.
-        value: String,
+        /// The position in that line, counted from 1.
+        column: usize,
+    },
+    /// The encoding changes within the file, as after `>>` in PowerShell.
+    #[error("line {line}: mixes UTF-16 with another encoding: save the whole file as UTF-8")]
+    MixedEncodings {
+        /// The first line that cannot be decoded, counted from 1.
+        line: usize,
     },
 }
 
@@ -74,28 +88,89 @@ pub fn read_text_file(file: &Path, limit: u64) -> Result<String, TextError> {
 /// # Errors
 /// If it is unreadable, too long or not text.
 pub fn read_all_text<'a>(reader: impl Read + Send + 'a, limit: u64) -> Result<String, TextError> {
+    let (input, encoding) = decode_stream(reader).map_err(TextError::Read)?;
     let mut bytes = Vec::new();
-    decode_utf8(reader)
-        .and_then(|input| input.take(limit.saturating_add(1)).read_to_end(&mut bytes))
-        .map_err(TextError::Read)?;
+    input.take(limit.saturating_add(1)).read_to_end(&mut bytes).map_err(TextError::Read)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > limit) {
         return Err(TextError::TooLong { limit });
     }
-    if bytes.starts_with(b"PK\x03\x04") {
+    if ARCHIVES.iter().any(|start| bytes.starts_with(start)) {
         return Err(TextError::Archive);
     }
-    let text = String::from_utf8(bytes).map_err(|error| {
-        let bytes = error.as_bytes();
-        let offset = error.utf8_error().valid_up_to();
-        let (before, after) = bytes.split_at_checked(offset).unwrap_or((bytes, &[]));
-        let start = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let begin = before.get(start..).unwrap_or_default();
-        let end = after.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        let value = String::from_utf8_lossy(&[begin, end].concat()).trim().to_owned();
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        TextError::Encoding { line, value: value.chars().take(MAX_EXCERPT).collect() }
-    })?;
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+    let text = match String::from_utf8(bytes) {
+        Ok(text) => text,
+        Err(error) => decode_spaces(error.as_bytes(), error.utf8_error().valid_up_to())?,
+    };
+    let text = normalize_lines(text);
+    if let Some(offset) = find_encoding_change(&text, encoding) {
+        let before = text.get(..offset).unwrap_or_default();
+        return Err(TextError::MixedEncodings { line: before.split('\n').count() });
+    }
+    Ok(text)
+}
+
+/// Decodes `bytes`, of which the first `valid` are UTF-8, if only no-break spaces are not ASCII.
+fn decode_spaces(bytes: &[u8], valid: usize) -> Result<String, TextError> {
+    if bytes.iter().all(|byte| byte.is_ascii() || *byte == NO_BREAK_SPACE) {
+        return Ok(bytes.iter().copied().map(char::from).collect());
+    }
+    let (before, after) = bytes.split_at_checked(valid).unwrap_or((bytes, &[]));
+    let before = normalize_lines(String::from_utf8_lossy(before).into_owned());
+    let line = before.split('\n').count();
+    if Encoding::for_bom(after).is_some() {
+        return Err(TextError::MixedEncodings { line });
+    }
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    Err(TextError::Encoding { line, column })
+}
+
+/// Ends all lines with LF or CRLF. Removes the byte order marks of joined files, and the Ctrl-Z
+/// that `copy` appends on Windows.
+fn normalize_lines(mut text: String) -> String {
+    text.truncate(text.trim_end_matches('\u{1a}').len());
+    let has_lone_return = text.split('\r').skip(1).any(|rest| !rest.starts_with('\n'));
+    if has_lone_return {
+        text = text.replace("\r\r\n", "\n").replace("\r\n", "\n").replace('\r', "\n");
+    }
+    if text.contains('\u{feff}') {
+        text = text.split_inclusive('\n').map(|line| line.trim_start_matches('\u{feff}')).collect();
+    }
+    text
+}
+
+/// The offset at which `text` shows that a part of it was not in `encoding`.
+fn find_encoding_change(text: &str, encoding: &'static Encoding) -> Option<usize> {
+    if encoding != UTF_16LE && encoding != UTF_16BE {
+        // In UTF-16, every other byte of ASCII text is zero.
+        let mut zeros = text.match_indices('\0').map(|(offset, _)| offset);
+        return zeros.find(|offset| text.as_bytes().get(offset + 2) == Some(&0));
+    }
+    // Appended ASCII decodes to a line of characters that each consist of two ASCII bytes.
+    let is_pair = |c: char| {
+        let bytes = u16::try_from(u32::from(c)).map(u16::to_be_bytes);
+        bytes.is_ok_and(|bytes| bytes.iter().all(|byte| matches!(byte, b'\t'..=b'~')))
+    };
+    let last = text.rsplit('\n').next().unwrap_or_default();
+    let is_appended = last.chars().count() > 1 && last.chars().all(is_pair);
+    let appended = is_appended.then_some(text.len() - last.len());
+    text.find(['\0', char::REPLACEMENT_CHARACTER]).or(appended)
+}
+
+/// Whether `c` is white space or invisible, as in text that was copied from a web page.
+pub(crate) fn is_blank(c: char) -> bool {
+    c.is_whitespace()
+        || matches!(c, '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}')
+        || c == '\u{feff}'
+}
+
+/// Trims white space, including no-break and zero-width spaces, and direction marks.
+pub fn trim_blank(text: &str) -> &str {
+    text.trim_matches(is_blank)
+}
+
+/// The trimmed lines of `text` that are not empty, with their numbers, counted from 1.
+pub fn list_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.lines().map(trim_blank)).filter(|(_, line)| !line.is_empty())
 }
 
 /// A hint for a syntax error in `line` of `text`, counted from 1, if the line has a typographic
@@ -119,17 +194,21 @@ pub fn typography_hint(text: &str, line: usize) -> String {
 /// # Errors
 /// If its start cannot be read, or declares an unknown encoding.
 pub fn decode_utf8<'a>(reader: impl Read + Send + 'a) -> io::Result<Input<'a>> {
+    decode_stream(reader).map(|(input, _)| input)
+}
+
+fn decode_stream<'a>(reader: impl Read + Send + 'a) -> io::Result<(Input<'a>, &'static Encoding)> {
     let mut input = decompress(reader)?;
     let start = input.fill_buf()?;
     let encoding = detect_encoding(start)?;
     if encoding != UTF_8 {
         let decoder = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(input);
-        return Ok(Box::new(BufReader::with_capacity(BUFFER_SIZE, decoder)));
+        return Ok((Box::new(BufReader::with_capacity(BUFFER_SIZE, decoder)), encoding));
     }
     if start.starts_with(b"\xef\xbb\xbf") {
         input.consume(3);
     }
-    Ok(input)
+    Ok((input, encoding))
 }
 
 /// Decompresses `reader` if it is gzipped, without decoding it: for binary files.
@@ -182,7 +261,7 @@ mod tests {
     use flate2::Compression;
     use flate2::write::GzEncoder;
 
-    use super::{decode_utf8, read_all_text, typography_hint};
+    use super::{decode_utf8, list_lines, read_all_text, typography_hint};
 
     fn gzipped(bytes: &[u8]) -> Vec<u8> {
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
@@ -214,7 +293,23 @@ mod tests {
         for short in ["", "a", "/a"] {
             assert_eq!(read_all_text(short.as_bytes(), 99).unwrap(), short);
         }
-        assert_eq!(read_all_text(&b"a\rb\r"[..], 99).unwrap(), "a\nb\n");
+    }
+
+    #[test]
+    fn reads_files_that_several_programs_wrote() {
+        let rows: [(&[u8], &str); 6] = [
+            (b"a\rb\r", "a\nb\n"),
+            (b"a\rb\r\nc\r\r\nd\n", "a\nb\nc\nd\n"),
+            (b"\xef\xbb\xbfa\r\n\xef\xbb\xbfb\r\n\x1a", "a\r\nb\r\n"),
+            (b"a\xa0\n", "a\u{a0}\n"),
+            (b"ab\0c", "ab\0c"),
+            (b"\xff\xfea\0\n\0\xff\xfeb\0", "a\nb"),
+        ];
+        for (bytes, want) in rows {
+            assert_eq!(read_all_text(bytes, 99).unwrap(), want, "{bytes:x?}");
+        }
+        let lines: Vec<_> = list_lines("\u{200b}a b\u{a0}\r\n \u{feff}\n\u{202a}c").collect();
+        assert_eq!(lines, [(1, "a b"), (3, "c")]);
     }
 
     #[test]
@@ -240,12 +335,16 @@ mod tests {
 
     #[test]
     fn errors_name_the_cause() {
-        let rows: [(&[u8], &str); 4] = [
+        let mixed = "line 2: mixes UTF-16 with another encoding: save the whole file as UTF-8";
+        let rows: [(&[u8], &str); 7] = [
             (
                 b"/a\r\n/caf\xe9\r\n/b",
-                "line 2: \"/caf\u{fffd}\" is not UTF-8: save the file as UTF-8",
+                "line 2: character 5 is not UTF-8, but perhaps Windows-1252: save the file as UTF-8",
             ),
-            (b"\xff", "line 1: \"\u{fffd}\" is not UTF-8: save the file as UTF-8"),
+            (b"/a\n\xff\xfe/\0b\0", mixed),
+            (b"/a\n/\0b\0\n\0", mixed),
+            (b"\xff\xfea\0\n\0/bc\n", mixed),
+            (b"\xff\xfea\0\n\0/b\n", mixed),
             (
                 b"PK\x03\x04\x14",
                 "is a spreadsheet or an archive: export it as text or CSV, in UTF-8",

@@ -247,7 +247,7 @@ fn decode_and_check(
     if let Some(site) = &mut decoded.value {
         site.check_standalone(&KeyPath::root(key), &mut violations);
         site.reject_file_paths(&KeyPath::root(key), &mut violations);
-        if violations.is_empty() {
+        if violations.iter().all(Violation::is_tolerated_if_stored) {
             site.expand_preset(&KeyPath::root(key), &mut violations);
         }
     }

@@ -45,6 +45,7 @@ impl Site {
         }
         let mut violations = Vec::new();
         self.check_standalone(at, &mut violations);
+        violations.retain(|violation| !violation.is_tolerated_if_stored()); // not the preset's
         let describe = |error: &Violation| {
             format!("does not fit this site: with it, {} {}", error.key, error.rule)
         };

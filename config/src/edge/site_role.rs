@@ -14,6 +14,7 @@ use crate::file::read_regular_file;
 use crate::load::parse_role;
 use crate::origin_url::OriginRef;
 use crate::role::{Role, resolve};
+use crate::site_rule::redirect_table::RedirectTable;
 use crate::violation::{KeyPath, Violation, Violations};
 
 impl Role for Site {
@@ -54,7 +55,7 @@ impl Role for Site {
         }
         for (index, rule) in self.rule.iter_mut().enumerate() {
             if let Some(path) = rule.redirects_file.take() {
-                match read_regular_file(&path).and_then(|text| text.parse()) {
+                match RedirectTable::read_file(&path) {
                     Ok(table) => rule.redirects = Some(table),
                     Err(reason) => {
                         errors.push(at.key("rule").index(index).key("redirects_file").error(reason))

@@ -50,6 +50,10 @@ impl Site {
             add_action_warnings(rule, &at, &mut warnings);
             add_rule_limit_warnings(self, rule, &at, &mut warnings);
             add_override_warnings(self, index, &at, &mut warnings);
+            let may_serve =
+                |host: &str| self.default || self.hosts.iter().any(|known| known.matches(host));
+            let doubts = rule.redirects.iter().flat_map(|table| table.list_warnings(may_serve));
+            warnings.extend(doubts.map(|text| at.key("redirects").error(text)));
             for (status, page) in rule.error_pages.iter().flatten() {
                 let Some(protecting) = self.find_protecting_rule(page) else { continue };
                 let text =

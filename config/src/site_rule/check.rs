@@ -222,6 +222,11 @@ fn check_pre_cache(rule: &SiteRule, at: &KeyPath<'_>, errors: &mut Vec<Violation
     if let Some(redirect) = &rule.redirect {
         redirect.check(&rule.when, &at.key("redirect"), errors);
     }
+    if let Some(table) = &rule.redirects
+        && let Err(reason) = table.summarize()
+    {
+        errors.push(at.key("redirects").foreign_syntax(table, reason));
+    }
     if rule.redirects.is_some() && rule.redirects_file.is_some() {
         errors.push(at.key("redirects_file").error("cannot be combined with redirects"));
     }

@@ -55,12 +55,11 @@ pub(crate) fn read_prefix_table(file: &Path) -> Result<Vec<Prefix>, NodeError> {
 }
 
 fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
-    let first = text.lines().find(|line| !line.trim_start().starts_with('#') && has_network(line));
     let mut header = None;
     let mut columns = None;
     let mut found = Vec::new();
-    for row in parse_rows(text, first.and_then(detect_separator)) {
-        let row = split_at_space(row);
+    for row in parse_rows(text, detect_separator(text)) {
+        let row = split_at_space(row?);
         let line = row.line;
         if columns.is_none() && row.cells.iter().any(|cell| is_network(cell)) {
             columns = Some(Columns::detect(header.as_ref(), &row));
@@ -79,11 +78,6 @@ fn parse_table(text: &str) -> Result<Vec<Prefix>, String> {
         (Some(_), _, true) => Err("no network has a location".to_owned()),
         _ => Ok(found),
     }
-}
-
-/// Whether a line holds a network or an address.
-fn has_network(line: &str) -> bool {
-    line.split([',', ';', '\t', '|', ' ', '"']).any(is_network)
 }
 
 fn is_network(cell: &str) -> bool {
@@ -243,6 +237,7 @@ mod tests {
                 "line 2: \"91,0\" is not a valid latitude and longitude",
             ),
             ("net,region\n10.0.0.0/8,fra\ntotal,1", "line 3: must be a network, a comma"),
+            ("10.0.0.0/8,fra,\"x\n11.0.0.0/8,nrt", "line 1: a quote (\") is not closed"),
             ("fra\nnrt", "line 2: must be a network, a comma and a place"),
         ];
         for (text, want) in rows {

@@ -6,20 +6,18 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::File;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use csv::Trim;
-use meridian_config::text::decode_utf8;
+use meridian_config::rows::{Row, parse_table};
+use meridian_config::text::read_text_file;
 use meridian_config::units::ByteSize;
 use meridian_origin_trace::error::TraceError;
 use meridian_origin_trace::reader::Reader;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, LogNormal, Uniform};
-use serde::Deserialize;
 
 use crate::hash::hash;
 
@@ -160,19 +158,35 @@ fn build_empirical(text: &str, points: Vec<(f64, f64)>) -> Result<SizeModel, Str
     Ok(SizeModel::Empirical { source: text.to_owned(), points: points.into() })
 }
 
+/// Max size of a file of quantiles.
+const MAX_FILE_SIZE: u64 = 64 << 20;
+
 /// Reads `quantile,size` rows; sizes may have units.
 fn read_quantiles(file: &Path) -> Result<Vec<(f64, f64)>, String> {
-    #[derive(Deserialize)]
-    struct Row {
-        quantile: f64,
-        size: ByteSize,
-    }
+    let text = read_text_file(file, MAX_FILE_SIZE).map_err(|error| error.to_string());
+    let points = text.and_then(|text| parse_quantiles(&text));
+    points.map_err(|rule| format!("{}: {rule}", file.display()))
+}
 
-    let to_error = |error: csv::Error| format!("{}: {error}", file.display());
-    let text = File::open(file).and_then(decode_utf8).map_err(|error| to_error(error.into()))?;
-    let mut rows = csv::ReaderBuilder::new().trim(Trim::All).from_reader(text);
-    let point = |row: csv::Result<Row>| row.map(|row| (row.quantile, row.size.get() as f64));
-    rows.deserialize().map(point).collect::<Result<_, _>>().map_err(to_error)
+fn parse_quantiles(text: &str) -> Result<Vec<(f64, f64)>, String> {
+    let find_columns = |row: &Row| row.find_column(&["quantile"]).zip(row.find_column(&["size"]));
+    let missing = "needs a heading with the columns quantile and size";
+    let mut rows = parse_table(text);
+    rows.take_head(|row| find_columns(row).is_some())?;
+    let heading = rows.next().ok_or(missing)??;
+    let (quantile, size) = find_columns(&heading).ok_or(missing)?;
+    let parse_point = |row: Row| {
+        let invalid = |rule: &str| format!("line {}: {rule}", row.line);
+        if row.width() > heading.width() {
+            return Err(invalid("has more columns than the heading"));
+        }
+        let quantile = row.cell(quantile).replace(',', ".").parse::<f64>().ok();
+        let quantile =
+            quantile.ok_or_else(|| invalid("the quantile is not a number, such as 0.5"))?;
+        let size = row.cell(size).parse::<ByteSize>();
+        Ok((quantile, size.map_err(|rule| invalid(&format!("the size {rule}")))?.get() as f64))
+    };
+    rows.map(|row| parse_point(row?)).collect()
 }
 
 /// Max quantiles taken from a trace.
@@ -302,7 +316,7 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             file.display().to_string()
         };
-        let quantiles = written("q.csv", "quantile,size\n0,1KiB\n0.5,1KiB\n1,4KiB\n");
+        let quantiles = written("q.csv", "Sizes\nSize;Quantile\n1KiB;0\n1KiB;0,5\n4KiB;1\n");
         let trace = written("t.csv", "key,size\n1,10\n1,10\n2,1000\n");
         let rows = [
             (format!("quantiles:{quantiles}"), 1_024, 4_096),

@@ -6,16 +6,17 @@
 //! - A token is sent only to a listener that has responded like the admin listener of an edge, and
 //!   only after a 401. An edge's client listener would forward the token to the origin.
 
+use std::env;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, fs};
 
 use http::StatusCode;
 use meridian_config::edge::Edge;
 use meridian_config::identity::Identity;
 use meridian_config::load::{AnyRole, load_any};
 use meridian_config::shared::Scope;
+use meridian_config::text::read_text_file;
 use meridian_control_client::client::ClusterCa;
 use meridian_control_tls::node_role::NodeRole;
 
@@ -222,9 +223,12 @@ fn find_file(dir: Option<&Path>) -> Option<PathBuf> {
     Some(file)
 }
 
+/// Max size of a file that is scanned for its admin URL.
+const MAX_SCANNED: u64 = 32 << 20;
+
 /// The admin URL in a file that may not even be valid TOML.
 fn scan_admin(file: &Path) -> Option<String> {
-    let text = fs::read_to_string(file).ok()?;
+    let text = read_text_file(file, MAX_SCANNED).ok()?;
     let mut top_level = text.lines().take_while(|line| !line.trim_start().starts_with('['));
     top_level.find_map(|line| {
         let table: toml::Table = line.parse().ok()?;

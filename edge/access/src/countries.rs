@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use meridian_config::countries::country_location;
 use meridian_config::network::Network;
-use meridian_config::rows::{Row, detect_separator, parse_rows};
+use meridian_config::rows::{Row, parse_table};
 
 /// How many columns after the network are searched for misplaced countries.
 const MAX_COLUMNS: usize = 8;
@@ -65,16 +65,14 @@ impl GeoIpTable {
     /// Names the line that has no network or no country, or reports that the countries are in
     /// another column.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let first =
-            text.lines().find(|line| parse_range(line.split([',', ';', '\t', '|'])).is_some());
+        let mut rows = parse_table(text);
+        rows.take_head(begins_with_address)?;
         let mut ranges = Vec::new();
         let mut per_column = [0_usize; MAX_COLUMNS];
-        for row in parse_rows(text, first.and_then(detect_separator)) {
-            let (range, column) = match parse_row(&row) {
-                Ok(parsed) => parsed,
-                Err(_names) if ranges.is_empty() && !begins_with_digit(&row) => continue,
-                Err(why) => return Err(format!("line {}: {why}", row.line)),
-            };
+        for row in rows {
+            let row = row?;
+            let (range, column) =
+                parse_row(&row).map_err(|why| format!("line {}: {why}", row.line))?;
             ranges.push(range);
             for (count, code) in per_column.iter_mut().zip(row.cells.iter().skip(column)) {
                 *count += usize::from(code.len() == 2 && Country::from_code(code).is_some());
@@ -138,10 +136,9 @@ impl GeoIpTable {
 
 /// Parses the address range in the first cells of a row. Also returns the number of cells used.
 fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u128, usize)> {
-    let unquote = |cell: &'c str| cell.trim().trim_matches('"');
-    let first = unquote(cells.next()?);
+    let first = cells.next()?;
     if let Ok(start) = first.parse::<IpAddr>()
-        && let Some(end) = cells.next().and_then(|cell| unquote(cell).parse::<IpAddr>().ok())
+        && let Some(end) = cells.next().and_then(|cell| cell.parse::<IpAddr>().ok())
     {
         return (start.is_ipv4() == end.is_ipv4())
             .then(|| (address_bits(start), address_bits(end), 2));
@@ -151,8 +148,11 @@ fn parse_range<'c>(mut cells: impl Iterator<Item = &'c str>) -> Option<(u128, u1
     Some((address_bits(start), address_bits(end), 1))
 }
 
-fn begins_with_digit(row: &Row) -> bool {
-    row.cell(0).starts_with(|letter: char| letter.is_ascii_digit())
+/// Whether `row` is meant as a range, even as an invalid one, and not as a title or heading.
+fn begins_with_address(row: &Row) -> bool {
+    let first = row.cell(0).trim_start_matches(|c: char| !c.is_alphanumeric() && c != ':');
+    first.starts_with(|c: char| c.is_ascii_digit())
+        || first.matches(':').count() > 1 && !first.contains(' ')
 }
 
 /// Parses the range in a row, and returns it with the column of its country.
@@ -216,6 +216,8 @@ mod tests {
             ("10.0.0.0/8,,DE", "must have the country right after the network"),
             ("10.0.0.0/8,EU,DE\n11.0.0.0/8,NA,US", "must have the country right after the network"),
             ("10.0.0.0/8,DE\nx,DE", "line 2: must be a network and a country"),
+            ("fd00::1/8,DE\n10.0.0.0/8,DE", "line 1: must be a network and a country"),
+            ("10.0.0.0/8,DE,\"x\n11.0.0.0/8,FR", "line 1: a quote (\") is not closed"),
             ("10.0.0.1/8,DE", "line 1: must be a network and a country"),
             ("10.0.0.0/8,Germany", "line 1: \"Germany\" is not a country code"),
             ("10.0.0.9,10.0.0.1,DE", "line 1: the last address must not be before"),

@@ -174,8 +174,7 @@ fn explains_unreadable_files() {
     assert_eq!(reported(), "cannot be read: No such file or directory (os error 2)");
 
     fs::write(&file, b"name = \"\xff\"").unwrap();
-    assert!(reported().starts_with("line 1: \"name = "), "{}", reported());
-    assert!(reported().ends_with("is not UTF-8: save the file as UTF-8"), "{}", reported());
+    assert!(reported().starts_with("line 1: character 9 is not UTF-8"), "{}", reported());
 
     fs::write(&file, vec![b'#'; 32 << 20]).unwrap();
     assert!(reported().starts_with("admin: is required"), "{}", reported()); // at the limit: read

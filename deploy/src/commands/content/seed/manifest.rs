@@ -13,7 +13,8 @@
 //! - Only lines above the first URL are headers or titles. Any other line without a URL is an
 //!   error.
 
-use meridian_config::rows::{Row, detect_separator, parse_rows};
+use meridian_config::rows::{Row, detect_separator, is_comment, parse_rows};
+use meridian_config::text::list_lines;
 use meridian_control_wire::seed::{Digest, SeedUrl};
 
 use crate::url_input;
@@ -42,13 +43,8 @@ pub(super) struct UrlList {
 
 /// Reads a list. Ignores empty lines and lines that start with `#`.
 pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
-    let lines = (1..).zip(text.lines()).map(|(number, line)| (number, line.trim()));
     let lines: Vec<(usize, &str)> =
-        lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).collect();
-    let lines = match lines.as_slice() {
-        [(1, first), rest @ ..] if first.starts_with("sep=") => rest, // written by Excel
-        lines => lines,
-    };
+        list_lines(text).filter(|(_, line)| !is_comment(line)).collect();
     let Some((above, entries @ [(_, first), ..])) = lines
         .iter()
         .position(|(_, line)| is_entry(line) || has_url(line))
@@ -58,9 +54,11 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
             |(number, line): &(usize, &str)| format!("line {number}: {}", not_a_url(line));
         return lines.first().map_or_else(|| Ok(UrlList::default()), |line| Err(invalid(line)));
     };
-    let header = above.last().copied();
-    let splits_first =
-        |delimiter: &u8| parse_rows(first, Some(*delimiter)).any(|row| row.cells.len() > 1);
+    // A row of units may follow the names.
+    let header = above.iter().rfind(|(_, line)| names_urls(line)).or(above.last()).copied();
+    let splits_first = |delimiter: &u8| {
+        parse_rows(first, Some(*delimiter)).flatten().any(|row| row.cells.len() > 1)
+    };
     let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(splits_first);
     if delimiter.is_some() || !is_entry(first) {
         let delimiter = delimiter.or_else(|| detect_separator(first));
@@ -73,6 +71,11 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     Ok(UrlList { urls, warnings: list_warnings(header, entries) })
 }
 
+fn names_urls(line: &str) -> bool {
+    let mut rows = parse_rows(line, detect_separator(line)).flatten();
+    rows.any(|row| row.width() > 1 && row.find_column(&URL_COLUMNS).is_some())
+}
+
 /// Whether `line` begins with a URL or a hash, without quotes.
 fn is_entry(line: &str) -> bool {
     let first = line.split_whitespace().next().unwrap_or_default();
@@ -81,8 +84,11 @@ fn is_entry(line: &str) -> bool {
 
 /// Whether a column of `line` has an absolute URL or path.
 fn has_url(line: &str) -> bool {
-    parse_rows(line, detect_separator(line))
-        .any(|row| row.cells.iter().any(|cell| is_absolute(cell)))
+    // A line with an unclosed quote is no title: reading it as a row reports the error.
+    parse_rows(line, detect_separator(line)).any(|row| match row {
+        Ok(row) => row.cells.iter().any(|cell| is_absolute(cell)),
+        Err(_) => line.contains('/'),
+    })
 }
 
 fn is_absolute(text: &str) -> bool {
@@ -109,8 +115,9 @@ fn parse_url(text: &str) -> Result<SeedUrl, String> {
 
 /// Warnings for a list without a header row that may have been meant as a table.
 fn list_warnings(header: Option<(usize, &str)>, entries: &[(usize, &str)]) -> Vec<String> {
-    let is_name =
-        |line: &str| parse_rows(line, None).any(|row| row.find_column(&URL_COLUMNS).is_some());
+    let is_name = |line: &str| {
+        parse_rows(line, None).flatten().any(|row| row.find_column(&URL_COLUMNS).is_some())
+    };
     let skipped = header.filter(|(_, line)| !is_name(line));
     let skipped =
         skipped.map(|(number, line)| format!("line {number} is read as a heading: {line}"));
@@ -142,7 +149,10 @@ fn parse_table(
     let mut header = None;
     let mut columns = None;
     let mut urls = Vec::new();
+    let mut bad_hash = None;
+    let mut bad_size = None;
     for row in parse_rows(text, separator) {
+        let row = row?;
         if row.line < begin {
             header = Some(row).filter(|row| row.line == names).or(header);
             continue;
@@ -154,7 +164,7 @@ fn parse_table(
             let first = row.cells.iter().position(|cell| is_absolute(cell));
             named(&URL_COLUMNS).filter(has_url_cell).or(first).unwrap_or(0)
         });
-        let width = row.cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
+        let width = row.width();
         if let Some(header) = header.as_ref().filter(|header| header.cells.len() < width) {
             let max = header.cells.len();
             let rule = format!("has {width} columns, but line {names} names {max}");
@@ -163,17 +173,28 @@ fn parse_table(
         if row.cell(column).is_empty() {
             continue; // for example a row with totals
         }
+        if row.cell(column).contains('\n') {
+            return Err(invalid("the URL continues in the next line: close its quote".to_owned()));
+        }
         let url = parse_url(row.cell(column)).map_err(invalid)?;
         let cell = |names: &[&str]| named(names).map_or("", |column| row.cell(column));
-        // Unparsable hashes and sizes are ignored: both are optional, and programs format sizes in
-        // many ways.
-        let sha256 = cell(&HASH_COLUMNS).parse().ok();
-        let size = cell(&SIZE_COLUMNS).parse().ok();
+        let sha256 = cell(&HASH_COLUMNS).parse::<Digest>().ok();
+        if sha256.is_none() && !cell(&HASH_COLUMNS).is_empty() {
+            bad_hash.get_or_insert_with(|| {
+                invalid("has no valid sha256, so its body is not verified".to_owned())
+            });
+        }
+        let size = cell(&SIZE_COLUMNS).parse::<u64>().ok();
+        if size.is_none() && !cell(&SIZE_COLUMNS).is_empty() {
+            bad_size.get_or_insert_with(|| {
+                invalid("has a size that is not plain digits, so it is ignored".to_owned())
+            });
+        }
         urls.push(SeedUrl { sha256, size, ..url });
     }
     let title = header.filter(|header| header.find_column(&URL_COLUMNS).is_none());
     let title = title.map(|row| format!("line {} is read as names of columns", row.line));
-    Ok(UrlList { urls, warnings: title.into_iter().collect() })
+    Ok(UrlList { urls, warnings: title.into_iter().chain(bad_hash).chain(bad_size).collect() })
 }
 
 fn parse_entry(line: &str) -> Result<SeedUrl, String> {
@@ -251,6 +272,7 @@ mod tests {
         let texts = [
             "/a?b=1,2\r\nhttp://h/b\r\n",
             "  /a?b=1,2  \n\thttp://h/b\n",
+            "# a,\"b\nurl;title\n/a?b=1,2\u{200b};A\nhttp://h/b;B\n",
             "URL\n/a?b=1,2\nhttp://h/b\n",
             "Pages of May\n\n/a?b=1,2\nhttp://h/b\n",
             "\"/a?b=1,2\"\n\"http://h/b\"\n",
@@ -282,6 +304,8 @@ mod tests {
             ("/a;1\n/b", None),
             ("url;clicks\n/a;1", None),
             ("Seite;Klicks\n/a;1", Some("line 1 is read as names of columns")),
+            ("url,sha256\n/a,1.2E+63", Some("line 2: has no valid sha256")),
+            ("url;size\n;bytes\n/a;1,500", Some("line 3: has a size that is not plain digits")),
             ("about\n/contact", Some("line 1 is read as a heading: about")),
         ];
         for (text, want) in rows {
@@ -299,6 +323,8 @@ mod tests {
             ("a\nb", "line 1: \"a\" is not a URL"),
             ("url;clicks\n/a;7\nTotal;7", "line 3: \"Total\" is not a URL"),
             ("url,clicks\n/a,b,7", "line 2: has 3 columns, but line 1 names 2: put a URL"),
+            ("url,title\n/a,\"A\n/b,B", "line 2: a quote (\") is not closed"),
+            ("\"/a\n/b", "line 1: a quote (\") is not closed"),
             ("/a\n/b#c", "line 2: url \"/b#c\" must be"),
         ];
         for (text, want) in rows {

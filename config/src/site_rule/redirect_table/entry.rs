@@ -1,0 +1,71 @@
+//! One redirect of a table.
+
+use std::fmt::Write;
+
+use crate::site_rule::redirect::STATUSES;
+use crate::units::Host;
+
+/// The status of a row that has none.
+pub(super) const DEFAULT_STATUS: u16 = 302;
+
+/// One redirect, in ASCII.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The source: an optional host, the path and an optional query: `/a`, `shop.example/a?b`.
+    pub from: String,
+    /// The target: a path or a URL.
+    pub to: String,
+    /// The redirect's status code.
+    pub status: u16,
+}
+
+impl Entry {
+    /// Validates and encodes a redirect. The error is a rule for its row.
+    pub(super) fn new(from: &str, to: &str, status: Option<u16>) -> Result<Self, String> {
+        if to.is_empty() {
+            return Err("must have a source and a target, such as /old,/new".to_owned());
+        } else if from.contains(['*', '#']) {
+            return Err("has * or # in its source, which must be exact: use redirect".to_owned());
+        }
+        let invalid = |what| format!("must have a path such as /a or an http(s) URL as its {what}");
+        let (_, host, path) = split_url(from).ok_or_else(|| invalid("source"))?;
+        let from = format!("{}{path}", strip_port(&host));
+        let (scheme, host, path) = split_url(to).ok_or_else(|| invalid("target"))?;
+        let status = status.filter(|status| STATUSES.contains(status));
+        let status = status.ok_or("must have the status 301, 302, 303, 307 or 308")?;
+        Ok(Self { from, to: format!("{scheme}{host}{path}"), status })
+    }
+}
+
+pub(super) fn strip_port(host: &str) -> &str {
+    host.rsplit_once(':').filter(|_| !host.ends_with(']')).map_or(host, |(name, _)| name)
+}
+
+/// Splits a URL into the scheme with `://`, the host and the rest, in ASCII. For a path, the first
+/// two are empty.
+fn split_url(url: &str) -> Option<(&'static str, String, String)> {
+    if url.starts_with('/') {
+        return (!url.starts_with("//")).then(|| ("", String::new(), encode_path(url)));
+    }
+    let (scheme, rest) = url.split_once("//")?;
+    let is_scheme = |known: &&str| known.trim_end_matches('/').eq_ignore_ascii_case(scheme);
+    let scheme = ["http://", "https://"].into_iter().find(is_scheme)?;
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    let (host, port) = authority.split_at(authority.rfind(':').unwrap_or(authority.len()));
+    let host = format!("{}{port}", host.parse::<Host>().ok()?).parse::<Host>().ok()?;
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    Some((scheme, host.to_string(), format!("{slash}{}", encode_path(path))))
+}
+
+/// Percent-encodes the same characters as browsers.
+fn encode_path(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_graphic() && !b"\"<>\\`".contains(&byte) {
+            encoded.push(byte.into());
+        } else {
+            write!(encoded, "%{byte:02X}").expect("a string takes all text");
+        }
+    }
+    encoded
+}
