@@ -270,6 +270,7 @@ path or a number) and optionally `size` in bytes, `client`, `region`, `t` in sec
 
   nginx, Apache     Common or Combined Log Format
   nginx, Caddy      one JSON object per line
+  Cloudflare        Logpush, as JSON
   CloudFront, IIS   with a `#Fields:` line
   Meridian          an edge's log with `access = true` in [log]
   exported          a table with `url` or `path`, and `status`, `method`, `bytes`

@@ -23,7 +23,8 @@ pub(crate) fn parse_entry(line: &str) -> Option<LogEntry<'_>> {
     let (request, rest) = rest.split_once('"')?.1.split_once("\" ")?;
     let mut after = rest.split_ascii_whitespace();
     let status = after.next()?;
-    let sent = after.next();
+    // A custom format may have another field in place of the size.
+    let sent = after.next().filter(|sent| sent.starts_with(|first: char| first.is_ascii_digit()));
     status.parse::<u16>().ok()?;
     let (method, target) = split_request_line(request);
     // Three words come before the time, possibly after a virtual host.

@@ -1,11 +1,14 @@
 //! Finds the format of a file from its first lines.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
+
+use meridian_config::rows::{SEPARATORS, detect_separator, is_comment};
 
 use crate::fields::{Column, Field, log_column, trace_column};
 use crate::log_entry::ParsedLine;
 use crate::path::key_to_path;
-use crate::table::{Splitter, Table};
+use crate::table::{Table, split_line};
 use crate::time::parse_datetime;
 use crate::w3c::{self, W3cParser};
 use crate::{clf, edge_log, json};
@@ -46,8 +49,6 @@ impl Format {
 /// Max lines that are examined to find a header or a log entry.
 const MAX_PROBE_LINES: usize = 100;
 
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
-
 /// Detects the format of a file that starts with `head`, and the number of lines to skip. An error
 /// has the line number and the violated rule.
 pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> {
@@ -64,7 +65,8 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
             Format::Clf
         } else if edge_log::is_event(line) {
             Format::Node
-        } else if let Some((table, _)) = parse_header(line, trace_column, &[Field::Key]) {
+        } else if let Some((mut table, _)) = parse_header(line, trace_column, &[Field::Key]) {
+            table.probe_times(&lines);
             return Ok((Format::Table(Box::new(table)), number));
         } else {
             continue;
@@ -76,7 +78,8 @@ pub(crate) fn detect_format(head: &str) -> Result<(Format, u64), (u64, String)> 
     let headers = lines.iter().enumerate().filter_map(|(index, line)| {
         parse_header(line, log_column, &log).map(|(table, names)| (names, index, table))
     });
-    if let Some((_, index, table)) = headers.rev().max_by_key(|(names, ..)| *names) {
+    if let Some((_, index, mut table)) = headers.rev().max_by_key(|(names, ..)| *names) {
+        table.probe_times(&lines);
         return Ok((Format::Table(Box::new(table)), index as u64 + 1));
     }
     detect_headerless(&lines)
@@ -91,6 +94,7 @@ fn compression_error(head: &str) -> Option<String> {
             "PK\u{3}\u{4}",
             "a spreadsheet or an archive: save the table as CSV, or unpack the archive",
         ),
+        ("\u{fffd}\u{fffd}\u{11}\u{fffd}", "a spreadsheet: save the table as CSV"),
         ("BZh", "compressed by bzip2: unpack it with `bzip2 -d`"),
         ("\u{fffd}7zXZ", "compressed by xz: unpack it with `xz -d`"),
         ("(\u{fffd}/\u{fffd}", "compressed by zstd: unpack it with `zstd -d`"),
@@ -104,12 +108,6 @@ fn is_json(line: &str) -> bool {
     line.starts_with('{') || line.starts_with("[{") || line == "["
 }
 
-fn split_fields(line: &str, separator: u8) -> Vec<String> {
-    let mut splitter = Splitter::new(separator);
-    splitter.push_line(line);
-    splitter.fields().map(str::to_owned).collect()
-}
-
 /// Parses `line` as a header. If it has one of the `required` columns, returns the table and the
 /// number of recognised names.
 fn parse_header(
@@ -118,7 +116,7 @@ fn parse_header(
     required: &[Field],
 ) -> Option<(Table, usize)> {
     let tables = SEPARATORS.into_iter().filter_map(|separator| {
-        let names = split_fields(line, separator);
+        let names = split_line(line, separator);
         if names.iter().any(|name| name.contains('/')) {
             return None; // a data row with paths, not a header
         }
@@ -133,19 +131,17 @@ fn parse_header(
 
 /// Detects a table without a header, if its values identify the columns unambiguously.
 fn detect_headerless(lines: &[&str]) -> Result<(Format, u64), (u64, String)> {
-    let mut non_empty = lines.iter().zip(1..).filter(|(line, _)| !line.trim().is_empty());
-    let Some((first, number)) = non_empty.next() else { return Ok((Format::Empty, 0)) };
-    let separator = SEPARATORS.into_iter().find(|separator| first.as_bytes().contains(separator));
-    let separator = separator.unwrap_or(b',');
-    let rows: Vec<Vec<String>> = lines
-        .iter()
-        .filter(|line| !line.trim().is_empty())
-        .map(|line| split_fields(line, separator))
-        .collect();
+    let is_row = |line: &str| !line.trim().is_empty() && !is_comment(line);
+    let Some((first, number)) = lines.iter().zip(1..).find(|(line, _)| is_row(line)) else {
+        return Ok((Format::Empty, 0));
+    };
+    let separator = detect_separator(first).unwrap_or(b',');
+    let rows: Vec<Vec<Cow<'_, str>>> =
+        lines.iter().filter(|line| is_row(line)).map(|line| split_line(line, separator)).collect();
     let excerpt: String = first.trim().chars().take(80).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or_default();
     let column =
-        |index: usize| rows.iter().map(move |row| row.get(index).map_or("", String::as_str));
+        |index: usize| rows.iter().map(move |row| row.get(index).map_or("", |cell| &**cell));
     let is_key = |value: &str| key_to_path(value).is_ok();
     if width == 1 && column(0).all(is_key) {
         let columns = vec![Some((Field::Key, 0))];

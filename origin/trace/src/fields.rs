@@ -8,9 +8,9 @@ use meridian_config::rows::normalize_name;
 
 use crate::log_entry::{LogEntry, ParsedLine, split_request_line};
 use crate::path::key_to_path;
-use crate::row::Row;
-use crate::time::parse_timestamp;
-use crate::values::{normalize_region, parse_integer, parse_size};
+use crate::row::{NO_TIME, Row};
+use crate::time::{is_rounded_timestamp, parse_timestamp};
+use crate::values::{is_missing, normalize_region, parse_integer, parse_size};
 
 /// The meaning of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,25 +52,31 @@ pub(crate) fn trace_column(name: &str) -> Option<Column> {
 }
 
 /// Maps a name in a log to its field. Covers nginx's variables, Caddy, W3C names (CloudFront, IIS),
-/// OpenTelemetry and Meridian's edges.
+/// Cloudflare's Logpush, Traefik, OpenTelemetry and Meridian's edges.
 pub(crate) fn log_column(name: &str) -> Option<Column> {
     Some(match normalize_name(name).as_str() {
         "request" | "requestline" => (Field::RequestLine, 0),
-        "requesturi" => (Field::Target, 0),
+        "requesturi" | "clientrequesturi" => (Field::Target, 0),
         "uri" | "csuristem" => (Field::Target, 1),
         "url" | "requesturl" => (Field::Target, 2),
-        "path" | "requestpath" | "urlpath" => (Field::Target, 3),
+        "path" | "requestpath" | "urlpath" | "clientrequestpath" => (Field::Target, 3),
         "args" | "querystring" | "csuriquery" => (Field::Query, 0),
         "query" | "urlquery" => (Field::Query, 1),
         "requestmethod" | "method" | "csmethod" | "httprequestmethod" => (Field::Method, 0),
+        "clientrequestmethod" | "httpmethod" | "verb" => (Field::Method, 1),
+        "edgeresponsestatus" | "downstreamstatus" | "httpstatus" | "httpstatuscode"
+        | "responsestatus" | "responsecode" => (Field::Status, 1),
         "status" | "scstatus" | "statuscode" | "httpresponsestatuscode" => (Field::Status, 0),
         "bodybytessent" | "sccontentlen" | "httpresponsebodysize" => (Field::Sent, 0),
+        "edgeresponsebodybytes" | "downstreamcontentsize" => (Field::Sent, 0),
+        "edgeresponsebytes" | "responsesize" | "responsebytes" => (Field::Sent, 2),
         "size" | "bytes" | "bytessent" | "scbytes" => (Field::Sent, 1),
         "region" => (Field::Region, 0),
-        "remoteaddr" | "remoteip" | "cip" | "peer" => (Field::Client, 1),
+        "remoteaddr" | "remoteip" | "cip" | "peer" | "clienthost" => (Field::Client, 1),
         "clientip" | "client" | "clientaddress" => (Field::Client, 0),
         "msec" | "timeiso8601" | "ts" => (Field::Time, 0),
         "time" | "timelocal" | "timestamp" => (Field::Time, 1),
+        "edgestarttimestamp" | "datetime" => (Field::Time, 2),
         "date" => (Field::Date, 0),
         _ => return None,
     })
@@ -123,10 +129,17 @@ impl<'a> Fields<'a> {
     fn time(&self) -> Result<f64, Cow<'static, str>> {
         let date = self.get(Field::Date);
         let time = self.get(Field::Time);
-        let text = time.or(date).ok_or("there is no time (t)")?;
+        let text = time.or(date).ok_or(NO_TIME)?;
+        if is_rounded_timestamp(text) {
+            let rule =
+                "was rounded by a spreadsheet: export the log again, with times as whole numbers";
+            return Err(format!("{text:?} {rule}").into());
+        }
         let with_date = || parse_timestamp(&format!("{} {text}", date?));
         parse_timestamp(text).or_else(with_date).ok_or_else(|| {
             let rule = "neither seconds, such as 0.5, nor a time such as 2000-10-10T13:55:36Z";
+            let text =
+                date.zip(time).map_or(text.to_owned(), |(date, time)| format!("{date} {time}"));
             format!("{text:?} is {rule}").into()
         })
     }
@@ -139,7 +152,7 @@ impl<'a> Fields<'a> {
                 (Some(method), target)
             }
             (Some(target), _) | (None, Some(target)) => (self.get(Field::Method), target),
-            (None, None) => return ParsedLine::Ignored,
+            (None, None) => return ParsedLine::NoPath,
         };
         let query = self.get(Field::Query);
         let status = self.get(Field::Status);
@@ -149,9 +162,4 @@ impl<'a> Fields<'a> {
         let time = self.time();
         LogEntry { method, target, query, status, sent, region, client, time }.classify()
     }
-}
-
-/// Whether `text` is a placeholder for a missing number, such as `NaN`.
-fn is_missing(text: &str) -> bool {
-    ["nan", "null", "none", "na", "n/a"].iter().any(|word| text.eq_ignore_ascii_case(word))
 }

@@ -1,4 +1,5 @@
-//! Logs with a JSON object on each line: nginx with a `log_format` of that kind, Caddy.
+//! Logs with a JSON object on each line: nginx with a `log_format` of that kind, Caddy, Traefik,
+//! Cloudflare's Logpush.
 
 use serde_json::{Map, Value};
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use crate::path::parse_target;
 use crate::row::Row;
-use crate::values::{normalize_region, parse_integer, parse_size};
+use crate::values::{is_missing, normalize_region, parse_integer, parse_size};
 
 /// The result of parsing a line.
 #[derive(Debug, PartialEq)]
@@ -16,6 +16,8 @@ pub(crate) enum ParsedLine {
     Row(Row),
     /// An entry that no cache could serve, or another event.
     Ignored,
+    /// An event without a known field for the path.
+    NoPath,
     /// A blank line, a comment, or a row that continues on the next line.
     Empty,
     /// Unreadable, with the violated rule and the value.
@@ -46,7 +48,16 @@ pub(crate) fn split_request_line(line: &str) -> (&str, &str) {
 
 impl LogEntry<'_> {
     pub(crate) fn classify(self) -> ParsedLine {
-        let status = self.status.map(|status| parse_integer(status).unwrap_or_default());
+        // Exports may have the reason phrase: `200 OK`.
+        let parse_status = |text: &str| {
+            let code = text.split(' ').next().and_then(parse_integer);
+            let code = code.or_else(|| is_missing(text).then_some(0));
+            code.ok_or_else(|| format!("status {text:?} is not a number, such as 200"))
+        };
+        let status = match self.status.map(parse_status).transpose() {
+            Ok(status) => status,
+            Err(rule) => return ParsedLine::Invalid(rule),
+        };
         let is_cacheable = status.is_none_or(|status| matches!(status, 200 | 203 | 206 | 304));
         if !is_cacheable || self.method.is_some_and(|method| !method.eq_ignore_ascii_case("GET")) {
             return ParsedLine::Ignored;
@@ -63,8 +74,8 @@ impl LogEntry<'_> {
         };
         // A 304 has no body; some logs count its headers.
         let sent = self.sent.filter(|_| status != Some(304));
-        // Logs write `-` or a word if they have no size.
-        let sent = sent.filter(|sent| sent.starts_with(|first: char| first.is_ascii_digit()));
+        // Some logs write -1 if they have no size.
+        let sent = sent.filter(|sent| !is_missing(sent) && *sent != "-1");
         let sent = match sent.map(parse_size).transpose() {
             Ok(sent) => sent.filter(|sent| *sent > 0),
             Err(rule) => return ParsedLine::Invalid(rule),

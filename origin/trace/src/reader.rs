@@ -66,6 +66,8 @@ pub struct Reader {
     format: Format,
     file: PathBuf,
     rows: u64,
+    /// How many of the ignored lines have no path.
+    without_path: u64,
     skipped: SkippedLines,
     /// The number of the first unreadable line, and the rule that it violates.
     first_error: Option<(u64, String)>,
@@ -110,7 +112,7 @@ impl Reader {
         let rows = 0;
         let skipped = SkippedLines::default();
         let first_error = None;
-        Ok(Self { lines, format, file: file.into(), rows, skipped, first_error })
+        Ok(Self { lines, format, file: file.into(), rows, without_path: 0, skipped, first_error })
     }
 
     /// The next request, or `None` at the end. Blocks.
@@ -133,6 +135,10 @@ impl Reader {
                     return Ok(Some(row));
                 }
                 ParsedLine::Ignored => self.skipped.ignored += 1,
+                ParsedLine::NoPath => {
+                    self.skipped.ignored += 1;
+                    self.without_path += 1;
+                }
                 ParsedLine::Empty => {}
                 ParsedLine::Invalid(rule) => self.skip(rule)?,
             }
@@ -189,6 +195,9 @@ impl Reader {
                 "the log contains no request: an edge writes them with `access = true` in [log]"
                     .into()
             }
+            (_, ignored) if ignored == self.without_path => {
+                "no line has a path under a known name: call it `url`, `uri` or `path`".into()
+            }
             (_, ignored) => format!("none of its {ignored} lines is an answered GET").into(),
         };
         TraceError::Row { file: self.file.clone(), line: 1, rule: rule.into_owned() }
@@ -231,9 +240,10 @@ impl Lines {
         Ok(true)
     }
 
-    /// The current line, without its end.
+    /// The current line, without its end and the byte order mark of a concatenated file.
     fn line(&self) -> &[u8] {
         let line = self.line.strip_suffix(&[self.terminator]).unwrap_or(&self.line);
+        let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line);
         line.strip_suffix(b"\r").unwrap_or(line)
     }
 }

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 use http::uri::PathAndQuery;
 
+/// The reason in [`Row::time`] if no time is given, as opposed to an unreadable one.
+pub const NO_TIME: &str = "there is no time (t)";
+
 /// One request of a trace.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {

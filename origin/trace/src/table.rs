@@ -3,91 +3,35 @@
 //! A table with a column `key` is a trace made for Meridian: every row is a request. Others are
 //! logs, whose columns have the names of a web server's log fields.
 
-use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
+use std::borrow::Cow;
 
-use crate::fields::{Column, Field, Fields};
+use meridian_config::rows::{is_comment, split_row};
+
+use crate::fields::{Column, Field, Fields, log_column, trace_column};
 use crate::log_entry::ParsedLine;
+use crate::time::{SERIAL_DAYS, are_serial_days};
 
 /// Max lines of a row with quoted line breaks: beyond that, a closing quote is assumed to be
 /// missing.
 const MAX_LINES: usize = 16;
 
-/// Splits lines into fields.
-pub(crate) struct Splitter {
-    csv: Reader,
-    /// The row's fields, concatenated. `ends` has the end offset of each.
-    text: Vec<u8>,
-    ends: Vec<usize>,
-    written: usize,
-    fields: usize,
-    /// Number of lines read for the unfinished row.
-    lines: usize,
-}
-
-impl Splitter {
-    pub(crate) fn new(separator: u8) -> Self {
-        let csv = ReaderBuilder::new().delimiter(separator).build();
-        Self { csv, text: vec![0; 1_024], ends: vec![0; 32], written: 0, fields: 0, lines: 0 }
-    }
-
-    /// Adds a line; `false` if the row continues on the next one.
-    pub(crate) fn push_line(&mut self, line: &str) -> bool {
-        if self.lines == 0 {
-            (self.written, self.fields) = (0, 0);
-        }
-        self.lines += 1;
-        for mut rest in [line.as_bytes(), b"\n"] {
-            while !rest.is_empty() {
-                let text = self.text.get_mut(self.written..).unwrap_or_default();
-                let ends = self.ends.get_mut(self.fields..).unwrap_or_default();
-                let (result, read, written, ended) = self.csv.read_record(rest, text, ends);
-                rest = rest.get(read..).unwrap_or_default();
-                self.written += written;
-                self.fields += ended;
-                match result {
-                    ReadRecordResult::InputEmpty => {}
-                    ReadRecordResult::OutputFull => self.text.resize(self.text.len() * 2, 0),
-                    ReadRecordResult::OutputEndsFull => self.ends.resize(self.ends.len() * 2, 0),
-                    ReadRecordResult::Record | ReadRecordResult::End => {
-                        self.lines = 0;
-                        return true;
-                    }
-                }
-            }
-        }
-        false
-    }
-
-    /// Discards an unfinished row, and returns whether there was one.
-    fn discard_row(&mut self) -> bool {
-        self.csv.reset();
-        std::mem::take(&mut self.lines) > 0
-    }
-
-    /// The fields of the last row.
-    pub(crate) fn fields(&self) -> impl Iterator<Item = &str> {
-        let mut start = 0;
-        self.ends.iter().take(self.fields).map(move |end| {
-            let field = self.text.get(start..*end).unwrap_or_default();
-            start = *end;
-            let field = str::from_utf8(field).unwrap_or_default().trim();
-            // The CSV reader keeps the quotes of a field that has a space before them.
-            let inner = field.strip_prefix('"').and_then(|field| field.strip_suffix('"'));
-            inner.unwrap_or(field)
-        })
-    }
+/// The cells of one line. Empty if it has an unclosed quote.
+pub(crate) fn split_line(line: &str, separator: u8) -> Vec<Cow<'_, str>> {
+    split_row(line, Some(separator)).map(|(cells, _)| cells).unwrap_or_default()
 }
 
 /// Reads the rows below a header.
 pub(crate) struct Table {
-    splitter: Splitter,
     separator: u8,
     columns: Vec<Option<Column>>,
+    /// The lines of a row that has an open quote.
+    pending: String,
+    has_serial_days: bool,
 }
 
 impl Table {
     pub(crate) fn new(separator: u8, columns: Vec<Option<Column>>) -> Self {
-        Self { splitter: Splitter::new(separator), separator, columns }
+        Self { separator, columns, pending: String::new(), has_serial_days: false }
     }
 
     /// Whether the table is a trace made for Meridian, which has a `key` column.
@@ -95,58 +39,94 @@ impl Table {
         self.columns.iter().flatten().any(|(field, _)| *field == Field::Key)
     }
 
+    /// Finds out from the first `lines` whether the times are a spreadsheet's day numbers, which a
+    /// single row does not show.
+    pub(crate) fn probe_times(&mut self, lines: &[&str]) {
+        let rows: Vec<_> = lines.iter().map(|line| split_line(line, self.separator)).collect();
+        let columns = self.columns.iter().enumerate();
+        let mut columns = columns.filter_map(|(index, column)| Some((index, (*column)?)));
+        self.has_serial_days = columns.any(|(index, column)| {
+            let values = rows.iter().filter_map(|row| row.get(index));
+            let values = values.map(|value| value.replace(',', "."));
+            matches!(column, (Field::Time | Field::Date, _))
+                && are_serial_days(values, column == (Field::Time, 0))
+        });
+    }
+
     pub(crate) fn parse_line(&mut self, line: &str) -> ParsedLine {
-        if self.splitter.lines == 0 && line.trim().is_empty() {
+        let mut pending = std::mem::take(&mut self.pending);
+        let text = if !pending.is_empty() {
+            pending.extend(["\n", line]);
+            &pending
+        } else if is_comment(line) {
             return ParsedLine::Empty;
+        } else {
+            line
+        };
+        if let Some((cells, _)) = split_row(text, Some(self.separator)) {
+            return self.parse_cells(&cells);
         }
-        if !self.splitter.push_line(line) {
-            return if self.splitter.lines < MAX_LINES {
-                ParsedLine::Empty
-            } else {
-                self.unclosed_quote()
-            };
-        }
-        if self.splitter.fields().all(str::is_empty) {
+        self.pending = text.to_owned();
+        if text.split('\n').count() < MAX_LINES { ParsedLine::Empty } else { self.finish() }
+    }
+
+    fn parse_cells(&mut self, cells: &[Cow<'_, str>]) -> ParsedLine {
+        if cells.iter().all(|cell| cell.is_empty()) || self.replace_header(cells) {
             return ParsedLine::Empty;
         }
         let mut fields = Fields::default();
-        for (index, value) in self.splitter.fields().enumerate() {
+        for (index, value) in cells.iter().enumerate() {
             match self.columns.get(index) {
-                // A repeated header, as in concatenated files.
-                Some(Some((Field::Key, _))) if value.eq_ignore_ascii_case("key") => {
-                    return ParsedLine::Empty;
-                }
                 // Files separated by semicolons use a decimal comma.
                 Some(Some(name @ (Field::Time, _)))
                     if self.separator == b';' && !value.contains(':') =>
                 {
                     fields.add(*name, value.replace(',', "."));
                 }
-                Some(Some(name)) => fields.add(*name, value),
+                Some(Some(name)) => fields.add(*name, value.as_ref()),
                 None if !value.is_empty() => {
-                    let found = self.splitter.fields;
-                    let expected = self.columns.len();
-                    let rule = format!(
-                        "{found} fields where the header has {expected}: put quotes around a value with \
-                         a {:?} in it",
+                    return ParsedLine::Invalid(format!(
+                        "{} fields where the header has {}: put quotes around a value with a {:?} \
+                         in it",
+                        cells.len(),
+                        self.columns.len(),
                         char::from(self.separator)
-                    );
-                    return ParsedLine::Invalid(rule);
+                    ));
                 }
                 Some(None) | None => {}
             }
         }
-        if self.is_trace() { fields.parse_trace_row() } else { fields.parse_log_entry() }
+        match if self.is_trace() { fields.parse_trace_row() } else { fields.parse_log_entry() } {
+            ParsedLine::Row(mut row) if self.has_serial_days => {
+                row.time = Err(SERIAL_DAYS.into());
+                ParsedLine::Row(row)
+            }
+            parsed => parsed,
+        }
     }
 
-    /// Reports a row that is unfinished at the end of the file.
+    /// Takes the columns from `cells` if they are another header, as in concatenated files.
+    fn replace_header(&mut self, cells: &[Cow<'_, str>]) -> bool {
+        let lookup = if self.is_trace() { trace_column } else { log_column };
+        let names_path = |cell: &Cow<'_, str>| {
+            matches!(lookup(cell), Some((Field::Key | Field::Target | Field::RequestLine, _)))
+        };
+        let is_data = |cell: &Cow<'_, str>| {
+            cell.contains('/') || cell.starts_with(|c: char| c.is_ascii_digit())
+        };
+        let is_header = !cells.iter().any(is_data) && cells.iter().any(names_path);
+        if is_header {
+            self.columns = cells.iter().map(|cell| lookup(cell)).collect();
+        }
+        is_header
+    }
+
+    /// Reports and discards a row that is unfinished.
     pub(crate) fn finish(&mut self) -> ParsedLine {
-        if self.splitter.lines > 0 { self.unclosed_quote() } else { ParsedLine::Empty }
-    }
-
-    fn unclosed_quote(&mut self) -> ParsedLine {
-        let lines = self.splitter.lines;
-        self.splitter.discard_row();
+        if self.pending.is_empty() {
+            return ParsedLine::Empty;
+        }
+        let lines = std::mem::take(&mut self.pending).split('\n').count();
         ParsedLine::Invalid(format!(
             "a quote (\") that opens in the last {lines} lines is not closed"
         ))

@@ -1,5 +1,7 @@
 //! Times in logs, as seconds since 1970.
 
+use std::ops::Range;
+
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
@@ -7,16 +9,47 @@ const MONTHS: [&str; 12] =
 /// microseconds or nanoseconds.
 const MAX_SECONDS: f64 = 1e11;
 
+/// The day numbers that spreadsheets give to the years 1990 to 2099.
+const SERIAL_RANGE: Range<f64> = 32_874.0..73_051.0;
+
+pub(crate) const SERIAL_DAYS: &str = "the times look like a spreadsheet's day numbers, such as \
+    45292.5: format them as 2024-01-01 12:00:00, or write seconds from 0 in a column named t";
+
 /// Parses a time in a log: a Unix timestamp, or a format of [`parse_datetime`].
 pub(crate) fn parse_timestamp(text: &str) -> Option<f64> {
     let Ok(mut number) = text.parse::<f64>() else { return parse_datetime(text) };
-    if !number.is_finite() {
+    if !number.is_finite() || is_rounded_timestamp(text) {
         return None;
     }
     while number > MAX_SECONDS {
         number /= 1_000.0;
     }
     Some(number)
+}
+
+/// Whether `text` is a Unix timestamp that has lost its seconds, such as `1.70000E+09`.
+pub(crate) fn is_rounded_timestamp(text: &str) -> bool {
+    text.split_once(['e', 'E']).is_some_and(|(mantissa, _)| {
+        let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
+        digits < 10 && text.parse::<f64>().is_ok_and(|number| number >= 1e8)
+    })
+}
+
+/// Whether the numbers among `values` are a spreadsheet's day numbers. If their column `has_seconds`
+/// by its name, they must also be fractions of a day that stand for whole seconds.
+pub(crate) fn are_serial_days(values: impl Iterator<Item = String>, has_seconds: bool) -> bool {
+    let mut decimals = 0;
+    let mut numbers = Vec::new();
+    for value in values {
+        let Ok(number) = value.parse::<f64>() else { continue };
+        decimals = decimals.max(value.split_once('.').map_or(0, |(_, digits)| digits.len()));
+        numbers.push(number);
+    }
+    let tolerance = (0..decimals).fold(86_400.0 / 2.0, |error, _| error / 10.0) + 1e-3;
+    let is_whole = |days: &f64| (days * 86_400.0 - (days * 86_400.0).round()).abs() <= tolerance;
+    !numbers.is_empty()
+        && numbers.iter().all(|number| SERIAL_RANGE.contains(number))
+        && (!has_seconds || decimals > 3 && numbers.iter().all(is_whole))
 }
 
 /// Parses a time such as `10/Oct/2000:13:55:36 -0700`, `2000-10-10T13:55:36.5-07:00` or

@@ -26,15 +26,24 @@ pub(crate) fn parse_integer(text: &str) -> Option<u64> {
     (is_integer(before) && is_integer(&digits)).then(|| digits.parse().ok())?
 }
 
-/// A number of bytes, also as `1,500`: bytes have no decimals, so these commas separate thousands.
+/// Whether `text` is a placeholder for a missing number, such as `NaN`.
+pub(crate) fn is_missing(text: &str) -> bool {
+    let words = ["-", "nan", "null", "none", "na", "n/a", "unknown"];
+    words.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+/// A number of bytes, also as `1,500`, `1'500` or `1 500`: bytes have no decimals, so these
+/// characters separate thousands.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
+    let marks = [',', '\'', '\u{2019}', ' ', '\u{a0}', '\u{202f}'];
     let is_digits = |group: &str| group.bytes().all(|byte| byte.is_ascii_digit());
-    let is_grouped = text.split_once(',').is_some_and(|(first, rest)| {
+    let is_grouped = text.split_once(marks).is_some_and(|(first, rest)| {
         (1..=3).contains(&first.len())
             && !first.starts_with('0')
-            && rest.split(',').all(|group| group.len() == 3 && is_digits(group))
+            && rest.split(marks).all(|group| group.len() == 3 && is_digits(group))
     });
-    let size = if is_grouped { parse_integer(&text.replace(',', "")) } else { parse_integer(text) };
+    let size =
+        if is_grouped { parse_integer(&text.replace(marks, "")) } else { parse_integer(text) };
     size.ok_or_else(|| format!("size {text:?} is not a whole number of bytes, such as 1713"))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_config::units::HumanDuration;
-use meridian_origin_trace::row::Row;
+use meridian_origin_trace::row::{NO_TIME, Row};
 
 use crate::error::LoadError;
 use crate::expiry::Freshness;
@@ -165,6 +165,9 @@ impl TraceClock {
         let count = self.untimed;
         let first = self.first_untimed.as_ref()?;
         let text = "requests without a time, given that of the request before";
-        self.has_times().then(|| format!("{text}: {count}; the first: {first}"))
+        if self.has_times() {
+            return Some(format!("{text}: {count}; the first: {first}"));
+        }
+        (!first.ends_with(NO_TIME)).then(|| format!("the times are not used: {first}"))
     }
 }

@@ -173,6 +173,17 @@ fn only_the_pace_of_a_trace_needs_its_times() {
         ("key,date,t\n1,2000-10-10,0.5\n", Ok(0.5)),
         ("key,timestamp\n1,971211336000\n", Ok(971_211_336.0)),
         ("key,time\n1,01/02/2024 10:00\n", Err("\"01/02/2024 10:00\" is neither seconds")),
+        ("key,t\n1,1.70000E+09\n", Err("\"1.70000E+09\" was rounded by a spreadsheet")),
+        ("url;time\n/a;1,7E+12\n", Err("\"1.7E+12\" was rounded by a spreadsheet")),
+        ("key,t\n1,1.700000123E+09\n", Ok(1_700_000_123.0)),
+        ("key,t\n1,1.5e3\n", Ok(1_500.0)),
+        ("url,timestamp\n/a,45292.5\n", Err("the times look like a spreadsheet's day numbers")),
+        ("key;date;time\n1;45292;0,5\n", Err("the times look like")),
+        ("key,t\n1,45292.5\n1,45292.50069\n", Err("the times look like")),
+        ("key,t\n1,45292.5\n1,45292.500694444\n", Err("the times look like")),
+        ("key,t\n1,45292.5\n1,45292.7312345\n", Ok(45_292.5)),
+        ("key,time\n1,45292\n1,3\n", Ok(45_292.0)),
+        ("key,date,time\n1,01/02/2024,10:00\n", Err("\"01/02/2024 10:00\" is neither")),
         ("key,t\n1,\n", Err("there is no time (t)")),
     ];
     for (text, want) in tables {
@@ -223,6 +234,16 @@ const CADDY: &str = r#"{"level":"info","ts":971211336,"logger":"http.log.access.
 {"level":"info","ts":971211338,"logger":"http.log.access.log0","msg":"handled request","request":{"remote_ip":"10.0.0.2","remote_port":"5","client_ip":"10.0.0.2","proto":"HTTP/2.0","method":"GET","host":"localhost","uri":"/b?c=d","headers":{}},"bytes_read":0,"user_id":"","duration":0.0009,"size":0,"status":304,"resp_headers":{}}
 "#;
 
+const LOGPUSH: &str = r#"{"ClientIP":"10.0.0.1","ClientRequestMethod":"GET","ClientRequestPath":"/a","ClientRequestURI":"/a","EdgeResponseBytes":400,"EdgeResponseBodyBytes":9,"EdgeResponseStatus":200,"OriginResponseStatus":0,"EdgeStartTimestamp":971211336000000000}
+{"ClientIP":"10.0.0.1","ClientRequestMethod":"GET","ClientRequestURI":"/x","EdgeResponseStatus":404,"EdgeStartTimestamp":971211337}
+{"ClientIP":"10.0.0.2","ClientRequestMethod":"GET","ClientRequestPath":"/b","ClientRequestURI":"/b?c=d","EdgeResponseStatus":304,"EdgeStartTimestamp":"2000-10-10T20:55:38Z"}
+"#;
+
+const TRAEFIK: &str = r#"{"ClientHost":"10.0.0.1","DownstreamContentSize":9,"DownstreamStatus":200,"RequestMethod":"GET","RequestPath":"/a","time":"2000-10-10T20:55:36Z"}
+{"ClientHost":"10.0.0.1","DownstreamContentSize":9,"DownstreamStatus":404,"RequestMethod":"GET","RequestPath":"/x","time":"2000-10-10T20:55:37Z"}
+{"ClientHost":"10.0.0.2","DownstreamContentSize":0,"DownstreamStatus":304,"RequestMethod":"GET","RequestPath":"/b?c=d","time":"2000-10-10T20:55:38Z"}
+"#;
+
 const CLOUDFRONT: &str = "#Version: 1.0\n\
     #Fields: date time x-edge-location sc-bytes c-ip cs-method cs(Host) cs-uri-stem sc-status cs(Referer) cs(User-Agent) cs-uri-query cs(Cookie) x-edge-result-type sc-content-len\n\
     2000-10-10\t20:55:36\tFRA2\t392\t10.0.0.1\tGET\td1.cloudfront.net\t/a\t200\t-\tcurl%20(a)\t-\t-\tHit\t9\n\
@@ -251,6 +272,8 @@ fn logs_of_all_servers_read_alike() {
         ("nginx", NGINX),
         ("nginx with parts", NGINX_PARTS),
         ("caddy", CADDY),
+        ("logpush", LOGPUSH),
+        ("traefik", TRAEFIK),
         ("cloudfront", CLOUDFRONT),
         ("iis", IIS),
         ("exported", EXPORTED),
@@ -360,6 +383,56 @@ fn sizes_in_logs_are_read_or_refused() {
         reader.next_row().map(|row| row.unwrap().sent).map_err(|error| error.to_string())
     };
     assert_eq!((read_size("1,500"), read_size("n/a")), (Ok(Some(1_500)), Ok(None)));
+    assert_eq!(read_size("1\u{202f}500"), Ok(Some(1_500)));
+    assert!(read_size("#VALUE!").unwrap_err().contains("\"#VALUE!\" is not a whole number"));
     let want = "log:2: size \"1.5 KB\" is not a whole number of bytes, such as 1713";
     assert_eq!(read_size("1.5 KB"), Err(want.to_owned()));
+}
+
+#[test]
+fn logs_without_requests_name_the_cause() {
+    let logs = [
+        (r#"{"Resource":"/a","Verb":"GET"}"#, "no line has a path under a known name"),
+        (r#"{"url":"/a","status":404}"#, "none of its 1 lines is an answered GET"),
+    ];
+    for (log, want) in logs {
+        let mut reader = open(log).unwrap();
+        assert!(reader.next_row().unwrap().is_none());
+        assert!(reader.no_requests_error().to_string().contains(want), "{log}");
+    }
+    assert!(error("url,status\n/a,OK\n").contains("status \"OK\" is not a number"));
+}
+
+/// The forms are few enough to try all combinations.
+#[test]
+fn a_log_reads_alike_in_every_form() {
+    let table = [
+        ["Time", "URL", "HTTP status", "Bytes"],
+        ["2000-10-10 20:55:36", "/a?b=1,2", "200 OK", "1,500"],
+        ["971211337", "https://shop.example/é", "200.0", "7"],
+    ];
+    let want = ["/a?b=1,2 - 1500", "/%C3%A9 - 7"];
+    for form in 0..4 * 4 * 3 * 3 * 2 {
+        let separator = [",", ";", "\t", "|"][form % 4];
+        let above = ["", "Requests, May\n\n", "# it's \"raw,\"x\n", "\u{feff}"][form / 4 % 4];
+        let line_end = ["\n", "\r\n", "\r"][form / 16 % 3];
+        let padding = ["", " ", "\u{a0}"][form / 48 % 3];
+        let format_row = |row: usize, shift: usize| {
+            let cells = (0..4).map(|column| match table[row][(column + shift) % 4] {
+                cell if cell.contains(',') => format!("{padding}\"{cell}\""),
+                cell => format!("{cell}{padding}"),
+            });
+            cells.collect::<Vec<_>>().join(separator) + "\n"
+        };
+        // The second half is two concatenated files, with their columns in different orders.
+        let rest = match form / 144 {
+            0 => format_row(2, 0),
+            _ => format!("\u{feff}{}{}", format_row(0, 1), format_row(2, 1)),
+        };
+        let text = format!("{above}{}{}{rest}", format_row(0, 0), format_row(1, 0));
+        let (found, skipped) = all(text.replace('\n', line_end)).unwrap();
+        assert_eq!(brief(&found), want, "{text}");
+        assert_eq!(found[1].time, Ok(971_211_337.0), "{text}");
+        assert_eq!(skipped, SkippedLines::default(), "{text}");
+    }
 }
