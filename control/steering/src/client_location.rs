@@ -82,7 +82,7 @@ pub struct PrefixMap {
 
 impl PrefixMap {
     /// Reads `[[prefix]]`, and the files of `[steering]`, which have lower priority. Blocks.
-    pub(crate) fn read(configured: &[Prefix], steering: &Steering) -> Result<Self, NodeError> {
+    pub fn read(configured: &[Prefix], steering: &Steering) -> Result<Self, NodeError> {
         let from_file = steering.prefixes.as_deref().map(read_prefix_table).transpose()?;
         let mut all = from_file.unwrap_or_default();
         all.extend_from_slice(configured); // the later one of two equal networks wins

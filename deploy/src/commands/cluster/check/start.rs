@@ -21,6 +21,7 @@ use meridian_config::shared::traces::Traces;
 use meridian_config::violation::{KeyPath, Violation, Violations};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::tokens::{Tokens, read_secret};
+use meridian_control_steering::client_location::PrefixMap;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::node_role::NodeRole;
 
@@ -115,8 +116,9 @@ impl StartCheck<'_> {
     }
 
     fn check_steering(&mut self, steering: &Steering) {
-        self.read("steering.prefixes", steering.prefixes.as_ref(), |file| File::open(file));
-        self.read("steering.database", steering.database.as_ref(), |file| File::open(file));
+        if let Err(error) = PrefixMap::read(&[], steering) {
+            self.violations.push(self.root.error(error.to_string()));
+        }
     }
 
     fn check_traces(&mut self, traces: &Traces) {
@@ -155,5 +157,23 @@ impl StartCheck<'_> {
     fn report<T>(&mut self, key: &str, result: Result<T, impl Display>) -> Option<T> {
         let at = key.split('.').fold(self.root.clone(), |at, name| at.key(name));
         result.map_err(|error| self.violations.push(at.error(error.to_string()))).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_config::load::parse_any;
+
+    use super::check_start;
+
+    #[test]
+    fn reads_the_table_of_prefixes() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "name = 'c'\nregion = 'fra'\nlisten = '127.0.0.1:1'\ndata = 'd'\n\
+                    steering.prefixes = 'p.csv'";
+        let role = parse_any(text, &dir.path().join("control.toml")).unwrap();
+        std::fs::write(dir.path().join("p.csv"), "192.0.2.0/24,mars\n").unwrap();
+        let error = check_start("control.toml", &role).unwrap_err().to_string();
+        assert!(error.contains("p.csv: line 1: \"mars\" is neither"), "{error}");
     }
 }
