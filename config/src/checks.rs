@@ -220,6 +220,9 @@ pub(crate) fn check_path(at: &KeyPath<'_>, path: &std::path::Path, errors: &mut 
     let bytes = path.as_os_str().as_encoded_bytes();
     if bytes.is_empty() || bytes.contains(&0) {
         errors.push(at.invalid(&path, "must be a non-empty path without NUL characters"));
+    } else if path.to_string_lossy().contains("-----BEGIN ") {
+        // Otherwise the error about the missing file would quote a private key.
+        errors.push(at.error("must be the path of a PEM file, not its content"));
     }
 }
 

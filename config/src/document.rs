@@ -215,6 +215,8 @@ impl<'t> Document<'t> {
             let is_header = |text: &&str| text.starts_with("[[") && !value.get_ref().is_array();
             let raw = text.get(value.span()).filter(|text| !is_header(text));
             let raw = raw.filter(|_| !value.get_ref().is_table());
+            // An unknown key may be the misspelled key of a secret.
+            let raw = raw.filter(|text| !violation.is_key_error || is_trivial(text));
             violation.line = Some(lines.line_at(span.start));
             // The defaults of a site file do not appear in its text.
             if value.span().is_empty() {
@@ -277,6 +279,13 @@ impl<'t> Document<'t> {
         }
         Some(current)
     }
+}
+
+/// Whether a value is too plain to be a secret, such as `true`, `[]`, `5` or `"1MiB"`.
+fn is_trivial(value: &str) -> bool {
+    let text = value.trim_matches(['"', '\'']);
+    matches!(value, "true" | "false" | "[]")
+        || text.len() <= 5 && text.starts_with(|first: char| first.is_ascii_digit())
 }
 
 type Entry<'d, 't> = (Range<usize>, &'d Spanned<DeValue<'t>>);

@@ -7,8 +7,11 @@
 //! # Invariants
 //! - A variable without a value and default is an error, never an empty text.
 //! - No value can end the string or line that contains it.
+//! - Errors quote only the names of variables: a secret can contain `${`.
 
 use crate::violation::{KeyPath, Violation, Violations};
+
+const ESCAPE_HINT: &str = "write $${ for these characters themselves";
 
 /// Expands the variables in `text`, the content of `file`, using the lookup function `value`. `$${`
 /// becomes a literal `${`. Comment lines stay unchanged.
@@ -41,7 +44,7 @@ pub(crate) fn expand_variables(
             }
             out.push_str(before);
             let Some((expression, after)) = after.split_once('}') else {
-                reject(format!("${{{}: has no closing brace", after.trim_end()));
+                reject(format!("${{ has no closing brace; {ESCAPE_HINT}"));
                 rest = "";
                 break;
             };
@@ -66,7 +69,7 @@ fn resolve_variable(
     };
     let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !is_name {
-        return Err(format!("${{{expression}}}: must contain the name of a variable"));
+        return Err(format!("${{...}} must contain the name of a variable; {ESCAPE_HINT}"));
     }
     // As in a shell, an empty variable is treated as unset.
     let from_env = value(name).filter(|value| !value.is_empty());

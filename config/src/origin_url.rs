@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::units::{Host, NodeName, serde_as_text};
+use crate::violation::redact_password;
 
 /// The longest path of a Unix socket on Linux.
 const MAX_SOCKET_PATH: usize = 107;
@@ -114,7 +115,7 @@ impl FromStr for OriginUrl {
                 return Err("must be a URL: only a site or a rule can name a directory".to_owned());
             }
             _ if !text.contains("://") => {
-                return Err(format!("must be a URL: write http://{text}"));
+                return Err(format!("must be a URL: write http://{}", redact_password(text)));
             }
             _ => return Err("must start with http://, https://, h2c://, s3:// or unix:".to_owned()),
         };
@@ -248,7 +249,7 @@ impl FromStr for OriginRef {
 
 fn parse_directory(text: &str) -> Result<OriginRef, String> {
     if text.starts_with("//") {
-        Err(format!("must be a URL: write http:{text}"))
+        Err(format!("must be a URL: write http:{}", redact_password(text)))
     } else if text.contains(['$', '*']) || text.contains(char::is_control) {
         Err("must be a directory without variables or wildcards: see rewrite".to_owned())
     } else if Path::new(text).file_name().is_none() {

@@ -41,6 +41,9 @@ pub const SECRETS: [SecretPath; 7] = [
     value_secret("upstream.s3.key"),
 ];
 
+/// The tables that have secrets among many other settings.
+const GENERAL_TABLES: [&str; 4] = ["site", "rule", "upstream", "function"];
+
 const fn value_secret(path: &'static str) -> SecretPath {
     SecretPath { path, is_header: false }
 }
@@ -146,13 +149,15 @@ pub fn redact_site(site: &Value) -> Value {
 /// `text`, the value at `key`, with secrets redacted. `None` if none of it may be shown.
 pub(crate) fn redact_value(key: &Key, text: &str) -> Option<String> {
     let Some(secret) = find_secret(key) else { return Some(text.to_owned()) };
-    if !secret.is_inside && !text.starts_with(['[', '{']) {
-        return Some(text.to_owned()); // a scalar cannot contain a nested secret
+    // A scalar cannot contain a nested secret, but may be one in place of its table: `signed = "KEY"`.
+    let is_general = key.names().last().is_some_and(|name| GENERAL_TABLES.contains(&name));
+    if !secret.is_inside && is_general && !text.starts_with(['[', '{']) {
+        return Some(text.to_owned());
     }
     if !secret.is_header_line {
         return None;
     }
-    let (name, _) = text.split_once(':')?;
+    let (name, _) = text.split_once(':').filter(|(name, _)| !name.trim().contains([' ', '=']))?;
     let quote = text.chars().next().filter(|first| ['"', '\''].contains(first));
     Some(format!("{name}: …{}", quote.map(String::from).unwrap_or_default()))
 }

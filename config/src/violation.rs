@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::key::Key;
 use crate::site_secrets;
+use crate::text::typography_hint;
 
 /// Max number of reported violations.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
@@ -38,7 +39,8 @@ pub struct Violation {
     /// Earlier releases accepted the value. A stored site with it still loads, and its rule rejects
     /// every client.
     pub(crate) fails_closed: bool,
-    /// The value has the syntax of another server, which earlier releases read literally. A stored site with it still loads.
+    /// The value has the syntax of another program, which earlier releases misread. A stored site
+    /// with it still loads.
     pub(crate) is_foreign_syntax: bool,
 }
 
@@ -205,6 +207,11 @@ impl<'a> KeyPath<'a> {
         Violation { is_foreign_syntax: true, ..self.invalid(value, rule) }
     }
 
+    /// A violation by a secret that earlier releases accepted and misread.
+    pub(crate) fn misread(&self, rule: impl Into<String>) -> Violation {
+        Violation { is_foreign_syntax: true, ..self.error(rule) }
+    }
+
     pub(crate) fn new(file: &'a str, key: &Key) -> Self {
         Self { file, key: key.clone() }
     }
@@ -229,10 +236,43 @@ impl<'a> KeyPath<'a> {
 
 /// Formats `text`, the value at `key`, for an error message: on one line, and without secrets.
 pub(crate) fn display_value(key: &Key, text: &str) -> Option<String> {
-    if key.is_within(&Key::default().name("telemetry").name("headers")) {
-        return None; // collector headers may contain API keys
+    let names: Vec<&str> = key.names().collect();
+    let may_be_secret = match names.as_slice() {
+        // A collector's headers have API keys. A token may be written in place of its table.
+        ["telemetry", "headers", ..] | ["token"] => true,
+        ["origin"] => text.contains('{'),
+        [.., "key_file" | "htpasswd_file"] => text.contains(':'), // the content instead of the path
+        _ => false,
+    };
+    if may_be_secret || text.contains("PRIVATE KEY") {
+        return None;
     }
-    site_secrets::redact_value(key, text).as_deref().map(truncate_value)
+    site_secrets::redact_value(key, text).map(|text| truncate_value(&redact_password(&text)))
+}
+
+/// `text` without the `user:password` of a URL.
+pub(crate) fn redact_password(text: &str) -> String {
+    let Some((before, host)) = text.rsplit_once('@') else { return text.to_owned() };
+    let user =
+        before.split_once("//").map_or(before.trim_start_matches(['"', '\'']), |(_, rest)| rest);
+    if !user.contains(':') || user.starts_with("mailto:") {
+        return text.to_owned();
+    }
+    format!("{}…@{host}", before.strip_suffix(user).unwrap_or_default())
+}
+
+/// Describes an error in the TOML `text`. Its own `Display` quotes the line, which may have a secret.
+pub fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
+    let before = text.get(..error.span().unwrap_or_default().start).unwrap_or_default();
+    let line = before.matches('\n').count() + 1;
+    format!("is not valid TOML: {}{} (line {line})", error.message(), typography_hint(text, line))
+}
+
+/// The message of a serde `error` without the string that it quotes, which may be a secret.
+pub fn redact_error(error: &dyn fmt::Display) -> String {
+    let message = error.to_string();
+    let Some((before, rest)) = message.split_once(" \"") else { return message };
+    format!("{before}{}", rest.rsplit_once('"').unwrap_or_default().1)
 }
 
 /// A value on one line, limited to 60 characters.

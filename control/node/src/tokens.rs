@@ -12,7 +12,7 @@ use std::sync::Arc;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use meridian_config::shared::{Scope, Token};
-use meridian_config::text::{TextError, read_text_file};
+use meridian_config::text::{TextError, read_text_file, trim_blank};
 use meridian_config::units::SiteName;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -281,17 +281,17 @@ pub fn format_bearer(secret: &str) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// Reads the secret in `file`: one line, with any number of line ends after it. Blocks.
+/// Reads the secret in `file`: one line, without the white space around it. Blocks.
 ///
 /// # Errors
 /// What is wrong with the file, without the secret.
 pub fn read_secret(file: &Path) -> Result<String, String> {
     let rule = || "must contain one line, a secret of at least 16 visible characters".to_owned();
     let text = read_text_file(file, MAX_FILE).map_err(|error| match error {
-        TextError::Read(error) => format!("cannot be read: {error}"),
-        _ => rule(), // without the text, which may be the secret
+        TextError::TooLong { .. } => rule(),
+        error => error.to_string(),
     })?;
-    let secret = text.trim_end_matches(['\r', '\n']);
+    let secret = trim_blank(&text);
     if !secret.bytes().all(|byte| byte.is_ascii_graphic()) || secret.len() < MIN_SECRET {
         return Err(rule());
     }
@@ -329,7 +329,7 @@ mod tests {
             ("\n", None),
             ("0123456789abcde\n", None),
             ("0123456789 abcdef", None),
-            (" 0123456789abcdef", None),
+            (" 0123456789abcdef\u{a0} \r\n", secret), // from a web page, or `echo` on Windows
             ("0123456789abcdef\nsecond line\n", None),
             ("0123456789abcd\u{e9}\u{e9}", None),
         ];

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use http::HeaderValue;
+use meridian_control_node::tokens::read_secret;
 use meridian_control_wire::secret::Secret;
 use meridian_edge_base::error::RunError;
 use parking_lot::Mutex;
@@ -24,8 +25,7 @@ impl Token {
     /// If the file cannot be read, or its content is not a valid secret.
     pub(crate) fn read(path: &Path) -> Result<Self, RunError> {
         let invalid = |reason: String| RunError::Token { path: path.to_owned(), reason };
-        let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
-        let secret = Secret::new(text.trim().to_owned()).map_err(&invalid)?;
+        let secret = read_secret(path).and_then(Secret::new).map_err(&invalid)?;
         let bearer = bearer_header(&secret).map_err(|error| invalid(error.to_string()))?;
         Ok(Self { path: path.to_owned(), bearer })
     }

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use http::StatusCode;
 use meridian_config::text::{read_all_text, read_text_file, typography_hint};
+use meridian_config::violation::describe_toml_error;
 use meridian_control_tls::redacted_sites::{is_redacted, restore};
 use meridian_control_wire::register::{Conflict, Conflicts, NewValue, Register};
 use serde::{Deserialize, Serialize};
@@ -310,7 +311,7 @@ fn read_value(value: &str, input: impl Read + Send) -> Result<Value, CommandErro
         .map_err(|error| invalid(file, error.to_string()))?;
     if Path::new(file).extension().is_some_and(|end| end.eq_ignore_ascii_case("toml")) {
         return toml::from_str(&text)
-            .map_err(|error| invalid(file, format!("is not valid TOML: {error}")));
+            .map_err(|error| invalid(file, describe_toml_error(&text, &error)));
     }
     json(file, &text)
 }

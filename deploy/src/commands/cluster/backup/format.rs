@@ -13,6 +13,7 @@ use meridian_config::site_rule::empty_lists::shorten_long_forms;
 use meridian_config::site_secrets::is_encrypted;
 use meridian_config::text::read_text_file;
 use meridian_config::units::Region;
+use meridian_config::violation::redact_error;
 use meridian_control_tls::encryption::is_encrypted_empty;
 use meridian_control_tls::redacted_sites::is_redacted;
 use meridian_control_tls::site_tls::TLS_PREFIX;
@@ -137,7 +138,7 @@ impl Backup {
             }
             None => return Err("was not made by `meridian backup`".to_owned()),
         }
-        serde_json::from_value(content).map_err(|error| error.to_string())
+        serde_json::from_value(content).map_err(|error| redact_error(&error))
     }
 
     /// Rewrites the sites of earlier releases into a form that replicas accept.

@@ -6,6 +6,7 @@ use std::env;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use meridian_config::text::typography_hint;
 use meridian_config::units::HumanDuration;
+use meridian_config::violation::redact_error;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use meridian_edge::TestBench;
@@ -115,8 +116,9 @@ impl TryFrom<Vec<String>> for Headers {
 
     fn try_from(lines: Vec<String>) -> Result<Self, String> {
         let mut headers = HeaderMap::new();
-        for line in lines {
-            let invalid = || format!("{line:?} must be a header such as \"Cookie: a=1\"");
+        for (number, line) in (1..).zip(lines) {
+            // Not the line, which may have a credential.
+            let invalid = || format!("entry {number} must be a header such as \"Cookie: a=1\"");
             let (name, value) = line.split_once(':').ok_or_else(invalid)?;
             let value = HeaderValue::try_from(fill_variables(value.trim())?).ok();
             let (name, value) = name.parse::<HeaderName>().ok().zip(value).ok_or_else(invalid)?;
@@ -209,8 +211,13 @@ impl TestFile {
             let line = find_line(text, offset);
             format!("{rule}{} (line {line})", typography_hint(text, line))
         };
-        let locate =
-            |error: toml::de::Error| at(error.span().unwrap_or_default().start, error.message());
+        let locate = |error: toml::de::Error| {
+            let message = error.message();
+            // A string in place of a table of headers may have a credential.
+            let is_quoting = message.starts_with("invalid type");
+            let message = if is_quoting { redact_error(&message) } else { message.to_owned() };
+            at(error.span().unwrap_or_default().start, &message)
+        };
         let file: Self = toml::from_str(text).map_err(locate)?;
         for test in &file.test {
             test.get_ref().check().map_err(|rule| at(test.span().start, rule))?;

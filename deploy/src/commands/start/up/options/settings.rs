@@ -9,7 +9,7 @@ use meridian_config::load::parse;
 use meridian_config::renamed::to_toml;
 use meridian_config::role::Role;
 use meridian_config::text::read_text_file;
-use meridian_config::violation::{Violation, Violations};
+use meridian_config::violation::{Violation, Violations, describe_toml_error};
 use toml::{Table, Value};
 
 use crate::commands::start::up::error::UpError;
@@ -98,7 +98,7 @@ pub(super) fn read_origin_settings(file: &Path) -> Result<Table, CommandError> {
 
 fn read_table(file: &Path) -> Result<Table, UpError> {
     let text = read_text_file(file, MAX_SIZE).map_err(|error| reject_file(file, error))?;
-    toml::from_str(&text).map_err(|error| reject_file(file, error))
+    toml::from_str(&text).map_err(|error| reject_file(file, describe_toml_error(&text, &error)))
 }
 
 fn merge_tables(base: &mut Table, overrides: &Table) {
