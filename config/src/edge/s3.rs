@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::checks::check_path;
-use crate::edge::s3_key::S3Key;
+use crate::edge::s3_key::{S3Key, has_names};
 use crate::file::read_regular_file;
 use crate::origin_url::{OriginUrl, Transport, is_bucket_name};
 use crate::role::resolve;
@@ -38,7 +38,7 @@ pub struct S3 {
     /// Example: `"index.html"`
     pub index: Option<String>,
     /// A file with the access key ID, the secret key and optionally a session token, one per line.
-    /// AWS credentials files with one profile and `.env` files work too.
+    /// Files that name the parts of one key work too: `.env`, AWS credentials, JSON and CSV.
     /// Example: `"media-key"`
     pub key_file: Option<PathBuf>,
     /// The key itself, in place of `key_file`. The control plane stores it encrypted.
@@ -78,6 +78,9 @@ impl S3 {
     /// If there is no usable key. The message contains no part of the key.
     pub fn read_key(&self) -> Result<S3Key, String> {
         match &self.key_file {
+            Some(file) if !file.exists() && file.to_string_lossy().contains(':') => {
+                Err("names no file: if it is the key itself, write `key` instead".to_owned())
+            }
             Some(file) => read_regular_file(file)?
                 .parse()
                 .map_err(|rule| format!("{} {rule}", file.display())),
@@ -103,9 +106,11 @@ impl S3 {
         self.key_file.iter_mut().for_each(|file| resolve(file, dir));
     }
 
-    /// Reads `key_file` into `key`, and clears `key_file`.
+    /// Reads `key_file` into `key`, and clears `key_file`. Also rewrites a `key` with names, because
+    /// older edges know few of them.
     pub(super) fn inline_key(&mut self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
-        match self.key_file.as_ref().map(|_| self.read_key()) {
+        let is_rewritten = self.key_file.is_some() || self.key.as_deref().is_some_and(has_names);
+        match is_rewritten.then(|| self.read_key()) {
             Some(Ok(key)) => (self.key, self.key_file) = (Some(key.to_text()), None),
             Some(Err(reason)) => errors.push(at.key("key_file").error(reason)),
             None => {}
@@ -144,7 +149,7 @@ impl S3 {
         match (&self.key_file, &self.key) {
             (Some(file), None) => check_path(&at.key("key_file"), file, errors),
             (None, Some(_)) => {
-                errors.extend(self.read_key().err().map(|reason| at.key("key").error(reason)))
+                errors.extend(self.read_key().err().map(|reason| at.key("key").misread(reason)))
             }
             (Some(_), Some(_)) => require("key", false, "cannot be combined with key_file"),
             (None, None) => {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::text::{list_lines, trim_blank};
 use crate::violation::{KeyPath, Violation};
 
 /// Max number of users per rule.
@@ -19,6 +20,14 @@ const MAX_BCRYPT_COST: u32 = 14;
 const MAX_ARGON2: (u32, u32) = (128 * 1_024, 10);
 /// Max SHA-crypt rounds.
 const MAX_ROUNDS: u32 = 500_000;
+
+/// The supported methods, and how their hashes start.
+const METHODS: [(&str, &[&str]); 4] = [
+    ("Argon2", &["$argon2"]),
+    ("bcrypt", &["$2a$", "$2b$", "$2y$"]),
+    ("SHA-crypt", &["$5$", "$6$"]),
+    ("MD5", &["$apr1$", "$1$"]),
+];
 
 /// Basic auth, for at most 1000 users. The credentials are not sent to the origin. `{}` cancels an
 /// earlier rule.
@@ -122,9 +131,41 @@ impl BasicAuth {
 
     /// The lines of `htpasswd` that name a user, with their numbers.
     fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        let lines = self.htpasswd.trim_start_matches('\u{feff}').lines().map(str::trim);
-        let numbered = lines.enumerate().map(|(index, line)| (index + 1, line));
-        numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+        list_lines(&self.htpasswd).filter(|(_, line)| !line.starts_with('#'))
+    }
+
+    /// The comments in `htpasswd` that contain a user, with their line numbers.
+    fn list_disabled(&self) -> impl Iterator<Item = (usize, &str)> {
+        list_lines(&self.htpasswd)
+            .filter(|(_, line)| line.starts_with('#') && count_hashes(line) > 0)
+    }
+
+    /// The lines where a user may have been appended to a comment by accident, as `cat` does after a
+    /// file without a final line break. `#NAME:HASH` is intended.
+    pub(crate) fn list_swallowed(&self) -> impl Iterator<Item = usize> {
+        let is_intended = |line: &str| {
+            let name = line.split(':').next().unwrap_or_default();
+            !name.contains(char::is_whitespace) && count_hashes(line) == 1
+        };
+        self.list_disabled().filter(move |(_, line)| !is_intended(line)).map(|(number, _)| number)
+    }
+
+    /// How many users there are with each kind of hash, such as `3 users: 2 bcrypt, 1 MD5`.
+    pub fn describe_users(&self) -> String {
+        let counts = METHODS.iter().filter_map(|(method, _)| {
+            let users = self.list_users().filter(|(_, hash)| find_method(hash) == Some(method));
+            let count = users.count();
+            (count > 0).then(|| format!("{count} {method}"))
+        });
+        let counts = counts.collect::<Vec<_>>().join(", ");
+        let users = match self.list_users().count() {
+            1 => format!("1 user: {counts}"),
+            count => format!("{count} users: {counts}"),
+        };
+        match self.list_disabled().count() {
+            0 => users,
+            count => format!("{users}; {count} commented out"),
+        }
     }
 
     pub(super) fn check(&self, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
@@ -140,12 +181,18 @@ impl BasicAuth {
         } else if !self.htpasswd.is_empty() {
             let rule = "cannot be combined with htpasswd: use one of them";
             errors.push(at.key("htpasswd_file").error(rule));
+        } else if self
+            .htpasswd_file
+            .as_ref()
+            .is_some_and(|file| file.to_string_lossy().contains(":$"))
+        {
+            errors.push(at.key("htpasswd_file").error("must be a path: users belong in htpasswd"));
         }
     }
 
     /// Whether any hash is MD5.
     pub(crate) fn has_weak_hash(&self) -> bool {
-        self.list_users().any(|(_, hash)| hash.starts_with("$apr1$") || hash.starts_with("$1$"))
+        self.list_users().any(|(_, hash)| find_method(hash) == Some("MD5"))
     }
 
     /// Checks the user names and hashes. `key` is the configuration key that the text of `htpasswd`
@@ -160,12 +207,25 @@ impl BasicAuth {
             errors.push(at.error(format!("must have at most {MAX_USERS} users, and has {count}")));
         }
         for (name, hash) in &self.users {
-            let rule =
-                find_name_error(name).map(str::to_owned).or_else(|| find_hash_error(hash.trim()));
-            errors.extend(rule.map(|rule| at.key("users").key(name).error(rule)));
+            // An invalid name may be a whole `NAME:HASH`, so it is not shown.
+            let at = at.key("users");
+            let error = find_name_error(name).map(|rule| at.error(format!("each key {rule}")));
+            errors
+                .extend(error.or_else(|| Some(at.key(name).error(find_hash_error(hash.trim())?))));
         }
         let mut seen = BTreeMap::new();
+        for (number, _) in list_lines(&self.htpasswd).filter(|(_, line)| has_garbled_user(line)) {
+            let rule = format!("line {number} joins UTF-16 and UTF-8: save both parts as UTF-8");
+            errors.push(at.key(key).misread(rule));
+        }
+        // Earlier releases took a byte order mark for part of a name, and so saw no duplicate.
+        let has_marks = self.htpasswd.chars().skip(1).any(|c| c == '\u{feff}');
         for (number, line) in self.lines() {
+            if count_hashes(line) > 1 {
+                let rule = format!("line {number} has several hashes: put each user on a line");
+                errors.push(at.key(key).misread(rule));
+                continue;
+            }
             let rule = match parse_user(line) {
                 None => Some("must be NAME:HASH, as in an .htpasswd file".to_owned()),
                 Some((name, _)) if self.users.contains_key(name) => {
@@ -179,7 +239,9 @@ impl BasicAuth {
                 },
             };
             let rule = rule.map(|rule| format!("line {number} {rule}"));
-            errors.extend(rule.map(|rule| at.key(key).error(rule)));
+            let at = at.key(key);
+            errors
+                .extend(rule.map(|rule| if has_marks { at.misread(rule) } else { at.error(rule) }));
         }
     }
 }
@@ -187,7 +249,26 @@ impl BasicAuth {
 /// Parses a `NAME:HASH` line. Ignores the comment that some programs add after another colon.
 fn parse_user(line: &str) -> Option<(&str, &str)> {
     let (name, rest) = line.split_once(':')?;
-    Some((name.trim(), rest.split(':').next().unwrap_or_default().trim()))
+    Some((trim_blank(name), trim_blank(rest.split(':').next().unwrap_or_default())))
+}
+
+fn find_method(hash: &str) -> Option<&'static str> {
+    let is_start = |start: &&str| hash.starts_with(start);
+    METHODS.iter().find(|(_, starts)| starts.iter().any(is_start)).map(|(method, _)| *method)
+}
+
+/// Whether `line` has a user in UTF-8 that was appended to a comment in UTF-16, and decoded with it.
+fn has_garbled_user(line: &str) -> bool {
+    [u16::to_le_bytes, u16::to_be_bytes].into_iter().any(|to_bytes| {
+        let bytes: Vec<u8> = line.encode_utf16().flat_map(to_bytes).collect();
+        count_hashes(&String::from_utf8_lossy(&bytes)) > 0
+    })
+}
+
+/// The number of fields in `line` that are hashes.
+fn count_hashes(line: &str) -> usize {
+    let is_hash = |field: &&str| find_method(field).is_some() || field.starts_with("{SHA}");
+    line.split(':').map(trim_blank).filter(is_hash).count()
 }
 
 fn find_name_error(name: &str) -> Option<&'static str> {

@@ -7,6 +7,7 @@ mod guards;
 mod include;
 mod laws;
 mod renamed;
+mod secrets;
 mod short_forms;
 mod site_files;
 mod site_tokens;

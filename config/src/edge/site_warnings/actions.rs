@@ -39,6 +39,11 @@ pub(super) fn add_action_warnings(
                     `meridian password`";
         warnings.push(at.key("basic_auth").error(text));
     }
+    for line in rule.basic_auth.iter().flat_map(|auth| auth.list_swallowed()) {
+        let text = "is a comment with a user, who cannot log in: add the missing line break, or \
+                    write #NAME:HASH to disable the user";
+        warnings.push(at.key("basic_auth").error(format!("line {line} of the users {text}")));
+    }
     if let Some(OriginRef::Url(url)) = &rule.origin
         && url.as_str().ends_with('/')
         && rule.when.has_path()

@@ -2,8 +2,9 @@
 
 use meridian_config::edge::Upstream;
 use meridian_config::edge::s3::S3;
-use meridian_config::edge::s3_key::VARIABLES;
+use meridian_config::edge::s3_key::{S3Key, VARIABLES};
 use meridian_config::origin_url::OriginUrl;
+use meridian_config::text::trim_blank;
 use meridian_config::violation::KeyPath;
 
 use crate::cli::UpArgs;
@@ -17,7 +18,8 @@ pub(super) struct Bucket {
 
 /// The first of these variables that is not empty.
 fn read_variable(names: &[&str]) -> Option<String> {
-    names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.trim().is_empty()))
+    let read = |name| Some(trim_blank(&std::env::var(name).ok()?).to_owned());
+    names.iter().filter_map(read).find(|value| !value.is_empty())
 }
 
 /// Builds the bucket settings from SITE and the environment; `None` if SITE is not an `s3://` URL.
@@ -43,7 +45,7 @@ pub(super) fn read_bucket(args: &UpArgs) -> Result<Option<Bucket>, UpError> {
     let s3 = S3 {
         endpoint: endpoint.map_err(|rule| UpError::Option(format!("--endpoint {rule}")))?,
         region: read_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or(defaults.region),
-        key: Some(format!("{id}\n{secret}\n{}", token.unwrap_or_default()).into()),
+        key: Some(S3Key { id, secret: secret.into(), token: token.map(Into::into) }.to_text()),
         ..defaults
     };
     let origin = Upstream { s3: Some(s3), ..Upstream::from_url(url) };
