@@ -130,6 +130,11 @@ async fn errors_reveal_nothing_about_the_store() {
         ("400.ExpiredToken", 502),
         ("404.NoSuchBucket", 502),
         ("301.PermanentRedirect", 502),
+        ("400.InvalidRegionName", 502),
+        ("400.UserProjectMissing", 502),
+        ("403.InvalidObjectState", 404),
+        ("400.XMinioInvalidObjectName", 404),
+        ("400.RequestTimeout", 503),
         ("400.InvalidArgument", 400),
         ("412.PreconditionFailed", 412),
         ("503.SlowDown", 503),
@@ -143,6 +148,42 @@ async fn errors_reveal_nothing_about_the_store() {
         }
     }
     assert!(s3.server.all_requests().iter().any(|seen| seen.header("range") == Some("bytes=0-0")));
+}
+
+#[tokio::test]
+async fn a_cached_object_outlives_errors_of_the_bucket_but_not_its_own() {
+    let s3 = MockS3::start().await;
+    let mut edge = start_edge(&s3, "", |_| {}).await;
+    // The first three are the responses of Garage.
+    let rows = [
+        (403, "AccessDenied", "Forbidden: Invalid signature", 200, "check the key and its rights"),
+        (403, "AccessDenied", "Forbidden: No such key: GK1", 200, "check the key and its rights"),
+        (400, "InvalidRequest", "Bad request: Date is too old", 200, "check the clock"),
+        (403, "AccessDenied", "No policy allows /Forbidden: ", 404, "it was readable before"),
+        (403, "InvalidObjectState", "", 404, "restore it"),
+        (400, "KMS.DisabledException", "", 404, "check its KMS key"),
+    ];
+    for (number, (status, code, message, want, advice)) in rows.into_iter().enumerate() {
+        let name = format!("{number}.stale");
+        assert_eq!(edge.get(&format!("/{name}")).await.status, 200);
+        s3.refuse(&name, status, code, message);
+        assert_eq!(edge.get(&format!("/{name}")).await.status, want, "{code} {message}");
+        wait_for_log(&mut edge, advice).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rule_caches_objects_that_the_store_marks_as_private() {
+    let s3 = MockS3::start().await;
+    let rule = "[[rule]]\nttl = '1h'\noverride_no_store = true\n\
+                when.response_header = [{ name = 'cache-control', equals = 'private, max-age=0' }]";
+    for (site, want) in [("", 2), (rule, 3)] {
+        let edge = start_edge(&s3, site, |_| {}).await;
+        for _ in 0..2 {
+            assert_eq!(edge.get("/a.private").await.status, 200);
+        }
+        assert_eq!(s3.server.count("/media/public/a.private"), want);
+    }
 }
 
 #[tokio::test]

@@ -11,7 +11,11 @@ use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status
 use sha2::{Digest, Sha256};
 
 /// The first is valid until [`MockS3::rotate_key`], and the second after that.
-pub(crate) const KEYS: [&str; 2] = ["AKID:first/secret+1", "ASID:second-secret:token=="];
+pub(crate) const KEYS: [&str; 2] = [
+    "AKID:first/secret+1",
+    "ASID:second-secret:session+tokens+have+more+than+one+hundred+characters/which+is+how+the+edge+\
+     tells+them+from+a+secret+key==",
+];
 /// How often a `.big` object repeats its name.
 pub(crate) const REPEATS: usize = 15_000;
 
@@ -36,6 +40,13 @@ impl MockS3 {
 
     pub(crate) fn rotate_key(&self) {
         self.key.store(1, Ordering::SeqCst);
+    }
+
+    /// From now on, answers requests for the object `name` with this error.
+    pub(crate) fn refuse(&self, name: &str, code: u16, error: &str, message: &str) {
+        let body = format!("<Error><Code>{error}</Code><Message>{message}</Message></Error>");
+        let path = format!("/media/public/{name}");
+        self.server.script_fn(&path, move |_| status(code).body(body.clone()));
     }
 
     /// The `[s3]` table of a site.
@@ -144,7 +155,8 @@ fn format_error(code: u16, name: &str) -> Script {
         .body(format!("<Error><Code>{name}</Code></Error>"))
 }
 
-/// `NAME.403.AccessDenied` is that error, and `NAME.stale` needs revalidation.
+/// `NAME.403.AccessDenied` is that error, and `NAME.stale` needs revalidation. `NAME.private` has
+/// the header that Google Cloud Storage is said to add.
 fn read_object(seen: &ReceivedRequest) -> Script {
     let Some(name) = find_object(seen) else {
         return ok("<ListBucketResult/>").header("content-type", "application/xml");
@@ -167,5 +179,9 @@ fn read_object(seen: &ReceivedRequest) -> Script {
         None => ok(body),
     };
     let response = response.header("etag", "\"1\"").header("x-amz-meta-surrogate-key", "objects");
-    if parts[0] == "stale" { response.header("cache-control", "max-age=0") } else { response }
+    match parts[0] {
+        "stale" => response.header("cache-control", "max-age=0"),
+        "private" => response.header("cache-control", "private, max-age=0"),
+        _ => response,
+    }
 }

@@ -13,10 +13,12 @@ pub mod object_path;
 mod response;
 mod signature;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant, SystemTime};
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use meridian_config::edge::s3::{BucketStyle, MAX_OBJECT_NAME, S3};
 use meridian_edge_access::target::split_query;
@@ -42,22 +44,33 @@ static FORWARDED_HEADERS: [HeaderName; 7] = [
     CDN_LOOP,
 ];
 
+/// Min time between two warnings with the same advice.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
 pub struct Bucket {
     config: S3,
     /// The path of the bucket at its server, with a slash at the end.
     root: String,
     directory: String,
-    signer: ArcSwap<Signer>,
+    /// `None` for a stored site whose key an earlier release misread. Its other origins still work.
+    signer: ArcSwapOption<Signer>,
     /// The last error from reloading the key file, so that it is logged only once.
     problem: Mutex<Option<String>>,
+    /// Whether the bucket has answered with any object.
+    has_served: AtomicBool,
+    /// When each advice about an object was last logged.
+    warnings: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl Bucket {
     /// `base_path` is the path of the endpoint URL. Reads the key file.
     pub(super) fn open(origin: &str, config: &S3, base_path: &str) -> Result<Self, RunError> {
-        let key = config
-            .read_key()
-            .map_err(|reason| RunError::BucketKey { origin: origin.to_owned(), why: reason })?;
+        let key = match config.read_key() {
+            Err(why) if config.key_file.is_some() => {
+                return Err(RunError::BucketKey { origin: origin.to_owned(), why });
+            }
+            key => key.ok(),
+        };
         let root = match config.style {
             BucketStyle::Path => {
                 format!("{base_path}/{}/", config.bucket.as_deref().unwrap_or_default())
@@ -68,8 +81,10 @@ impl Bucket {
             config: config.clone(),
             root,
             directory: config.directory(),
-            signer: ArcSwap::from_pointee(Signer::new(key, &config.region)),
+            signer: ArcSwapOption::from_pointee(key.map(|key| Signer::new(key, &config.region))),
             problem: Mutex::default(),
+            has_served: AtomicBool::new(false),
+            warnings: Mutex::default(),
         })
     }
 
@@ -81,8 +96,8 @@ impl Bucket {
         let key = self.config.read_key();
         let before = std::mem::replace(&mut *self.problem.lock(), key.as_ref().err().cloned());
         match key {
-            Ok(key) if key != self.signer.load().key => {
-                self.signer.store(Arc::new(Signer::new(key, &self.config.region)));
+            Ok(key) if self.signer.load().as_ref().is_none_or(|signer| signer.key != key) => {
+                self.signer.store(Some(Arc::new(Signer::new(key, &self.config.region))));
                 info!(target: "event", origin, "s3.key_file reloaded");
             }
             Err(problem) if before.as_ref() != Some(&problem) => {
@@ -90,6 +105,15 @@ impl Bucket {
             }
             Ok(_) | Err(_) => {}
         }
+    }
+
+    /// Whether `advice` is due to be logged. If so, it counts as logged.
+    fn claim_warning(&self, advice: &'static str, now: Instant) -> bool {
+        let mut warnings = self.warnings.lock();
+        warnings.retain(|_, at| now.saturating_duration_since(*at) < WARNING_INTERVAL);
+        let is_due = !warnings.contains_key(advice);
+        warnings.entry(advice).or_insert(now);
+        is_due
     }
 
     /// The encoded path of the requested object, or the error status if the request does not read
@@ -141,7 +165,12 @@ impl Bucket {
         let method = request.method.clone();
         let mut headers = request.headers.clone();
         headers.set(&header::HOST, host);
-        let signed = self.signer.load().sign(&method, &target, &mut headers, now);
+        let signer = self.signer.load();
+        let signer = signer.as_ref().ok_or_else(|| FetchError::BucketRejected {
+            upstream: self.config.bucket.clone().unwrap_or_default(),
+            cause: "nothing, because s3.key is invalid: put the site again".to_owned(),
+        })?;
+        let signed = signer.sign(&method, &target, &mut headers, now);
         signed.ok_or(FetchError::HttpRequestError { reason: "its x-amz headers are not ASCII" })?;
         Ok(OriginRequest {
             method,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::{HeaderValue, Method, Response, StatusCode, header};
+use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::FetchError;
 use tokio_util::task::TaskTracker;
+use tracing::warn;
 
 use crate::exchange::{ConnectionLease, ExchangeFailure, map_exchange_error, send_request};
 use crate::request::OriginRequest;
@@ -16,7 +18,7 @@ use crate::resilience::permit::BulkheadPermit;
 use crate::resilience::slow_call::CallTimer;
 use crate::s3::Bucket;
 use crate::s3::response::{
-    filter_error_headers, filter_object_headers, is_directory, is_listing, map_error,
+    Fault, classify_error, filter_error_headers, filter_object_headers, is_directory, is_listing,
 };
 use crate::server::Upstream;
 
@@ -73,13 +75,50 @@ pub async fn fetch_object(
             rejected("XML without an ETag, which is no object: check s3.style".to_owned()).into()
         );
     } else if status.is_success() || status == StatusCode::NOT_MODIFIED {
+        bucket.has_served.store(true, Ordering::Relaxed);
         *response.headers_mut() = filter_object_headers(response.headers());
     } else {
         let body = read_error(upstream, &mut lease, timer.deadline).await?;
-        *response.status_mut() = map_error(status, &body).map_err(rejected)?;
+        *response.status_mut() =
+            map_error(bucket, upstream, &request, status, &body).map_err(rejected)?;
         *response.headers_mut() = filter_error_headers(response.headers());
     }
     Ok((response, lease))
+}
+
+/// Maps an error of S3 to the status for the client, and logs it if that status hides its cause.
+///
+/// # Errors
+/// The cause, if the key, the bucket or a setting is at fault.
+fn map_error(
+    bucket: &Bucket,
+    upstream: &Upstream,
+    request: &OriginRequest<'_>,
+    status: StatusCode,
+    body: &[u8],
+) -> Result<StatusCode, String> {
+    let (code, fault) = classify_error(status, body);
+    let is_revalidation = ["if-none-match", "if-modified-since"]
+        .iter()
+        .any(|name| request.headers.get(name).is_some());
+    let missing = StatusCode::NOT_FOUND;
+    let (status, advice) = match fault {
+        Fault::Bucket(advice) => return Err(format!("{} {code}: check {advice}", status.as_u16())),
+        Fault::Request(status) => return Ok(status),
+        Fault::Object(status, advice) => (status, advice),
+        Fault::Denied if is_revalidation => {
+            (missing, "it was readable before: unless it was deleted, check the key's policy")
+        }
+        Fault::Denied if !bucket.has_served.load(Ordering::Relaxed) => {
+            (missing, "no object was readable yet: if it exists, check the key's policy")
+        }
+        Fault::Denied => return Ok(missing),
+    };
+    if bucket.claim_warning(advice, upstream.clock.mono()) {
+        let path = split_query(&request.target).0;
+        warn!(target: "event", origin = upstream.name, path, code, advice, "bucket refused an object");
+    }
+    Ok(status)
 }
 
 /// Whether the server sent a range of another version despite `If-Range`, which is not part of the

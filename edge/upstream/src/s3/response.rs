@@ -55,27 +55,105 @@ pub(super) fn is_directory(headers: &HeaderMap) -> bool {
     has(header::ETAG, "\"\"") && has(header::CONTENT_LENGTH, "0")
 }
 
-/// Maps an S3 error to the status for the client.
-///
-/// # Errors
-/// The cause for the log, if the configuration is at fault. Stale responses then stay in use.
-pub(super) fn map_error(status: StatusCode, body: &[u8]) -> Result<StatusCode, String> {
+/// What an error of S3 is about.
+pub(super) enum Fault {
+    /// The request, or the store for the moment. The client gets this status.
+    Request(StatusCode),
+    /// One object, which exists but cannot be read. The client gets this status, and the log this
+    /// advice.
+    Object(StatusCode, &'static str),
+    /// Either a missing object or a missing right: without the right to list, S3 does not reveal
+    /// which. The client gets a 404, because the object may have been withdrawn.
+    Denied,
+    /// The key, the bucket or a setting, with what to check. Stale responses stay in use, and the
+    /// breaker counts a failure: so no client may be able to cause this.
+    Bucket(&'static str),
+}
+
+/// How the messages start that refuse the key or the clock under a general code. The rest of a
+/// message can contain the client's path.
+const BUCKET_MESSAGES: [(&str, &str); 7] = [
+    ("Forbidden: ", "the key and its rights"), // Garage, which has no rights for single objects
+    ("Bad request: Date is too old", "the clock"), // Garage
+    ("Request has expired", "the clock"),
+    ("Credential access key has length", "the key"), // R2
+    ("Cannot download file, download bandwidth", "the account"), // B2
+    ("There were headers present in the request which were not signed", "proxies to the endpoint"),
+    ("The authorization mechanism you have provided is not supported", "proxies to the endpoint"),
+];
+
+/// The text of the first element `name` in an XML document.
+fn find_element<'b>(body: &'b str, name: &str) -> &'b str {
+    let (_, rest) = body.split_once(&format!("<{name}>")).unwrap_or_default();
+    rest.split('<').next().unwrap_or_default().trim()
+}
+
+/// The code of the error in `body`, for the log, and what the error is about.
+pub(super) fn classify_error(status: StatusCode, body: &[u8]) -> (String, Fault) {
     let body = String::from_utf8_lossy(body);
-    let code = body.split_once("<Code>").map_or("", |(_, rest)| rest);
+    let is_code = |c: &char| c.is_ascii_alphanumeric() || *c == '.';
     let code: String =
-        code.chars().take_while(char::is_ascii_alphanumeric).take(MAX_CODE).collect();
-    let advice = match (status.as_u16(), code.as_str()) {
-        // Without the right to list, S3 does not reveal that an object is missing.
-        (403, "AccessDenied") => return Ok(StatusCode::NOT_FOUND),
-        (_, "RequestTimeTooSkewed") => "the clock",
-        (_, "NoSuchBucket" | "InvalidBucketName") => "the name of the bucket and s3.style",
+        find_element(&body, "Code").chars().take_while(is_code).take(MAX_CODE).collect();
+    let message = find_element(&body, "Message");
+    let known = BUCKET_MESSAGES.iter().find(|(start, _)| message.starts_with(start));
+    let fault = match known.filter(|_| status.is_client_error()) {
+        Some((_, advice)) => Fault::Bucket(advice),
+        None => classify_code(status, &code),
+    };
+    (code, fault)
+}
+
+fn classify_code(status: StatusCode, code: &str) -> Fault {
+    let missing = StatusCode::NOT_FOUND;
+    match (status.as_u16(), code) {
+        (403, "AccessDenied") => Fault::Denied,
+        // No object can have this name.
+        (_, "KeyTooLongError" | "InvalidObjectName" | "XMinioInvalidObjectName") => {
+            Fault::Request(missing)
+        }
+        (400, "RequestTimeout" | "KMS.ThrottlingException") => {
+            Fault::Request(StatusCode::SERVICE_UNAVAILABLE)
+        }
+        (_, "InvalidObjectState") => Fault::Object(missing, "restore it from its archive"),
+        (400..=499, _) if code.starts_with("KMS.") => Fault::Object(missing, "check its KMS key"),
+        (_, "RequestTimeTooSkewed") => Fault::Bucket("the clock"),
+        (_, "NoSuchBucket" | "InvalidBucketName") => {
+            Fault::Bucket("the name of the bucket and s3.style")
+        }
         (300..=399, _)
         | (
             _,
-            "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion",
-        ) => "s3.region and the endpoint",
-        (401 | 403, _) | (_, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => "the key",
-        _ => return Ok(status),
-    };
-    Err(format!("{} {code}: check {advice}", status.as_u16()))
+            "AuthorizationHeaderMalformed"
+            | "IllegalLocationConstraintException"
+            | "IncorrectEndpoint"
+            | "InvalidRegion"
+            | "InvalidRegionName",
+        ) => Fault::Bucket("s3.region and the endpoint"),
+        (
+            _,
+            "AccountProblem"
+            | "AllAccessDisabled"
+            | "InvalidPayer"
+            | "NotEntitled"
+            | "NotSignedUp"
+            | "UserProjectAccountProblem"
+            | "UserProjectMissing",
+        ) => Fault::Bucket("the account"),
+        (401 | 403, _)
+        | (
+            _,
+            "ExpiredToken"
+            | "InvalidAuthentication"
+            | "InvalidToken"
+            | "InvalidTokenId"
+            | "MalformedSecurityHeader"
+            | "MissingSecurityHeader"
+            | "TokenRefreshRequired",
+        ) => Fault::Bucket("the key"),
+        // A client can cause these with a header, and so can an object with its own encryption key.
+        (400, "InvalidRequest" | "InvalidArgument") => {
+            Fault::Object(status, "check its encryption, if other objects can be read")
+        }
+        _ => Fault::Request(status),
+    }
 }
