@@ -12,7 +12,7 @@ use time::OffsetDateTime;
 use x509_parser::extensions::GeneralSubtree as Subtree;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::certificate::parse_chain;
+use crate::certificate::{parse_chain, parse_key};
 use crate::error::TlsError;
 use crate::pem::{Block, find_certificates, find_key};
 
@@ -77,9 +77,8 @@ impl Authority {
     pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let certificate: String =
             find_certificates(certificate)?.iter().map(Block::to_pem).collect();
-        let key = find_key(key)?.to_pem();
-        let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key)?)?;
-        Ok(Self { issuer, certificate, key })
+        let issuer = Issuer::from_ca_cert_pem(&certificate, parse_key_pair(key)?)?;
+        Ok(Self { issuer, certificate, key: find_key(key)?.to_pem() })
     }
 
     /// Whether the CA's name constraints permit `host`, which is in lower case (RFC 5280
@@ -236,7 +235,12 @@ pub fn new_key() -> Result<KeyPair, TlsError> {
 /// # Errors
 /// If the key is damaged.
 pub fn derive_public_key(key: &str) -> Result<String, TlsError> {
-    Ok(KeyPair::from_pem(key)?.public_key_pem())
+    Ok(parse_key_pair(key.as_bytes())?.public_key_pem())
+}
+
+/// Not `KeyPair::from_pem`, whose errors quote lines of the key.
+fn parse_key_pair(pem: &[u8]) -> Result<KeyPair, TlsError> {
+    Ok(KeyPair::try_from(&parse_key(pem)?)?)
 }
 
 /// Creates a certificate signing request (RFC 2986) in DER, for `names` and the PEM private key
@@ -247,7 +251,7 @@ pub fn derive_public_key(key: &str) -> Result<String, TlsError> {
 pub fn create_csr(names: &[String], key: &str) -> Result<Vec<u8>, TlsError> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
-    Ok(params.serialize_request(&KeyPair::from_pem(key)?)?.der().to_vec())
+    Ok(params.serialize_request(&parse_key_pair(key.as_bytes())?)?.der().to_vec())
 }
 
 fn build_params(

@@ -91,6 +91,11 @@ impl Certificate {
         let key = any_supported_type(key)?;
         let key_type = key.choose_scheme(&KEY_TYPES).map(|signer| signer.scheme());
         let CertificateInfo { names, not_before, not_after } = parse_info(&chain)?;
+        // Otherwise only clients would notice an intermediate certificate that has lost a line.
+        for (number, der) in (1..).zip(&chain).skip(1) {
+            X509Certificate::from_der(der)
+                .map_err(|error| TlsError::Certificate { number, reason: error.to_string() })?;
+        }
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
@@ -330,6 +335,9 @@ mod tests {
         assert!(said(&one.chain, &other.key).contains("another certificate"));
         assert!(said(&one.key, &one.key).contains("no certificate"));
         assert!(said(&one.chain, &one.chain).contains("no private key"));
+        let lines: Vec<&str> = other.chain.lines().collect();
+        let shortened = [&lines[..3], &lines[4..]].concat().join("\n");
+        assert!(said(&(one.chain.clone() + &shortened), &one.key).contains("is not readable"));
         let locked = one.key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         assert!(said(&one.chain, &locked).contains("password"));
     }

@@ -5,9 +5,11 @@
 //!
 //! # Invariants
 //! - A damaged block is an error, never skipped: a chain or a list of CAs would silently lose an entry.
+//!   So is a block that may hold a certificate in another format, and a second private key.
 //! - Errors contain line numbers and labels, never the content of a block.
 
 use rustls::pki_types::pem::PemObject;
+use tracing::warn;
 
 use crate::error::TlsError;
 
@@ -15,6 +17,10 @@ const DASHES: &str = "-----";
 const CERTIFICATE: &str = "CERTIFICATE";
 /// The labels of private keys: PKCS #8, PKCS #1 and SEC 1.
 const KEYS: [&str; 3] = ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"];
+/// A list of revoked certificates.
+const REVOCATIONS: &str = "X509 CRL";
+/// How the labels end of other blocks that hold no certificate, such as `EC PARAMETERS`.
+const OTHER_ENDINGS: [&str; 4] = [" KEY", " PARAMETERS", " REQUEST", REVOCATIONS];
 /// Max label length: longer than any real label, and shorter than any key, so that errors never
 /// quote a key.
 const MAX_LABEL: usize = 40;
@@ -66,17 +72,51 @@ pub fn extract_ascii(file: &[u8]) -> String {
 pub(crate) fn find_certificates(file: &[u8]) -> Result<Vec<Block>, TlsError> {
     let (certificates, others): (Vec<Block>, Vec<Block>) =
         split_blocks(file)?.into_iter().partition(|block| block.label == CERTIFICATE);
-    if !certificates.is_empty() {
-        return Ok(certificates);
+    if certificates.is_empty() {
+        return Err(explain_missing("certificate", others).unwrap_or(TlsError::NoCertificate));
     }
-    Err(explain_missing("certificate", others).unwrap_or(TlsError::NoCertificate))
+    for Block { label, line, .. } in others {
+        if label == REVOCATIONS {
+            warn!(line, "revocation list in a PEM file ignored");
+        } else if !OTHER_ENDINGS.iter().any(|ending| label.ends_with(ending)) {
+            let problem = format!(
+                "a {label} block cannot be read: remove it, or convert it to {CERTIFICATE} with \
+                 `openssl x509` or `openssl pkcs7 -print_certs`"
+            );
+            return Err(TlsError::Pem { line, problem });
+        }
+    }
+    Ok(certificates)
 }
 
-/// The first private key in a file.
+/// What a file of certificates contains, such as `2 certificates; not used: X509 CRL in line 40`.
+///
+/// # Errors
+/// If a block is damaged.
+pub fn describe_certificates(file: &[u8]) -> Result<String, TlsError> {
+    let (certificates, others): (Vec<Block>, Vec<Block>) =
+        split_blocks(file)?.into_iter().partition(|block| block.label == CERTIFICATE);
+    let count = match certificates.len() {
+        1 => "1 certificate".to_owned(),
+        count => format!("{count} certificates"),
+    };
+    let others = others.iter().filter(|block| !KEYS.contains(&block.label.as_str()));
+    let others = others.map(|block| format!("; not used: {} in line {}", block.label, block.line));
+    Ok(count + &others.collect::<String>())
+}
+
+/// The private key in a file.
 pub(crate) fn find_key(file: &[u8]) -> Result<Block, TlsError> {
     let mut blocks = split_blocks(file)?;
     if blocks.iter().any(Block::is_encrypted) {
         return Err(TlsError::Encrypted);
+    }
+    let mut keys = blocks.iter().filter(|block| KEYS.contains(&block.label.as_str()));
+    if let Some(first) = keys.next()
+        && let Some(second) = keys.find(|other| other.body != first.body)
+    {
+        let problem = "a second private key: put each key into a file of its own".to_owned();
+        return Err(TlsError::Pem { line: second.line, problem });
     }
     match blocks.iter().position(|block| KEYS.contains(&block.label.as_str())) {
         Some(index) => Ok(blocks.swap_remove(index)),
@@ -90,14 +130,56 @@ fn explain_missing(wanted: &'static str, blocks: Vec<Block>) -> Option<TlsError>
     blocks.into_iter().next().map(|block| TlsError::WrongBlock { wanted, found: block.label })
 }
 
-/// Converts a file to ASCII with LF line ends, and blanks its comment lines. Line numbers stay the
-/// same.
+/// Converts a file to ASCII with LF line ends, and blanks its comments. Line numbers stay the same.
 fn clean_text(file: &[u8]) -> String {
     let text = extract_ascii(file).replace("\r\n", "\n");
-    let lines = text.split(['\n', '\r']).map(str::trim);
-    let lines: Vec<&str> =
-        lines.map(|line| if line.starts_with(['#', ';']) { "" } else { line }).collect();
+    let mut lines = Vec::new();
+    // The rest of a block whose BEGIN line is a comment.
+    let mut is_disabled = false;
+    for line in text.split(['\n', '\r']).map(str::trim) {
+        let comment = line.strip_prefix(['#', ';']).map(str::trim_start);
+        let has_end = line.contains("-----END ");
+        let is_blanked = if let Some(comment) = comment {
+            let is_begin = comment.starts_with("-----BEGIN ");
+            is_disabled |= is_begin;
+            is_begin || !has_whole_block(comment)
+        } else {
+            is_disabled &= !line.contains("BEGIN");
+            is_disabled
+        };
+        is_disabled &= !has_end;
+        lines.push(if is_blanked { "" } else { line });
+    }
     lines.join("\n").replace("\\r", " ").replace("\\n", " ") // copied from JSON or a variable
+}
+
+/// Whether a `comment` has a block that was written on one line, rather than just naming its markers.
+fn has_whole_block(comment: &str) -> bool {
+    let body = comment.split_once("BEGIN").and_then(|(_, rest)| rest.rsplit_once("END"));
+    body.is_some_and(|(body, _)| {
+        let content = body.trim_end_matches('-').rsplit('-').next().unwrap_or_default();
+        body.contains(DASHES) && content.contains(|c: char| c.is_ascii_uppercase())
+    })
+}
+
+/// Rejects the remains of a block in `text`, which is outside all blocks and starts in `line`.
+fn check_outside(text: &str, line: usize) -> Result<(), TlsError> {
+    let is_remainder = |(_, text): &(usize, &str)| {
+        let upper = text.to_ascii_uppercase();
+        let has_marker = ["END ", "ENDCERT"].iter().any(|end| upper.contains(&format!("--{end}")))
+            && ["CERTIFICATE-", "KEY-"].iter().any(|label| upper.contains(label));
+        // The Base64 of a certificate starts like this.
+        has_marker || text.starts_with("MII") && text.len() >= LINE_LENGTH && !text.contains(' ')
+    };
+    let Some((line, _)) = (line..).zip(text.lines()).find(is_remainder) else { return Ok(()) };
+    let problem = "a block without its line `-----BEGIN ...-----`: is that damaged, or joined to \
+                   a comment?";
+    Err(TlsError::Pem { line, problem: problem.to_owned() })
+}
+
+/// Whether `file` has a certificate or key in DER, also after text.
+fn has_der(file: &[u8]) -> bool {
+    file.windows(6).any(|bytes| matches!(bytes, [DER_SEQUENCE, 0x82, _, _, DER_SEQUENCE, 0x82]))
 }
 
 fn split_blocks(file: &[u8]) -> Result<Vec<Block>, TlsError> {
@@ -106,6 +188,7 @@ fn split_blocks(file: &[u8]) -> Result<Vec<Block>, TlsError> {
     let mut rest = text.as_str();
     let mut line = 1;
     while let Some((before, after)) = rest.split_once("BEGIN ") {
+        check_outside(before, line)?;
         line += before.matches('\n').count();
         rest = after;
         let prefix = before.rsplit('\n').next().unwrap_or_default().trim_start();
@@ -125,18 +208,23 @@ fn split_blocks(file: &[u8]) -> Result<Vec<Block>, TlsError> {
             return Err(TlsError::Pem { line, problem });
         };
         let base64 = body.split_ascii_whitespace().collect();
+        let label = if label == "X509 CERTIFICATE" { CERTIFICATE } else { label }; // RFC 7468 §5.1
         blocks.push(Block { label: label.to_owned(), body: base64, line });
         line += body.matches('\n').count();
         rest = after;
     }
-    if blocks.is_empty() && file.first() == Some(&DER_SEQUENCE) && str::from_utf8(file).is_err() {
+    let is_binary = file.first() == Some(&DER_SEQUENCE) && str::from_utf8(file).is_err();
+    if blocks.is_empty() && is_binary || has_der(file) {
         return Err(TlsError::Binary);
     }
+    check_outside(rest, line)?;
     Ok(blocks)
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::Index;
     use rustls::pki_types::CertificateDer;
 
     use super::*;
@@ -187,7 +275,8 @@ pub(crate) mod tests {
     #[test]
     fn skips_blocks_in_comments() {
         let all_lines = format!("# {}", FIRST.trim_end().replace('\n', "\n# "));
-        for disabled in [all_lines, format!(";{FIRST}")] {
+        let advice = "# from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----".to_owned();
+        for disabled in [all_lines, format!(";{FIRST}"), advice] {
             let found = read(format!("{disabled}\n{SECOND}").as_bytes()).unwrap();
             assert_eq!(found, [vec![255_u8; 3]], "{disabled}");
         }
@@ -210,6 +299,56 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn skips_no_block_that_may_be_a_certificate() {
+        let headless = SECOND.replace("-----BEGIN CERTIFICATE-----\n", "");
+        let long = format!("MII{}\n", "A".repeat(LINE_LENGTH));
+        let rows = [
+            (format!("# the issuer{SECOND}"), "line 7: a block without"),
+            (format!("# a{}", SECOND.replace("////", &long).replace('\n', " ")), "line 5: a BEGIN"),
+            (headless, "line 6: a block without"),
+            (long, "line 5: a block without"),
+            (SECOND.to_lowercase(), "line 7: a block without"),
+            (SECOND.replace(' ', "\u{a0}"), "line 7: a block without"),
+            (SECOND.replace(CERTIFICATE, "TRUSTED CERTIFICATE"), "line 5: a TRUSTED CERTIFICATE"),
+            (SECOND.replace(CERTIFICATE, "PKCS7"), "line 5: a PKCS7 block"),
+        ];
+        for (second, want) in rows {
+            let error = read(format!("{FIRST}{second}").as_bytes()).unwrap_err().to_string();
+            assert!(error.starts_with(want), "{second}: {error}");
+        }
+        let der = [FIRST.as_bytes(), &[0x30, 0x82, 3, 9, 0x30, 0x82, 2, 1]].concat();
+        assert!(matches!(read(&der), Err(TlsError::Binary)));
+        let [old, revoked] =
+            ["X509 CERTIFICATE", REVOCATIONS].map(|l| SECOND.replace(CERTIFICATE, l));
+        let file = format!("{FIRST}{old}{revoked}");
+        assert_eq!(read(file.as_bytes()).unwrap().len(), 2);
+        let want = "2 certificates; not used: X509 CRL in line 8";
+        assert_eq!(describe_certificates(file.as_bytes()).unwrap(), want);
+    }
+
+    proptest! {
+        /// Files are joined with notes between them. Either notes lack their line break, or one byte is lost.
+        #[test]
+        fn a_joined_file_loses_no_certificate_silently(
+            parts in prop::collection::vec((any::<Index>(), "((# )?[a-z]{2,9})?\n?"), 2..5),
+            lost in prop::option::of(any::<Index>()),
+        ) {
+            let variants = list_variants(FIRST);
+            let join = |(variant, note): &(Index, String)| {
+                let end: &[u8] = if lost.is_some() { b"\n" } else { b"" };
+                [note.as_bytes(), end, variant.get(&variants).1.as_slice()].concat()
+            };
+            let mut file: Vec<u8> = parts.iter().flat_map(join).collect();
+            if let Some(lost) = lost {
+                file.remove(lost.index(file.len()));
+            }
+            if let Ok(found) = read(&file) {
+                prop_assert_eq!(found.len(), parts.len(), "{}", String::from_utf8_lossy(&file));
+            }
+        }
+    }
+
+    #[test]
     fn names_other_formats() {
         let rows: [(Vec<u8>, &str); 4] = [
             (FIRST.replace(CERTIFICATE, "PKCS7").into(), "`BEGIN PKCS7`"),
@@ -228,6 +367,9 @@ pub(crate) mod tests {
         let key = FIRST.replace(CERTIFICATE, "EC PRIVATE KEY");
         let file = format!("{}{key}{SECOND}", SECOND.replace(CERTIFICATE, "EC PARAMETERS"));
         assert_eq!(find_key(file.as_bytes()).unwrap().to_pem(), key.replace("AAEC\n", "AAEC"));
+        assert!(find_key(key.repeat(2).as_bytes()).is_ok());
+        let second = find_key(format!("{key}{}", key.replace("AAEC", "BBEC")).as_bytes());
+        assert!(matches!(second, Err(TlsError::Pem { line: 5, .. })));
         let encrypted = key.replace("AAEC", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n");
         assert!(matches!(find_key(encrypted.as_bytes()), Err(TlsError::Encrypted)));
     }

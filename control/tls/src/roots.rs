@@ -22,7 +22,10 @@ pub fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
         return Ok(Arc::clone(roots));
     }
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(load_system_certificates());
+    let (_, ignored) = roots.add_parsable_certificates(load_system_certificates());
+    if ignored > 0 {
+        warn!(ignored, "invalid CAs of the system ignored");
+    }
     if roots.is_empty() {
         roots.add_parsable_certificates(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned());
     }
@@ -33,7 +36,12 @@ pub fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
 }
 
 fn load_system_certificates() -> Vec<CertificateDer<'static>> {
-    let mut all = rustls_native_certs::load_native_certs().certs;
+    let found = rustls_native_certs::load_native_certs();
+    if let Some(problem) = found.errors.first() {
+        // Without its cause, which may quote the file.
+        warn!(problem = problem.context, "CAs of the system may be missing");
+    }
+    let mut all = found.certs;
     // The library reads this file too, but skips blocks after a byte order mark or a missing newline.
     let Some(file) = env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()) else {
         return all;
