@@ -1,6 +1,7 @@
 //! `meridian check`: validates configuration files without starting a node.
 
 mod function;
+mod secrets;
 mod start;
 
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use serde::Serialize;
 use crate::cli::CheckArgs;
 use crate::client::Client;
 use crate::commands::cluster::check::function::check_function;
+use crate::commands::cluster::check::secrets::{describe_node_secrets, describe_site_secrets};
 use crate::commands::cluster::check::start::check_start;
 use crate::commands::node::run::edge::list_acme_warnings;
 use crate::commands::node::run::runtime;
@@ -43,12 +45,16 @@ struct CheckReport {
     warnings: Vec<Finding>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct CheckedFile {
     file: PathBuf,
     /// The role, inferred from the file's keys; `None` if the file is invalid.
     role: Option<&'static str>,
     name: Option<String>,
+    /// What was understood of each redirect table.
+    tables: Vec<String>,
+    /// What was understood of bucket keys, users and certificates.
+    secrets: Vec<String>,
     /// The number of warnings about it and the files that it includes.
     #[serde(skip)]
     warnings: usize,
@@ -103,32 +109,50 @@ fn check_files(paths: &[PathBuf], read_referenced: bool) -> CheckReport {
     let mut warnings = Vec::new();
     let mut valid: Vec<(String, AnyRole)> = Vec::new();
     for path in paths {
+        let mut file = CheckedFile { file: path.clone(), ..CheckedFile::default() };
         let checked = if is_site(path) {
-            check_site_file(path, read_referenced)
-                .map(|(site, found)| ("site", site.name.to_string(), found))
+            check_site_file(path, read_referenced).map(|(site, found)| {
+                file.role = Some("site");
+                file.name = Some(site.name.to_string());
+                file.tables = describe_tables(&site);
+                file.secrets = describe_site_secrets(&site);
+                found
+            })
         } else {
             check_node_file(path, read_referenced).map(|(node, found)| {
-                let summary = (node.role(), name_node(&node), found);
+                file.role = Some(node.role());
+                file.name = Some(name_node(&node));
+                if let AnyRole::Edge(edge) = &node {
+                    file.tables = edge.site.iter().flat_map(describe_tables).collect();
+                }
+                if read_referenced {
+                    file.secrets = describe_node_secrets(&node);
+                }
                 valid.push((path.display().to_string(), node));
-                summary
+                found
             })
         };
-        let file = path.clone();
-        files.push(match checked {
-            Ok((role, name, found)) => {
+        match checked {
+            Ok(found) => {
+                file.warnings = found.len();
                 warnings.extend(to_findings(&found));
-                CheckedFile { file, role: Some(role), name: Some(name), warnings: found.len() }
             }
-            Err(found) => {
-                violations.extend(to_findings(&found));
-                CheckedFile { file, role: None, name: None, warnings: 0 }
-            }
-        });
+            Err(found) => violations.extend(to_findings(&found)),
+        }
+        files.push(file);
     }
     if let Err(found) = check_cluster(&valid) {
         violations.extend(to_findings(&found));
     }
     CheckReport { ok: violations.is_empty(), files, violations, warnings }
+}
+
+fn describe_tables(site: &Site) -> Vec<String> {
+    let tables = site.rule.iter().filter_map(|rule| {
+        let summary = rule.redirects.as_ref()?.summarize().ok()?;
+        Some(format!("site {}, rule {}: {summary}", site.name, rule.name))
+    });
+    tables.collect()
 }
 
 /// Returns the site in the file at `path`, and its warnings.
@@ -250,6 +274,7 @@ fn format_report(checked: &CheckReport) -> String {
                 count => format!("ok with {count} warnings"),
             };
             lines.push(format!("{}: {result} ({role} {name})", file.file.display()));
+            lines.extend(file.tables.iter().chain(&file.secrets).map(|text| format!("  {text}")));
         }
     }
     lines.extend(checked.violations.iter().map(|violation| violation.text.clone()));
@@ -342,6 +367,44 @@ mod tests {
         for (reads_named, key) in [(false, "site[0].origins[1]"), (true, "certificate[0]")] {
             let found = format_report(&check_files(std::slice::from_ref(&edge), reads_named));
             assert!(found.contains(&format!("{}: {key}", included.display())), "{found}");
+        }
+    }
+
+    #[test]
+    fn says_what_it_understood_of_the_table_in_the_manual() {
+        let page = include_str!("../../../manual/guides/redirects.md");
+        let table = page.split("```text\n").nth(1).unwrap().split("```").next().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let site = dir.path().join("site.toml");
+        fs::write(&site, "origin = 'http://o'\nrule = [{ redirects_file = 'r.csv' }]").unwrap();
+        fs::write(dir.path().join("r.csv"), table).unwrap();
+        let report = format_report(&check_files(&[site], true));
+        let summary = report.lines().last().unwrap();
+        assert!(summary.contains("3 redirects") && page.contains(summary), "{report}");
+    }
+
+    #[test]
+    fn says_what_it_understood_of_secrets() {
+        let dir = tempfile::tempdir().unwrap();
+        let site = dir.path().join("site.toml");
+        let text = "origin = 's3://media'\ns3.key_file = 'key'\nclient_certificates.roots = 'ca'\n\
+                    rule = [{ name = 'staff', basic_auth.htpasswd_file = 'users' }]";
+        let ca = Authority::new("test", Scope::Everything, sys::wall()).unwrap().certificate;
+        let user = format!("anna:$5$salt${}", "x".repeat(43));
+        let files =
+            [("key", "R2_KEY=ID\nR2_SECRET=hidden"), ("ca", &ca.repeat(2)), ("users", &user)];
+        fs::write(&site, text).unwrap();
+        for (name, content) in files {
+            fs::write(dir.path().join(name), content).unwrap();
+        }
+        let report = format_report(&check_files(&[site], true));
+        let endings = [
+            "s3: an access key ID of 2 characters, a secret of 6, no session token",
+            "client_certificates: 2 certificates",
+            "rule staff: 1 user: 1 SHA-crypt",
+        ];
+        for ending in endings {
+            assert!(report.lines().any(|line| line.ends_with(ending)), "{report}");
         }
     }
 
