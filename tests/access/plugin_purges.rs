@@ -1,17 +1,82 @@
 //! Purges as plugins send them, at an edge with two sites.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
+use meridian_tests::raw;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{OFFICE, PASSWORDS, cacheable, get, rule, site};
+use crate::access::mismatches::Mismatches;
 
-const PAGES: [(&str, &str, &str); 4] = [
+const PAGES: [(&str, &str, &str); 6] = [
     ("/", "xkey", "home list"),
     ("/blog/a", "x-cache-tags", "post-1,list"),
-    ("/blog/b?p=2", "cache-tags", "node:2 list"),
+    ("/blog/b?p=2", "cache-tags", "node:2 config:system.site list"),
     ("/shop", "surrogate-key", "shop"),
+    ("/shoe.html", "x-magento-tags", "cat_p_1,cat_c_3"),
+    ("/books/1", "cache-tags", "/books/1,/authors/7"),
+];
+const ALL: &str = "/ /blog/a /blog/b?p=2 /shop /shoe.html /books/1";
+const BLOG: &str = "/blog/a /blog/b?p=2";
+
+/// Requests as the source code of their senders writes them, with `;;` between lines, and the pages
+/// that they purge. After `widened`, the response says that those are more than was requested.
+const DIALECTS: &[(&str, &str, &str)] = &[
+    ("Wagtail, Shopware", "PURGE /blog/b?p=2", "/blog/b?p=2"),
+    ("MediaWiki", "PURGE http://a.example/blog/a", "/blog/a"),
+    ("Proxy Cache Purge, WP Rocket", "PURGE /blog/a;;X-Purge-Method: default", "/blog/a"),
+    ("Proxy Cache Purge, WP Rocket", "PURGE /blog/.*;;X-Purge-Method: regex", BLOG),
+    ("Proxy Cache Purge, WP Rocket", "PURGE /.*;;X-Purge-Method: regex", ALL),
+    ("Nginx Helper", "GET /purge/blog/b?p=2;;User-Agent: WordPress/6.1", "/blog/b?p=2"),
+    ("Nginx Helper", "GET /purge/;;User-Agent: WordPress/6.1", "/"),
+    ("Nginx Helper", "PURGE /purgeall", ALL),
+    ("ngx_cache_purge", "GET /purge/blog/*", BLOG),
+    ("ngx_cache_purge", "PURGE /blog/*", BLOG),
+    ("ngx_cache_purge", "PURGE /staff/*", ""),
+    ("Magento", "PURGE /;;X-Magento-Tags-Pattern: ((^|,)cat_p_1(,|$))", "/shoe.html"),
+    (
+        "Magento",
+        "PURGE /;;X-Magento-Tags-Pattern: ((^|,)cat_p_11(,|$))|((^|,)cat_c_3(,|$))",
+        "/shoe.html",
+    ),
+    ("Magento", "PURGE /;;X-Magento-Tags-Pattern: .*", ALL),
+    ("Drupal", "BAN /tags;;Cache-Tags: node:1 node:2", "/blog/b?p=2"),
+    ("Drupal", "BAN /;;Cache-Tags: node:1|node:2", "/blog/b?p=2"),
+    ("Drupal", "BAN /;;Cache-Tags: (node:1|config:system.site)", "/blog/b?p=2"),
+    ("Drupal", "BAN /;;Cache-Tags: node:[0-9]+", "widened"),
+    ("Drupal", "BAN /;;Purge-Cache-Tags: node:2", "widened"),
+    ("Drupal", "BAN /.*", ALL),
+    ("Drupal", "URIBAN /shop", "/shop"),
+    ("Shopware 6", "PURGE /;;xkey: list product-1", "/ /blog/a /blog/b?p=2"),
+    ("Shopware 5", "BAN /shop;;X-Shopware-Invalidates: a1", "widened"),
+    (
+        "FOSHttpCache",
+        r"BAN /;;X-Host: .*;;X-Url: .*;;X-Content-Type: .*;;X-Cache-Tags: (^|,)(post\-1|home)(,|$)",
+        "/ /blog/a",
+    ),
+    ("FOSHttpCache 1", r"BAN /;;X-Cache-Tags: (post\-1|home)(,.+)?$", "/ /blog/a"),
+    ("FOSHttpCache", "BAN /;;X-Cache-Tags: post", "widened"),
+    ("FOSHttpCache", "BAN /;;X-Host: ^(a.example)$;;X-Url: ^/blog/;;X-Content-Type: .*", BLOG),
+    ("FOSHttpCache", "BAN /;;X-Url: ^/blog/[ab]", "widened /blog/a /blog/b?p=2"),
+    ("FOSHttpCache", "PURGEKEYS /;;xkey-softpurge: shop", "/shop"),
+    ("FOSHttpCache for nginx", "PURGE /purge/shop", "/shop"),
+    ("FOSHttpCache for Symfony", "PURGETAGS /;;X-Cache-Tags: post-1,shop", "/blog/a /shop"),
+    ("FOSHttpCache for Symfony", "PURGE /;;Clear-Cache: true", ALL),
+    ("FOSHttpCache for Fastly", "PURGE /shop;;Fastly-Soft-Purge: 1;;Fastly-Key: k", "/shop"),
+    ("API Platform", r"BAN /;;ApiPlatform-Ban-Regex: (^|\,)/authors/7($|\,)", "/books/1"),
+    (
+        "API Platform",
+        r"BAN /;;ApiPlatform-Ban-Regex: ((^|\,)/books($|\,))|((^|\,)/books/1($|\,))",
+        "/books/1",
+    ),
+    ("a VCL of its own", "PURGE /;;Surrogate-Key: shop", "/shop"),
+    ("a VCL of its own", "PURGE /;;X-Purge-Tags: shop", "widened"),
+    ("a VCL of its own", "BAN /ban;;X-Ban-Url: ^/blog/", "widened"),
 ];
 
 async fn start() -> (ScriptedOrigin, EdgeProcess) {
@@ -20,14 +85,18 @@ async fn start() -> (ScriptedOrigin, EdgeProcess) {
         origin.script(path, cacheable("page").header(name, tags));
     }
     let text = format!(
-        "purge_allow = ['10.0.0.0/24']\ntag_headers = ['Cache-Tags']\n{}",
+        "purge_allow = ['10.0.0.0/24']\ntag_headers = ['Cache-Tags', 'X-Magento-Tags']\n\
+         preserve_host = true\n{}",
         rule("/staff/*", PASSWORDS)
     );
     let edge = EdgeProcess::start(&origin, |edge| {
         site(&text)(edge);
         edge.site.push(
-            toml::from_str("name = 'other'\nhosts = ['other.example']\norigins = ['origin-1']")
-                .unwrap(),
+            toml::from_str(
+                "name = 'other'\nhosts = ['other.example']\norigins = ['origin-1']\n\
+                 preserve_host = true\npurge_allow = ['10.0.0.0/24']",
+            )
+            .unwrap(),
         );
     })
     .await;
@@ -55,37 +124,79 @@ async fn list_misses(edge: &EdgeProcess, host: &str) -> Vec<&'static str> {
     misses
 }
 
+fn format_request(request: &str, host: &str) -> String {
+    let request = format!("{request};;Host: {host};;X-Forwarded-For: {};;;;", OFFICE.1);
+    request.replacen(";;", " HTTP/1.1\r\n", 1).replace(";;", "\r\n")
+}
+
 #[tokio::test]
 async fn each_dialect_purges_its_pages_of_its_own_site() {
-    let (_origin, edge) = start().await;
-    let (all, none) = (PAGES.map(|page| page.0), ("accept", "*/*"));
-    assert_eq!(
-        [list_misses(&edge, "a.example").await, list_misses(&edge, "other.example").await],
-        [all; 2]
-    );
-    let rows: [(_, _, &[&str], _); 11] = [
-        ("PURGE /blog/a", ("x-purge-method", "default"), &["/blog/a"], false),
-        ("PURGE /blog/.*", ("x-purge-method", "regex"), &all[1..3], false),
-        ("PURGE /.*", ("x-purge-method", "regex"), &all, false),
-        ("PURGE /blog/*", none, &all[1..3], false),
-        ("PURGE /staff/*", none, &[], false),
-        ("PURGE /", ("xkey", "list"), &all[..3], false),
-        ("PURGEKEYS /", ("xkey-softpurge", "shop"), &["/shop"], false),
-        ("BAN /", ("x-cache-tags", r"(^|,)(post\-1|home)(,|$)"), &all[..2], false),
-        ("BAN /", ("cache-tags", "node:2"), &["/blog/b?p=2"], false),
-        ("BAN /", ("x-cache-tags", "post"), &all, true),
-        ("BAN /", ("x-url", "^/blog/[ab]"), &all[1..3], true),
-    ];
-    for (line, header, purged, is_widened) in rows {
-        let reply = send(&edge, line, &[OFFICE, ("host", "a.example"), header]).await;
-        assert_eq!(
-            (reply.status.as_u16(), reply.json()["widened"].is_string()),
-            (200, is_widened),
-            "{line} {header:?}"
-        );
-        assert_eq!(list_misses(&edge, "a.example").await, purged, "{line} {header:?}");
-        assert_eq!(list_misses(&edge, "other.example").await, [""; 0], "{line} {header:?}");
+    let (origin, edge) = start().await;
+    for host in ["a.example", "other.example"] {
+        assert_eq!(list_misses(&edge, host).await.join(" "), ALL);
     }
+    let mut wrong = Mismatches::default();
+    for (sender, request, want) in DIALECTS {
+        let want = if *want == "widened" { format!("widened {ALL}") } else { (*want).to_owned() };
+        let text = format_request(request, "a.example");
+        let reply = raw::exchange(edge.url(), text.as_bytes(), raw::is_complete_response).await;
+        let mut got = Vec::from_iter(reply.contains(r#""widened":""#).then_some("widened"));
+        got.extend(list_misses(&edge, "a.example").await);
+        wrong.compare(
+            format!("{sender}: {request}"),
+            (raw::status(&reply), got.join(" ")),
+            (200, want),
+        );
+        assert_eq!(list_misses(&edge, "other.example").await, [""; 0], "{request}");
+    }
+    wrong.assert_none();
+    let is_page = |path: &str| PAGES.iter().any(|page| page.0.starts_with(path));
+    assert!(
+        origin.all_requests().iter().all(|seen| seen.method == Method::GET && is_page(&seen.path))
+    );
+}
+
+#[tokio::test]
+async fn a_sender_need_not_read_the_response() {
+    let (_origin, edge) = start().await;
+    list_misses(&edge, "a.example").await;
+    let accepted = r#"edge_requests_total{site="default",cache="purged"}"#;
+    for (count, (_, request, _)) in (1..).zip(DIALECTS) {
+        let mut stream = TcpStream::connect(edge.address()).unwrap();
+        stream.write_all(format_request(request, "a.example").as_bytes()).unwrap();
+        drop(stream);
+        let is_counted = async || (edge.metric(accepted).await >= f64::from(count)).then_some(());
+        eventually(request, WAIT_TIMEOUT, is_counted).await;
+    }
+    assert_eq!(list_misses(&edge, "a.example").await.join(" "), ALL);
+}
+
+#[tokio::test]
+async fn a_url_is_purged_at_the_host_and_port_that_visitors_use() {
+    let (_origin, edge) = start().await;
+    let with_port = edge.address().replace("127.0.0.1", "other.example");
+    for (visited, sent) in [
+        ("a.example", "varnish:6081"),
+        ("other.example", "other.example:6081"),
+        (with_port.as_str(), "other.example"),
+    ] {
+        list_misses(&edge, visited).await;
+        assert_eq!(send(&edge, "PURGE /shop", &[OFFICE, ("host", sent)]).await.status, 200);
+        assert_eq!(list_misses(&edge, visited).await, ["/shop"], "{sent}");
+    }
+}
+
+#[tokio::test]
+async fn a_purge_link_is_a_page_for_strangers_and_browsers() {
+    let (origin, edge) = start().await;
+    origin.script("/purge/shop", cacheable("a page"));
+    list_misses(&edge, "a.example").await;
+    for headers in
+        [&[("x-forwarded-for", "10.0.1.1")][..], &[OFFICE, ("user-agent", "Mozilla/5.0")]]
+    {
+        assert_eq!(get(&edge, "/purge/shop", headers).await.text(), "a page");
+    }
+    assert_eq!(list_misses(&edge, "a.example").await, [""; 0]);
 }
 
 #[tokio::test]

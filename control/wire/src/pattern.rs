@@ -36,7 +36,7 @@ pub fn regex_prefix(regex: &str) -> Prefix {
 }
 
 /// The literal text at the start of `regex` without its escapes, and the rest.
-pub(crate) fn split_literal(regex: &str) -> (String, &str) {
+fn split_literal(regex: &str) -> (String, &str) {
     let mut text = String::new();
     let mut rest = regex.chars();
     loop {

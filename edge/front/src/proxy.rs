@@ -32,7 +32,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Frame, SizeHint};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -44,6 +44,7 @@ use meridian_control_client::traces::span::Span;
 use meridian_control_client::traces::{mark_unsampled, tracer};
 use meridian_control_node::response::{self, without_body};
 use meridian_control_steering::api_error::ApiError;
+use meridian_control_wire::plugin_purge::{METHODS, is_purge_link};
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::ClientBody;
@@ -55,8 +56,9 @@ use meridian_edge_http::start::listener_limits;
 use meridian_edge_http::trailers::{remove_announcement, unpack};
 use tokio::io::copy_bidirectional;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::acme_certificates::AcmeCertificates;
 use crate::metrics::ProxyOutcome;
@@ -86,6 +88,8 @@ struct ProxyInner {
     forwarder: Forwarder,
     /// Limits the number of concurrently proxied requests.
     permits: Arc<Semaphore>,
+    /// Purges, which continue if their sender disconnects. Each holds a permit.
+    purges: TaskTracker,
 }
 
 impl Proxy {
@@ -98,6 +102,7 @@ impl Proxy {
             failover: Failover::new(front),
             forwarder: Forwarder::new(config.name.as_str(), secret, front.https_port()),
             permits: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
+            purges: TaskTracker::new(),
         }))
     }
 
@@ -105,10 +110,18 @@ impl Proxy {
         self.0.failover.edges.list_hung()
     }
 
-    /// Closes idle connections to edges until `stop`.
+    /// Closes idle connections to edges until `stop`, then waits for the purges in progress.
     pub(crate) async fn close_idle(self, stop: CancellationToken) {
         while stop.run_until_cancelled(sleep(Duration::from_secs(1))).await.is_some() {
             self.0.failover.edges.close_idle();
+        }
+        self.0.purges.close();
+        let limit = self.0.front.config.limits.drain_timeout.get();
+        if timeout(limit, self.0.purges.wait()).await.is_err() {
+            tracing::warn!(
+                purges = self.0.purges.len(),
+                "cutting purges that exceed the drain timeout"
+            );
         }
     }
 
@@ -119,6 +132,15 @@ impl Proxy {
             send_timeout: SEND_TIMEOUT,
             ..listener_limits(&config.limits)
         }
+    }
+}
+
+/// Whether an edge may take `request` for a purge.
+pub(crate) fn is_purge(request: &Request<ClientBody>) -> bool {
+    let user_agent = || request.headers().get(header::USER_AGENT).map(HeaderValue::as_bytes);
+    match *request.method() {
+        Method::GET => is_purge_link(request.uri().path(), user_agent),
+        ref method => METHODS.contains(&method.as_str()),
     }
 }
 
@@ -133,6 +155,10 @@ impl HttpService for Proxy {
 
     fn proxy_protocol(&self) -> ProxyProtocol {
         self.0.front.config.proxy_protocol
+    }
+
+    fn find_detached_tasks(&self, request: &Request<ClientBody>) -> Option<&TaskTracker> {
+        is_purge(request).then_some(&self.0.purges)
     }
 
     async fn call(

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use http::{Method, Request, Response};
+use http::{Request, Response};
 use meridian_config::control::Front;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::network::ProxyProtocol;
@@ -18,7 +18,6 @@ use meridian_control_node::tokens::{CurrentTokens, Tokens, read_secret};
 use meridian_control_steering::nearest_edge::{EdgeLoads, LocalHealth};
 use meridian_control_steering::settings::SteeringSettings;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::plugin_purge;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::http3::shared::Http3Shared;
@@ -33,12 +32,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::acme_certificates::AcmeCertificates;
 use crate::admin::AdminHandler;
 use crate::dns::Nameserver;
 use crate::metrics::{FrontMetrics, RedirectOutcome};
-use crate::proxy::{Proxy, ProxyBody};
+use crate::proxy::{Proxy, ProxyBody, is_purge};
 use crate::redirect::{redirect, request_host};
 use crate::sockets::Sockets;
 use crate::state::{self, FrontState};
@@ -367,12 +367,16 @@ impl HttpService for RedirectService {
 
     type Body = ProxyBody;
 
+    fn find_detached_tasks(&self, request: &Request<ClientBody>) -> Option<&TaskTracker> {
+        self.proxy.as_ref()?.find_detached_tasks(request)
+    }
+
     async fn call(
         self,
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> Response<ProxyBody> {
-        let proxy = self.find_purge_proxy(request.method(), &connection);
+        let proxy = self.find_purge_proxy(&request, &connection);
         if let Some(proxy) = proxy {
             return Box::pin(proxy.call(request, connection)).await;
         }
@@ -385,11 +389,15 @@ impl HttpService for RedirectService {
 impl RedirectService {
     /// The proxy for a purge request, because applications do not follow a redirect of one. Edges
     /// allow purges by the client's address, so there is none if they would get a wrong address.
-    fn find_purge_proxy(&self, method: &Method, connection: &Connection) -> Option<Proxy> {
+    fn find_purge_proxy(
+        &self,
+        request: &Request<ClientBody>,
+        connection: &Connection,
+    ) -> Option<Proxy> {
         let config = &self.front.config;
-        let is_purge = plugin_purge::METHODS.contains(&method.as_str());
         // Without the secret, edges take this node for the client.
-        let proxy = self.proxy.as_ref().filter(|_| is_purge && config.secret_file.is_some())?;
+        let proxy =
+            self.proxy.as_ref().filter(|_| is_purge(request) && config.secret_file.is_some())?;
         // This listener reads no PROXY header, and a TCP load balancer passes on a forged
         // `X-Forwarded-For`.
         let is_tcp_balancer = config.proxy_protocol == ProxyProtocol::Required

@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
 use meridian_edge_proxy::state::purge_relay::{PurgeRelay, RelayError};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::control_plane::replica_connection::{
     Replica, ReplicaConnection, ReplicaError, ReplicaList, body_excerpt,
@@ -19,19 +21,26 @@ use crate::control_plane::token_file::TokenFile;
 
 /// Max concurrent purge requests to the control plane.
 const MAX_IN_FLIGHT: usize = 64;
+/// Max purges in flight or waiting. A plugin that reads no responses sends all its purges at once,
+/// and would not repeat a rejected one.
+const MAX_PENDING: usize = 4_096;
+/// How long a purge may wait for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct RelayClient {
     replicas: ReplicaList,
     token: Arc<TokenFile>,
     /// Index of the replica that last accepted a purge.
     last: AtomicUsize,
-    permits: Semaphore,
+    pending: Semaphore,
+    in_flight: Semaphore,
 }
 
 pub(super) fn build_relay(replicas: ReplicaList, token: Arc<TokenFile>) -> PurgeRelay {
     let last = AtomicUsize::new(0);
-    let permits = Semaphore::new(MAX_IN_FLIGHT);
-    let client = Arc::new(RelayClient { replicas, token, last, permits });
+    let pending = Semaphore::new(MAX_PENDING);
+    let in_flight = Semaphore::new(MAX_IN_FLIGHT);
+    let client = Arc::new(RelayClient { replicas, token, last, pending, in_flight });
     Box::new(move |spec, authorization| {
         let client = Arc::clone(&client);
         let body = json!(spec).to_string();
@@ -45,8 +54,12 @@ impl RelayClient {
         body: Bytes,
         authorization: Option<HeaderValue>,
     ) -> Result<Value, RelayError> {
-        let full = |_| RelayError::Unavailable(format!("{MAX_IN_FLIGHT} purges are in progress"));
-        let _permit = self.permits.try_acquire().map_err(full)?;
+        let full = |_| RelayError::Unavailable(format!("{MAX_PENDING} purges are in progress"));
+        let _pending = self.pending.try_acquire().map_err(full)?;
+        let _in_flight =
+            timeout(QUEUE_TIMEOUT, self.in_flight.acquire()).await.map_err(|_late| {
+                RelayError::Unavailable(format!("earlier purges took more than {QUEUE_TIMEOUT:?}"))
+            })?;
         let token_name =
             if authorization.is_some() { "this token" } else { "control.token_file of the edge" };
         let token = authorization.unwrap_or_else(|| self.token.bearer());

@@ -1,6 +1,7 @@
 //! Presets, advice and the purges of plugins in a cluster.
 
-use std::net::TcpListener;
+use std::io::Write as _;
+use std::net::{TcpListener, TcpStream};
 
 use http::Method;
 use meridian_tests::client::Client;
@@ -72,6 +73,8 @@ async fn a_purge_at_the_site_or_the_front_door_reaches_every_edge() {
             send(method, &format!("{}/about", cluster.file().front), &[]).await;
             check([true, false, true]).await;
         }
+        send("GET", &format!("{}/purge/about", cluster.file().front), &[]).await;
+        check([true, false, true]).await;
         purge("/blog/.*", &[("x-purge-method", "regex")]).await;
         check([false, true, true]).await;
         purge("/", &[("xkey", "home")]).await;
@@ -96,6 +99,28 @@ async fn a_purge_at_the_site_or_the_front_door_reaches_every_edge() {
         check([false, true, false]).await;
         assert!(origin.all_requests().iter().all(|seen| seen.method == Method::GET));
     }
+}
+
+/// WP Rocket and Magento close the connection after their request, and send many at once.
+#[tokio::test]
+async fn no_purge_is_lost_if_its_sender_does_not_wait() {
+    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
+    let mut targets = Vec::new();
+    for url in [cluster.file().site, cluster.file().front, cluster.edge("fra").url] {
+        // Together they are more than an edge sends to the control plane at once.
+        for _ in 0..30 {
+            let target = format!("/page-{}/", targets.len());
+            let address = url.trim_start_matches("http://");
+            let request = format!("PURGE {target} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+            TcpStream::connect(address).unwrap().write_all(request.as_bytes()).unwrap();
+            targets.push(target);
+        }
+    }
+    eventually("the history has every purge", WAIT_TIMEOUT, async || {
+        let history = run(&cluster, &["purge", "history", "--last", "100"]).await;
+        targets.iter().all(|target| history.contains(target)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

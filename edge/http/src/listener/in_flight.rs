@@ -38,9 +38,22 @@ pub(super) fn dispatch<S: HttpService>(
             request.extensions_mut().insert(Arc::clone(interims));
         }
     } else if request.extensions().get::<TooManyHeaders>().is_some() {
-        let mut rejection = Response::new(TrackedBody::new(None, in_flight));
-        *rejection.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        let rejection = reject_request(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, in_flight);
         return Box::pin(std::future::ready(rejection));
+    }
+    if S::IS_PUBLIC
+        && !must_close
+        && !needs_body_detection(&request)
+        && let Some(tasks) = service.find_detached_tasks(&request)
+    {
+        // Spawned now: hyper never polls the future of a client that has already disconnected.
+        let task = tasks.spawn(service.clone().call(request, Arc::clone(connection)));
+        return Box::pin(async move {
+            match task.await {
+                Ok(response) => response.map(|body| TrackedBody::new(Some(body), in_flight)),
+                Err(_panicked) => reject_request(StatusCode::INTERNAL_SERVER_ERROR, in_flight),
+            }
+        });
     }
     let service = service.clone();
     let connection = Arc::clone(connection);
@@ -56,6 +69,12 @@ pub(super) fn dispatch<S: HttpService>(
         }
         response.map(|body| TrackedBody::new(Some(body), in_flight))
     })
+}
+
+fn reject_request<B>(status: StatusCode, in_flight: InFlight) -> Response<TrackedBody<B>> {
+    let mut rejection = Response::new(TrackedBody::new(None, in_flight));
+    *rejection.status_mut() = status;
+    rejection
 }
 
 /// A request in flight on a connection.

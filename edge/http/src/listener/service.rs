@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::Body;
 use meridian_config::network::ProxyProtocol;
+use tokio_util::task::TaskTracker;
 
 use crate::client_body::ClientBody;
 use crate::listener::connection::Connection;
@@ -35,6 +36,12 @@ pub trait HttpService: Clone + Send + Sync + 'static {
         request: Request<ClientBody>,
         connection: Arc<Connection>,
     ) -> impl Future<Output = Response<Self::Body>> + Send + 'static;
+
+    /// Where to run `request`, if it must be completed even if its client disconnects. The service
+    /// must limit the number of such requests.
+    fn find_detached_tasks(&self, _request: &Request<ClientBody>) -> Option<&TaskTracker> {
+        None
+    }
 
     /// Whether connections from `address` may begin with a PROXY protocol header, which gives the
     /// client's address.

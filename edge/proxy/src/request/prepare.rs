@@ -20,6 +20,7 @@ use crate::site::outcome::Outcome;
 pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
     let Session { core, site, request, state, edits, .. } = session;
     let edge = &core.edge;
+    purge_method::convert_purge_link(core, site, request, state);
     if let Some(rejection) = https::check_request(edge, site, request, state) {
         return session.reject(rejection);
     }

@@ -4,13 +4,18 @@
 //! A sender needs a token of this edge, or an address in the site's `purge_allow`. Without that
 //! key, requests of other senders go to the origin like any unknown method. `identity.strict`
 //! rejects tokens over plain HTTP.
+//!
+//! # Invariants
+//! - An accepted purge is completed even if its sender disconnects: plugins often do not wait.
 
 use std::sync::Arc;
 
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_config::shared::Scope;
 use meridian_control_node::tokens::Denied;
-use meridian_control_wire::plugin_purge::{METHODS, PluginRequest, Translation};
+use meridian_control_wire::plugin_purge::{
+    METHODS, PluginRequest, Translation, is_purge_link, list_named_hosts,
+};
 use meridian_edge_base::message::host;
 use meridian_edge_cache::purge::tags::decode_text;
 use meridian_edge_http::client_body::ClientBody;
@@ -23,7 +28,7 @@ use crate::respond::problem;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::state::purge_relay::RelayError;
-use crate::state::{Core, Edge};
+use crate::state::{Core, Edge, RequestSource};
 
 /// Why a strict edge refuses a token.
 const PLAINTEXT_TOKEN: &str =
@@ -43,6 +48,27 @@ pub(crate) fn is_purge(edge: &Edge, site: &Site, request: &Request<ClientBody>) 
         && (!site.config.purge_allow.is_empty() || has_token())
 }
 
+/// Turns `GET /purge/PATH`, which plugins for nginx send, into a `PURGE` if its sender may purge.
+/// For all others it stays an ordinary request.
+#[inline]
+pub(crate) fn convert_purge_link(
+    core: &Core,
+    site: &Site,
+    request: &mut Request<ClientBody>,
+    state: &mut RequestState<'_>,
+) {
+    let user_agent = || request.headers().get(header::USER_AGENT).map(HeaderValue::as_bytes);
+    if is_purge_link(request.uri().path(), user_agent)
+        && *request.method() == Method::GET
+        && state.child.is_none()
+        && core.source == RequestSource::Client
+        && authorize(core, site, request, state).is_ok()
+    {
+        *request.method_mut() = Method::from_bytes(b"PURGE").expect("the name is a token");
+        state.is_plain = false;
+    }
+}
+
 /// Handles a purge. `None`: the request is for the origin.
 pub(crate) fn handle_purge(
     core: &Arc<Core>,
@@ -59,34 +85,50 @@ pub(crate) fn handle_purge(
         return None;
     }
     let parsed = authorize(core, site, request, state).and_then(|token| {
-        let purge = translate(&core.edge, site, request);
+        let purge = translate(&core.edge, site, request, state);
         Ok((purge.map_err(|rule| (StatusCode::BAD_REQUEST, "bad_request", rule))?, token))
     });
-    let core = Arc::clone(core);
-    let site = Arc::clone(site);
     let method = request.method().clone();
+    let started = match parsed {
+        Ok((purge, token)) => {
+            let task = run_purge(Arc::clone(core), Arc::clone(site), method.clone(), purge, token);
+            Ok(core.tasks.spawn(task))
+        }
+        Err(rejection) => Err(reject_purge(core, site, &method, rejection)),
+    };
     Some(async move {
-        let applied = match parsed {
-            Ok((purge, token)) => apply_purge(&core.edge, &site, purge, token).await,
-            Err(rejection) => Err(rejection),
-        };
-        match applied {
-            Ok(response) => core.count_response(&site, Outcome::Purged, response),
-            Err((status, code, detail)) => {
-                // Log the rejection: plugins seldom show the response.
-                core.edge.log_limit(
-                    "site.purge_allow",
-                    Some(&site),
-                    &format!("purge refused: {detail}"),
-                );
-                core.count_response(
-                    &site,
-                    Outcome::Rejected,
-                    problem(&method, status, code, &detail),
+        match started {
+            Ok(task) => task.await.unwrap_or_else(|error| {
+                problem(
+                    &method,
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "purge_failed",
+                    &error.to_string(),
                 )
-            }
+            }),
+            Err(rejection) => rejection,
         }
     })
+}
+
+async fn run_purge(
+    core: Arc<Core>,
+    site: Arc<Site>,
+    method: Method,
+    purge: Translation,
+    token: Option<HeaderValue>,
+) -> Response<Body> {
+    match apply_purge(&core.edge, &site, purge, token).await {
+        Ok(response) => core.count_response(&site, Outcome::Purged, response),
+        Err(rejection) => reject_purge(&core, &site, &method, rejection),
+    }
+}
+
+fn reject_purge(core: &Core, site: &Site, method: &Method, rejection: Rejection) -> Response<Body> {
+    let (status, code, detail) = rejection;
+    // Log the rejection: plugins seldom show the response.
+    core.edge.log_limit("site.purge_allow", Some(site), &format!("purge refused: {detail}"));
+    core.count_response(site, Outcome::Rejected, problem(method, status, code, &detail))
 }
 
 /// Returns the sender's token, unless it is allowed by its address.
@@ -133,28 +175,63 @@ fn translate(
     edge: &Edge,
     site: &Site,
     request: &Request<ClientBody>,
+    state: &RequestState<'_>,
 ) -> Result<Translation, String> {
-    let header = &|name: &str| {
-        let lines = request.headers().get_all(name).iter();
-        lines.map(|line| decode_text(line.as_bytes()).into_owned()).collect()
-    };
+    let lines = request.headers().iter();
+    let headers: Vec<_> =
+        lines.map(|(name, line)| (name.as_str(), decode_text(line.as_bytes()).into())).collect();
     let host = host::authority(request.uri(), request.headers()).filter(|host| !host.is_empty());
-    let plugin = PluginRequest {
-        method: request.method().as_str(),
-        host: host.unwrap_or("127.0.0.1"), // an address means every host of the default site
-        target: request.uri().path_and_query().map_or("/", |target| target.as_str()),
-        header,
-        site: &site.name,
-        tag_headers: &site.tag_headers.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
-    };
+    let host = host.unwrap_or("127.0.0.1"); // an address means every host of the default site
     let sites = edge.sites.load();
-    let is_foreign = |name: &String| {
+    let is_foreign = |name: &&String| {
         sites.route(|| host::without_port(name)).is_some_and(|other| other.name != site.name)
     };
-    match plugin.list_named_hosts().into_iter().find(is_foreign) {
-        Some(name) => Err(format!("X-Host has {name}, which is another site than that of Host")),
-        None => plugin.translate(),
+    let mut hosts = list_named_hosts(&headers);
+    if let Some(name) = hosts.iter().find(is_foreign) {
+        return Err(format!("X-Host has {name}, which is another site than that of Host"));
     }
+    hosts.push(host.to_owned());
+    let url_hosts = list_url_hosts(edge, site, &hosts, state);
+    PluginRequest {
+        method: request.method().as_str(),
+        host,
+        url_hosts: url_hosts.as_deref(),
+        target: request.uri().path_and_query().map_or("/", |target| target.as_str()),
+        headers: &headers,
+        site: &site.name,
+        tag_headers: &site.tag_headers.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
+    }
+    .translate()
+}
+
+/// The hosts under which a URL of the `named` ones may be cached: see [`PluginRequest::url_hosts`].
+/// Plugins send the cache's own name, or another port than visitors use.
+fn list_url_hosts(
+    edge: &Edge,
+    site: &Site,
+    named: &[String],
+    state: &RequestState<'_>,
+) -> Option<Vec<String>> {
+    if !site.preserve_host {
+        return Some(named.last().cloned().into_iter().collect());
+    }
+    let names: Vec<_> = named.iter().filter_map(|name| host::without_port(name)).collect();
+    let is_listed = |name: &&str| site.config.hosts.iter().any(|host| host.as_str() == *name);
+    if site.config.default && !names.iter().all(is_listed) {
+        return None;
+    }
+    let addresses = edge.authorities.iter().chain(&edge.site_host);
+    let ports = addresses.filter_map(|address| address.rsplit_once(':')?.1.parse().ok());
+    let ports: Vec<u16> = ports.chain(state.peer.https_port).chain([edge.https_port]).collect();
+    let mut hosts = named.to_vec();
+    for name in names {
+        hosts.push(name.to_owned());
+        let custom = ports.iter().filter(|port| ![80, 443].contains(*port));
+        hosts.extend(custom.map(|port| format!("{name}:{port}")));
+    }
+    hosts.sort();
+    hosts.dedup();
+    Some(hosts)
 }
 
 async fn apply_purge(
