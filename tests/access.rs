@@ -10,7 +10,7 @@
 //! - [`conditions`] and [`actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
 //! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
 //! - [`guarded_url`] guards and origins read one URL · [`personal_data`] stays out of shared responses
-//! - [`mismatches`] how table tests report
+//! - [`presets`] with the responses of their applications · [`mismatches`] how table tests report
 //! - [`deltas`] who gets a delta, and from which dictionaries
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
@@ -32,6 +32,7 @@ mod origin_urls;
 mod passwords;
 mod personal_data;
 mod plugin_purges;
+mod presets;
 mod rewrites;
 mod rule_origins;
 mod run_time;

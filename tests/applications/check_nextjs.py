@@ -7,6 +7,9 @@ FILES = {
     "app/layout.js": "export default ({ children }) => <html><body>{children}</body></html>",
     "app/page.js": "export default () => <p>Home</p>",
     "app/other/page.js": "export default () => <p>Other</p>",
+    "app/draft/page.js": """
+        import { notFound } from 'next/navigation'
+        export default () => notFound()""",
     "app/members/page.js": "export default () => <p>For members</p>",
     "app/staff/page.js": "export default () => <p>For staff</p>",
     "app/news/page.js": """
@@ -48,6 +51,14 @@ def check_images(stage):
         claim(f"{accept} gets {want}, as a {'hit' if is_hit else 'miss'}", holds, pages)
 
 
+def check_not_found(stage):
+    direct = Visitor(stage).send("/draft", address=f"127.0.0.1:{stage.port}")
+    is_for_a_year = direct.status == 404 and "s-maxage=31536000" in direct.headers["cache-control"]
+    claim("Next.js gives notFound() a year", is_for_a_year, direct)
+    pages = Visitor(stage).visit_all("/draft")
+    claim("the preset gives it a minute", all(0 < page.ttl <= 60 for page in pages), pages)
+
+
 def check_authorization(stage):
     before = Visitor(stage).visit_all("/staff")
     claim("/staff needs Authorization", all(page.status == 401 for page in before), before)
@@ -70,6 +81,7 @@ def check(stage):
     stage.serve("node_modules/.bin/next", "start", *listen, CDN=f"http://{stage.site}", NEXT_TELEMETRY_DISABLED="1")
     stage.check_cached("/", "/news", "/other")
     check_images(stage)
+    check_not_found(stage)
     flight = Visitor(stage).visit_all("/other", {"RSC": "1"})
     pages = Visitor(stage).visit_all("/other")
     are_apart = all("<html" not in page.text for page in flight) and all("<html" in page.text for page in pages)

@@ -158,6 +158,8 @@ def check(stage):
     plugin = os.environ.get("WORDPRESS_PLUGIN")
     start(stage, plugin)
     stage.check_cached("/", POST, "/other/")
+    feeds = Visitor(stage).visit_all("/feed/")
+    claim("the feed has the TTL of pages", all(200 < page.ttl <= 300 for page in feeds), feeds)
     anna, ben = log_in(stage, "anna"), log_in(stage, "ben")
     check_personal(stage, "logged-in users", anna, POST, "Logged in as anna", ben)
     style = [anna.send("/wp-includes/css/dashicons.min.css", address=stage.edges[0]) for _ in range(2)][1]

@@ -7,6 +7,7 @@ import check_flask
 import check_nextjs
 import check_oauth2_proxy
 import check_video
+import check_vite
 import check_wagtail
 import check_wordpress
 from stage import Stage
@@ -15,6 +16,7 @@ CHECKS = {
     "wordpress": check_wordpress,
     "wagtail": check_wagtail,
     "nextjs": check_nextjs,
+    "vite": check_vite,
     "flask": check_flask,
     "oauth2-proxy": check_oauth2_proxy,
     "video": check_video,

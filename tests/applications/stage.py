@@ -7,6 +7,7 @@ import http.cookies
 import json
 import os
 import pathlib
+import re
 import signal
 import socket
 import subprocess
@@ -44,6 +45,11 @@ class Page:
     @property
     def is_hit(self):
         return "; hit" in self.headers.get("cache-status", "")
+
+    @property
+    def ttl(self):
+        found = re.search(r"ttl=(\d+)", self.headers.get("cache-status", ""))
+        return int(found[1]) if found else 0
 
     def __repr__(self):
         return f"{self.status}\n{self.headers}{self.text[-300:]}"

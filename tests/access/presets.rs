@@ -1,0 +1,107 @@
+//! The rules of presets, with the headers that their applications send.
+
+use std::path::Path;
+
+use meridian_config::load::parse_site;
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+
+use crate::access::fixtures::get;
+use crate::access::mismatches::Mismatches;
+
+const JSON: (&str, &str) = ("content-type", "application/json");
+const YEAR: (&str, &str) = ("cache-control", "s-maxage=31536000");
+const DAY: u64 = 86_400;
+
+async fn start(preset: &str) -> (ScriptedOrigin, EdgeProcess) {
+    let origin = ScriptedOrigin::start().await;
+    let edge = EdgeProcess::start(&origin, |edge| {
+        let file = format!("preset = '{preset}'\norigin = '{}'", origin.url());
+        edge.site[0] = parse_site(&file, Path::new("site.toml")).unwrap().site;
+    })
+    .await;
+    (origin, edge)
+}
+
+/// A path, the status and headers of its response, and its TTL in seconds.
+type Row<'a> = (&'a str, u16, &'a [(&'a str, &'a str)], u64);
+
+async fn check_ttls(preset: &str, rows: &[Row<'_>]) {
+    let (origin, edge) = start(preset).await;
+    let mut wrong = Mismatches::default();
+    for (path, code, headers, want) in rows {
+        let script =
+            headers.iter().fold(status(*code), |script, line| script.header(line.0, line.1));
+        origin.script(path, script);
+        let reply = get(&edge, path, &[]).await;
+        let ttl = reply.cache_status().split("; ").find_map(|part| part.strip_prefix("ttl="));
+        let ttl = ttl.and_then(|seconds| seconds.parse::<u64>().ok()).unwrap_or(0);
+        // The response has aged while it was sent.
+        let rounded = [0, 10, 60, 300, 30 * DAY].into_iter().find(|limit| ttl <= *limit);
+        wrong.compare((*path).to_owned(), rounded.unwrap_or(ttl), *want);
+    }
+    wrong.assert_none();
+}
+
+#[tokio::test]
+async fn nextjs_keeps_no_prerendered_response_for_a_year() {
+    let rows: [Row<'_>; 3] =
+        [("/", 200, &[YEAR], 60), ("/moved", 308, &[YEAR], 60), ("/draft", 404, &[YEAR], 60)];
+    check_ttls("nextjs", &rows).await;
+}
+
+#[tokio::test]
+async fn spa_keeps_only_hashed_files_for_long() {
+    let hashed = [
+        "/assets/index-BxK3_q9Z.js",
+        "/assets/index-CtmCW1-S.js",
+        "/assets/index-4f3a2b1c.css",
+        "/static/js/main.8d1f0c2e.js",
+        "/static/js/787.8d1f0c2e.chunk.js",
+    ];
+    let named = [
+        "/assets/app-settings.json",
+        "/assets/i18n/en-messages.json",
+        "/assets/logo-on-white.svg",
+        "/assets/Inter-SemiBold.woff2",
+        "/assets/hero-1024x768.png",
+        "/assets/hero-slide-12.png",
+        "/assets/icon-home24px.svg",
+        "/assets/prices-20240101.json",
+        "/assets/prices.20240101.json",
+    ];
+    let mut rows: Vec<Row<'_>> = vec![
+        ("/assets/a-BxK3_q9Z.js", 200, &[JSON, ("cache-control", "public, max-age=0")], 0),
+        ("/assets/b-BxK3_q9Z.js", 200, &[JSON, ("surrogate-control", "max-age=60")], 60),
+        ("/assets/c-BxK3_q9Z.js", 200, &[("content-type", "text/html")], 10),
+    ];
+    rows.extend(hashed.map(|path| -> Row<'_> { (path, 200, &[JSON], 30 * DAY) }));
+    rows.extend(named.map(|path| -> Row<'_> { (path, 200, &[JSON], 0) }));
+    check_ttls("spa", &rows).await;
+}
+
+#[tokio::test]
+async fn wordpress_gives_feeds_the_ttl_of_pages() {
+    let feed = [
+        ("content-type", "application/rss+xml; charset=UTF-8"),
+        ("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT"),
+    ];
+    check_ttls("wordpress", &[("/", 200, &[], 300), ("/feed/", 200, &feed, 300)]).await;
+}
+
+#[tokio::test]
+async fn wordpress_keeps_pages_apart_from_their_json() {
+    let (origin, edge) = start("wordpress").await;
+    origin.script_fn("/post/", |seen| {
+        ok(if seen.header("accept").unwrap().contains("json") { "json" } else { "html" })
+    });
+    for (accept, want) in [
+        ("application/activity+json, application/ld+json", "json"),
+        ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", "html"),
+        ("application/json", "json"),
+        ("*/*", "html"),
+    ] {
+        assert_eq!(get(&edge, "/post/", &[("accept", accept)]).await.text(), want, "{accept}");
+    }
+    assert_eq!(origin.count("/post/"), 3);
+}
