@@ -1,5 +1,8 @@
 //! The web console of a running cluster: who may use it, its live stream, and what it changes.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
@@ -7,7 +10,8 @@ use hyper::body::Incoming;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Signal, send_signal};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::{Process, Signal, freeze, send_signal};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -38,6 +42,23 @@ impl Console {
         let fields = [("authorization", self.bearer.as_str())];
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
         Client::request(method, &format!("{}{path}", self.url), &fields, body).await
+    }
+
+    /// Reads `path` until the answer fits.
+    async fn read_until(&self, path: &str, fits: impl Fn(&Value) -> bool) -> Value {
+        eventually(format!("{path} has the expected answer"), WAIT_TIMEOUT, async || {
+            let reply = self.ask(Method::GET, path, &Value::Null).await;
+            (reply.status == 200).then(|| reply.json()).filter(&fits)
+        })
+        .await
+    }
+
+    /// Waits for a problem with this title, and returns it.
+    async fn find_problem(&self, title: &str) -> Value {
+        let find = |list: &Value| {
+            list["problems"].as_array()?.iter().find(|it| it["title"] == title).cloned()
+        };
+        find(&self.read_until("/v1/problems", |list| find(list).is_some()).await).unwrap()
     }
 
     /// Has the console request a page from fra-1. Another edge answers while its heartbeats are late.
@@ -280,4 +301,150 @@ async fn what_an_experiment_broke_is_healed_by_a_button_and_after_a_kill() {
 
     send_signal(cluster.file().console.unwrap().pid.unwrap(), Signal::KILL);
     eventually("the next console heals it", WAIT_TIMEOUT, is_healed).await;
+}
+
+/// Sends requests of every kind: fast ones to fra, and a few slow ones through iad and its shield.
+/// Returns their times in milliseconds, sorted, and the bytes of their bodies.
+async fn send_known_traffic(cluster: &Cluster, origin: &ScriptedOrigin) -> (Vec<f64>, usize) {
+    let page = || ok(vec![b'x'; 1_000]).header("cache-control", "max-age=600");
+    origin.script_default(page());
+    let slow = ["/slow-1", "/slow-2", "/slow-3", "/slow-4"];
+    for path in slow {
+        origin.script(path, page().with_delay(Duration::from_millis(400)));
+    }
+    let expired = ok("old").header("cache-control", "max-age=1, stale-if-error=600");
+    origin.script("/stale", expired.header("age", "5").header("etag", "\"a\""));
+    origin.script("/error", status(500));
+    let mut plan = vec![("fra", Method::GET, "/hit"); 90];
+    plan.extend(slow.map(|path| ("iad", Method::GET, path)));
+    plan.extend(vec![("fra", Method::POST, "/form"); 3]);
+    plan.extend(["/stale", "/error", "/stale"].map(|path| ("fra", Method::GET, path)));
+    let mut times = Vec::new();
+    let mut bytes = 0;
+    for (region, method, path) in plan {
+        let url = format!("{}{path}", cluster.edge(region).url);
+        let start = Instant::now();
+        bytes +=
+            Client::request(method, &url, &[("host", "a.test")], Bytes::new()).await.body.len();
+        times.push(start.elapsed().as_secs_f64() * 1_000.0);
+        if path == "/error" {
+            origin.script("/stale", status(500));
+        }
+    }
+    times.sort_by(f64::total_cmp);
+    (times, bytes)
+}
+
+#[tokio::test]
+async fn series_agree_with_the_requests_of_clients() {
+    let origin = ScriptedOrigin::start().await;
+    let cluster =
+        Cluster::start(&[&origin.url(), "--regions", "fra,iad", "--shield", "fra", "--direct"])
+            .await;
+    let console = Console::of(&cluster);
+    let (times, bytes) = send_known_traffic(&cluster, &origin).await;
+    Control::for_cluster(&cluster).purge(&json!({"url": "http://a.test/hit"}), "").await;
+    let has_all = |series: &Value| series["total"]["requests"].as_u64() >= Some(100);
+    let series = console.read_until("/v1/series", has_all).await;
+    let total = &series["total"];
+    let want = json!({"hit": 89, "stale": 1, "miss": 6, "bypass": 3, "error": 1, "local": 0});
+    assert_eq!(total["results"], want, "the shield's share is not counted twice");
+    assert_eq!(total["statuses"], json!({"200": 99, "500": 1}));
+    assert_eq!((&total["client_bytes"], &total["origin_bytes"]), (&json!(bytes), &json!(8_003)));
+    let points = series["points"].as_array().unwrap();
+    let sum: u64 = points.iter().map(|point| point["requests"].as_u64().unwrap()).sum();
+    assert_eq!((points.len(), sum), (60, 100));
+
+    // A bucket spans at most a factor of 1.5. An average of both edges would put p50 at 200 ms, or
+    // at 16 ms if weighted, and p99 at the same.
+    let [p50, p99] = ["p50", "p99"].map(|name| total["ttfb_ms"][name].as_f64().unwrap());
+    assert!(p50 <= times[50] * 1.5, "{p50} {times:?}");
+    assert!((400.0 / 1.5..=times[99] * 1.5).contains(&p99), "{p99} {times:?}");
+
+    let site = series["sites"][0].as_str().unwrap();
+    for range in ["1h", "24h"] {
+        let series =
+            console.read_until(&format!("/v1/series?range={range}&site={site}"), has_all).await;
+        assert_eq!(series["total"]["results"], want, "{range}");
+    }
+    let iad = console.read_until("/v1/series?region=iad", |_| true).await;
+    assert_eq!(iad["total"]["requests"], 4);
+    for (query, status) in [("range=2h", 400), ("site=none", 404), ("region=none", 404)] {
+        let reply = console.ask(Method::GET, &format!("/v1/series?{query}"), &Value::Null).await;
+        assert_eq!(reply.status, status, "{query}");
+    }
+
+    console.read_until("/v1/problems", |list| list["problems"] == json!([])).await;
+    let report = console.read_until("/v1/traffic", |_| true).await;
+    let failures =
+        report["causes"].as_array().unwrap().iter().filter(|row| row["cause"] == "failed");
+    let details: BTreeSet<_> = failures.map(|row| row["detail"].as_str().unwrap()).collect();
+    assert_eq!(details, ["served-stale", "server-error"].into());
+    assert!(!report.to_string().contains("not-stored"), "{report:#}");
+
+    let change = json!({"value": {"hosts": ["b.test"], "origins": ["origin-1"]}});
+    let reply = console.ask(Method::PUT, "/v1/nodes/control/v1/config/site/shop", &change).await;
+    assert!(reply.status.is_success(), "{}", reply.text());
+    let events =
+        &console.read_until("/v1/events", |list| list["events"][1].is_object()).await["events"];
+    assert_eq!(
+        (&events[0]["text"], &events[0]["sites"]),
+        (&json!("Purged http://a.test/hit"), &json!([site]))
+    );
+    assert_eq!(events[1]["text"], "Site shop changed (revision 1)");
+    let public = Client::get(&format!("{}/v1/events", console.url)).await.json();
+    assert_eq!((&public["events"][0]["sites"], &public["events"][1]), (&Value::Null, &Value::Null));
+}
+
+#[tokio::test]
+async fn problems_are_those_of_status_with_their_effect() {
+    let cluster =
+        Cluster::with_default_timeouts(&["--regions", "fra,iad", "--replicas", "3", "--direct"])
+            .await;
+    let console = Console::of(&cluster);
+    let edge = cluster.edge("fra");
+    Client::get(&edge.url).await;
+    cluster.set_faults(json!([{"path": "/*", "status": 503}])).await;
+    let mut round = 0;
+    let list = eventually("the origin's failure has figures", WAIT_TIMEOUT, async || {
+        round += 1;
+        Client::get(&edge.url).await;
+        Client::get(&format!("{}/missing/{round}", edge.url)).await;
+        let list = console.read_until("/v1/problems", |_| true).await;
+        let worst = &list["problems"][0];
+        (worst["affected"]["kind"] == "origin" && worst["impact"]["failed"].as_u64() > Some(0))
+            .then_some(list)
+    })
+    .await;
+    let worst = &list["problems"][0];
+    let origins = console.read_until("/v1/origins", |_| true).await;
+    let origin = &origins["edges"][0]["origins"][0];
+    let title = format!("Origin {} returns errors", origin["address"].as_str().unwrap());
+    assert!(worst["title"].as_str().unwrap().starts_with(&title), "{worst:#}");
+    assert!(worst["effect"].as_str().unwrap().ends_with("% fail."), "{worst:#}");
+    assert_eq!(worst["links"], json!([{"from": "fra-1", "to": "origin-1"}]));
+    assert_eq!(origin["last_error"]["message"], "origin-1 answered 503 Service Unavailable");
+    assert!(worst["since"].as_u64() <= origin["last_error"]["at"].as_u64(), "{worst:#}");
+
+    let frozen = ["iad-1", "control-2", "control-3"]
+        .map(|name| freeze(cluster.file().node(name).pid.unwrap()));
+    assert_eq!(
+        console.find_problem("The control plane has no quorum").await["severity"],
+        "critical"
+    );
+    assert_eq!(console.find_problem("Edge iad-1 is down").await["affected"]["region"], "iad");
+    let list_codes = |all: &Value| -> BTreeSet<String> {
+        all["problems"].as_array().unwrap().iter().map(|it| it["code"].to_string()).collect()
+    };
+    eventually("both list the same problems", WAIT_TIMEOUT, async || {
+        let arguments = ["status", "--check", "--json", "--dir", cluster.dir().to_str().unwrap()];
+        let (status, shown) =
+            tokio::join!(Process::run(&arguments), console.read_until("/v1/problems", |_| true));
+        (list_codes(&serde_json::from_str(&status.stdout).unwrap()) == list_codes(&shown))
+            .then_some(())
+    })
+    .await;
+    let series = console.read_until("/v1/series", |series| series["edges"] == 1).await;
+    assert_eq!(series["missing"][0]["edge"], "iad-1");
+    drop(frozen);
 }

@@ -29,7 +29,7 @@ use crate::nodes::Nodes;
 use crate::poller::{ClusterSnapshot, EdgeProbe};
 use crate::problems::onsets::{Key, Onset, Onsets};
 use crate::problems::wording::{
-    About, EDGE_LOST, FRONT_LOST, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
+    About, EDGE_LOST, FRONT_LOST, NO_CHANGES, ORIGIN_LOST, REPLICA_LOST, Wording, describe_failure,
     find_wording, format_share,
 };
 use crate::series::{EdgeResponse, SeriesSource};
@@ -296,6 +296,15 @@ impl Context<'_> {
         }
     }
 
+    /// Whether too few replicas can store a change. In `ap` mode, one is enough.
+    fn lacks_majority(&self) -> bool {
+        let replicas = self.cluster.nodes.iter().filter(|node| node.role == Role::Control).count();
+        let failed =
+            self.result.problems.iter().filter(|(_, it)| it.code == "storage_failed").count();
+        let needed = if self.cluster.consistency == "ap" { 1 } else { replicas / 2 + 1 };
+        !self.result.has_quorum || replicas < failed + needed
+    }
+
     /// The effect of losing a node of this kind.
     fn describe_loss(&self, kind: &str) -> &'static str {
         let is_down = |edge: &Node| {
@@ -316,6 +325,7 @@ impl Context<'_> {
                 "No other edge is in service, so visitors cannot reach the site."
             }
             "edge" => EDGE_LOST,
+            "replica" if self.lacks_majority() => NO_CHANGES,
             "replica" => REPLICA_LOST,
             "origin" => ORIGIN_LOST,
             _ => FRONT_LOST,
@@ -364,7 +374,7 @@ impl Context<'_> {
             .iter()
             .filter_map(|from| Some(FailingLink { from: from.clone(), to: target?.to_owned() }));
         let effect = match wording.effect {
-            "" | EDGE_LOST => self.describe_loss(affected.kind),
+            "" | EDGE_LOST | REPLICA_LOST => self.describe_loss(affected.kind),
             effect => effect,
         };
         let title =

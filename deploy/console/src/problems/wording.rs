@@ -37,7 +37,8 @@ pub(super) const EDGE_LOST: &str =
 pub(super) const REPLICA_LOST: &str =
     "Visitors are not affected. Purges and site changes need a majority of the replicas.";
 pub(super) const FRONT_LOST: &str = "Visitors that use this front door cannot reach the site.";
-const NO_CHANGES: &str = "Edges keep serving visitors, but purges and site changes are refused.";
+pub(super) const NO_CHANGES: &str =
+    "Edges keep serving visitors, but purges and site changes are refused.";
 const PURGES_MISSED: &str = "Visitors there may get pages that were purged.";
 const UNKNOWN: &str = "The effect on visitors is not known.";
 
@@ -81,7 +82,7 @@ const WORDINGS: &[Wording] = &[
         "storage_failed",
         About::Reporter,
         "The disk of {} is full or has failed",
-        "Edges keep serving visitors. This replica stores no purges or site changes, so they need a majority of other replicas.",
+        REPLICA_LOST,
     ),
     critical("node_down", About::Reporter, "{Role} {} is down", ""),
     critical("edge_down", About::Peer, "Edge {} is down", EDGE_LOST),
