@@ -57,7 +57,8 @@ pub(super) fn parse_manifest(text: &str) -> Result<UrlList, String> {
     // A row of units may follow the names.
     let header = above.iter().rfind(|(_, line)| names_urls(line)).or(above.last()).copied();
     let splits_first = |delimiter: &u8| {
-        parse_rows(first, Some(*delimiter)).flatten().any(|row| row.cells.len() > 1)
+        // An unclosed quote is reported when the table is read.
+        parse_rows(first, Some(*delimiter)).any(|row| row.map_or(true, |row| row.cells.len() > 1))
     };
     let delimiter = header.and_then(|(_, header)| detect_separator(header)).filter(splits_first);
     if delimiter.is_some() || !is_entry(first) {
