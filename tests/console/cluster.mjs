@@ -19,7 +19,7 @@ export async function enter ({ chromium, link }, page = 'map') {
 async function pages (place) {
   const { claim, base } = place
   const screen = await enter(place)
-  const expected = { map: 'Tokyo', sites: 'edge files', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'Nothing was purged yet', control: 'leads', load: 'measured', lab: 'Start' }
+  const expected = { map: 'Tokyo', sites: 'edge files', traffic: 'Live requests', edges: 'iad-1', origins: 'closed', outage: 'requests', purges: 'No purges yet', control: 'Leader', load: 'measured', lab: 'Start' }
   for (const page of PAGES) {
     await screen.go(page)
     claim(`${page} shows the cluster`, await screen.becomes(`document.querySelector('main').innerText.includes('${expected[page]}')`), await screen.text())
@@ -39,7 +39,7 @@ async function asking (place) {
   claim('and then from the store', await screen.becomes("document.body.innerText.includes('From the cache: ')"), await screen.text())
   await screen.go('edges')
   await screen.see(`document.querySelector('input').value = ${JSON.stringify(NAMED)}; 0`)
-  await screen.press('Ask')
+  await screen.press('Explain')
   claim('a page named like markup stays text', await screen.becomes("document.querySelectorAll('.answer').length === 3") && await screen.see('document.images.length === 0'), await screen.text())
 }
 
@@ -80,14 +80,14 @@ async function changing (place) {
   await screen.press('Auto')
   claim('and is left to itself again', await screen.becomes("!document.querySelector('.wires').innerText.includes('by an operator')") && (await breaker()).state === 'auto', await screen.text())
   const faults = async () => (await json(`${cluster.origins[0].admin}/v1/faults`)).faults.length
-  await screen.press('Fails')
+  await screen.press('503')
   const failing = async count => {
     const deadline = Date.now() + 10_000
     while (Date.now() < deadline && await faults() !== count) await new Promise(resolve => setTimeout(resolve, 50))
     return await faults() === count
   }
   claim('the origin gets a fault', await failing(1), await screen.text())
-  await screen.press('Is fine')
+  await screen.press('None')
   claim('and loses it', await failing(0), await screen.text())
   await fetch(`${cluster.origins[0].admin}/v1/faults`, { method: 'DELETE' }) // whatever was found: others follow
 }
@@ -100,7 +100,7 @@ async function loading (place) {
   claim('a load test runs, and says what was measured, claimed and predicted',
     await screen.becomes("/Measured\\s+\\d[^]*Claimed\\s+\\d[^]*Predicted\\s+\\d/.test(document.body.innerText)", 30_000), await screen.text())
   await screen.go('map')
-  claim('the map counts its requests', await screen.becomes("/\\d % of requests are answered/.test(document.querySelector('h1').innerText)"), await screen.text())
+  claim('the map counts its requests', await screen.becomes("/Cache hit ratio\\s+\\d/.test(document.querySelector('.stats').innerText)"), await screen.text())
 }
 
 async function keys (place) {

@@ -11,27 +11,19 @@ const CAUSES = [
   ['not-stored', 0.12, `set-cookie:${MARKUP}`, `The response sets the cookie ${MARKUP}.`, `# ${MARKUP}\n`, MARKUP],
   ['variant', 0.06, 'header:user-agent', 'The URL is cached for another User-Agent.', null, 'No advice: the responses differ.'],
   ['evicted', 0.03, '', 'The response was removed to make room.', null, 'Twice the memory would save 2 %.'],
+  ['failed', 0.021, 'server-error', 'The origin failed, and the client got a 5xx.', null, null],
   ['first', 0.02, '', 'The first request for the URL.', null, null]
 ]
 
 const rank = (names, most) => names.map((name, at) => ({ name, value: Math.round(most / (at + 1)), error: at === 4 ? Math.round(most / 50) : 0 }))
 
-function buildMinute (at) {
-  const wave = Math.sin(at / 9000), isOutage = at % 86400 < 2400
-  const hits = Math.round(580 + 150 * wave), misses = 1000 - hits
-  const micros = (isOutage ? 180_000 : 60_000 - 15_000 * wave) * misses
-  return { at, totals: { requests: 1000, hits, local: 0, causes: { query: misses }, errors: isOutage ? 40 : 1, miss_micros: Math.round(micros) } }
-}
-
 export class FakeTraffic {
   requests = 1_440_000
   unreachable = []
   failure = null // the detail of a 503
-  minutes = null // in place of the invented day
   queries = [] // of the tail
 
   #buildReport (query) {
-    const now = Math.floor(Date.now() / 60_000) * 60, length = Number(query.get('minutes'))
     const site = query.get('site'), requests = site === 'blog' ? 0 : this.requests
     const causes = CAUSES.map(([cause, share, detail, summary, advice, hint]) =>
       ({ cause, requests: share * requests, share, detail, summary, advice: site && advice, hint }))
@@ -39,11 +31,10 @@ export class FakeTraffic {
       requests: rank(URLS, 300_000), bytes: rank(URLS, 9e9), misses: rank(URLS, 90_000), 'origin-time': rank(URLS, 5e9),
       errors: rank(URLS.slice(2, 4), 2000), clients: rank(['192.0.2.7', '2001:db8::1'], 5000), 'user-agents': rank([MARKUP, 'curl/8.5.0'], 8000)
     }
-    const minutes = this.minutes ?? Array.from({ length }, (_, at) => buildMinute(now - 60 * (length - 1 - at)))
     return {
       site, sites: { shop: this.requests, blog: 0, [MARKUP]: 1 }, since: 1_700_000_000, edges: 3 - this.unreachable.length,
       unreachable: this.unreachable, requests, hits: 0.58 * requests, local: 0, errors: requests && 3000, hit_ratio: requests && 0.58,
-      causes: requests ? causes : [], top: requests ? top : {}, minutes: requests ? minutes : []
+      causes: requests ? causes : [], top: requests ? top : {}
     }
   }
 

@@ -1,15 +1,17 @@
 // A stand-in for the console and its cluster, for states that are hard to produce: a hundred edges, values
 // in conflict, replicas out of reach. It speaks the console's API, and counts invented requests.
 //
-//   node tests/console/fake.mjs [--port 8600] [--edges 3] [--direct] [--foreign] [--locked] [--far]
+//   node tests/console/fake.mjs [--port 8600] [--edges 3] [--direct] [--foreign] [--locked] [--far] [--idle]
+//                               [--failures origin|edge|quorum|disk]...
 
 import fs from 'node:fs'
 import http from 'node:http'
 import path from 'node:path'
 import { parseArgs } from 'node:util'
 
+import { EVENTS, FAILURES, SINCE, buildSeries, describeDown } from './fake-health.mjs'
 import { OUTAGE } from './fake-outage.mjs'
-import { FakeTraffic } from './fake-traffic.mjs'
+import { FakeTraffic, MARKUP } from './fake-traffic.mjs'
 
 const WEB = path.join(import.meta.dirname, '../../deploy/console/web')
 const TYPES = { html: 'text/html; charset=utf-8', js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' }
@@ -52,12 +54,12 @@ export class Fake {
   #streams = new Map() // the paths that each watches, with what it was told
   #number = 0
 
-  constructor ({ edges = 3, direct = false, foreign = false, locked = false, far = false } = {}) {
-    Object.assign(this, { direct, foreign, locked, far, roll: dice(7), begun: Date.now() - 300_000 })
+  constructor ({ edges = 3, direct = false, foreign = false, locked = false, far = false, idle = false, failures = [] } = {}) {
+    Object.assign(this, { direct, foreign, locked, far, idle, failures, roll: dice(7), begun: Date.now() - 300_000 })
     this.codes = Object.keys(PLACES).slice(0, edges > 8 ? 8 : 3)
     this.nodes = Array.from({ length: edges }, (_, at) => {
       const region = this.codes[at % this.codes.length]
-      const state = edges > 8 && this.roll() < 0.06 ? 'unreachable' : 'healthy'
+      const state = (edges > 8 && this.roll() < 0.06) || (at === 1 && failures.includes('edge')) ? 'unreachable' : 'healthy'
       const name = `${region}-${Math.floor(at / this.codes.length) + 1}`
       return { name, role: 'edge', region, state, url: `http://127.0.0.1:${8100 + at}`, admin: `http://127.0.0.1:${8300 + at}` }
     })
@@ -83,12 +85,12 @@ export class Fake {
 
   #second (at) {
     const edges = {}
-    for (const { name, region, state } of this.nodes.filter(one => one.role === 'edge' && one.state === 'healthy')) {
+    for (const { name, region } of this.nodes.filter(one => one.role === 'edge' && one.state === 'healthy')) {
       const pace = 70 - 9 * this.codes.indexOf(region)
       const requests = Math.round(pace * (0.8 + 0.4 * this.roll()) * Math.min(1, 8 / this.nodes.length) * 3)
       const attempts = Math.round(requests * 0.08 * (0.5 + this.roll()))
-      if (!this.drained.has(region)) edges[name] = { requests, hits: requests - attempts, stale: 0, errors: 0, attempts, state }
-      delete edges[name]?.state
+      const errors = this.failures.includes('origin') && at > 270 ? Math.round(requests / 4) : 0
+      if (!this.drained.has(region) && !this.idle) edges[name] = { requests, hits: requests - (errors || attempts), stale: 0, errors, attempts }
     }
     return { at, edges }
   }
@@ -105,7 +107,7 @@ export class Fake {
       term: 3,
       applied: 120,
       lag: 0,
-      reachable: !this.cut.has(region)
+      reachable: !this.cut.has(region) && !this.failures.includes('quorum')
     }))
     const open = [...this.breakers.values()].filter(state => state === 'open').length
     const [city, latitude, longitude] = PLACES.iad
@@ -118,7 +120,7 @@ export class Fake {
       consistency: 'cp',
       site: this.far ? null : 'http://127.0.0.1:8099',
       regions,
-      nodes: this.nodes,
+      nodes: [...this.nodes, ...replicas.map(({ name, region }, at) => ({ name, region, role: 'control', state: at && this.failures.includes('quorum') ? 'unreachable' : 'healthy' }))],
       replicas,
       origins: this.far ? [] : [{ name: 'origin-1', region: 'iad', city, latitude, longitude, breakers: { closed: this.nodes.length - 1 - open, open, half_open: 0 } }],
       broken: [...this.cut].map(region => ({ what: 'cut', text: `${region} is cut off from the others` }))
@@ -140,6 +142,7 @@ export class Fake {
       position: String(this.#number),
       selectors: order.selectors ?? [selector],
       soft,
+      sites: order.tag ? [] : ['shop'],
       at: new Date().toISOString(),
       by: 'console',
       edges: { total: edges.length, acked, pending: [], lapsed: [] },
@@ -209,7 +212,6 @@ export class Fake {
 
   #control (method, target, body) {
     if (target === 'v1/purges') {
-      if (!body) return [200, { purges: this.purges, next: null }]
       const one = this.purge(body)
       this.say('change', { what: 'purge', of: one.id, to: 'accepted' })
       return [202, one]
@@ -225,18 +227,20 @@ export class Fake {
       return [200, {}]
     }
     const row = (operation, level, p50, old) => ({ operation, level, engine: 'cp', condition: 'healthy', requests: 99, error_share: 0, p50_ms: p50, p99_ms: p50 * 3, staleness_p50_ms: null, staleness_p99_ms: old })
-    return [200, { replica: 'control-1', condition: 'healthy', rows: [row('purge', 'committed', 3.1, null), row('read config', 'linearizable', 0.8, null), row('read config', 'local', 0.04, 212)] }]
+    return [200, { replica: 'control-1', condition: 'healthy', rows: [row('purge', 'committed', 3.1, null), row('purge until at edges', 'committed', 14, null), row('read config', 'linearizable', 0.8, null), row('read config', 'local', 0.04, 212)] }]
   }
 
   #status (name) {
     const set = this.breakers.get(name) ?? 'auto'
-    const breaker = { state: set === 'open' ? 'open' : 'closed', set, reason: null, refusals: set === 'open' ? 12 + 3 * Math.round(this.now()) : 12, probes: 0, changes: {} }
+    const isFailing = this.failures.includes('origin')
+    const health = { address: '127.0.0.1:8085', failing_since: isFailing ? SINCE : null, last_error: isFailing ? { message: `cannot connect: Connection refused ${MARKUP}`, at: SINCE + 5 } : null }
+    const breaker = { state: set === 'open' || (set === 'auto' && isFailing) ? 'open' : 'closed', set, reason: null, refusals: set === 'open' ? 12 + 3 * Math.round(this.now()) : 12, probes: 0, changes: {} }
     return {
       name,
       client_connections: 8,
       store: { bytes: 12_345_678, capacity_bytes: 268_435_456, urls: 321, evictions: 0, pinned_urls: 2 },
       hit_ratio_estimates: [{ memory: 1, hit_ratio: 0.923 }, { memory: 2, hit_ratio: 0.947 }],
-      origins: [{ name: 'origin-1', shield: false, up: true, breaker, requests: 1200, attempts: 1230 + 5 * Math.round(this.now()), retries: 30, retries_denied: 4, failures: 31, requests_in_flight: 2, requests_waiting: 0, latency_seconds: 0.012 }],
+      origins: [{ name: 'origin-1', shield: false, up: !isFailing, ...health, breaker, requests: 1200, attempts: 1230 + 5 * Math.round(this.now()), retries: 30, retries_denied: 4, failures: 31, requests_in_flight: 2, requests_waiting: 0, latency_seconds: 0.012 }],
       control: { reachable: true, stream_open: true, staleness_seconds: 0.26, lease_seconds: null }
     }
   }
@@ -279,6 +283,14 @@ export class Fake {
     if (url.pathname.startsWith('/v1/traffic')) return this.traffic.answer(url)
     if (url.pathname === '/v1/lab') return [200, null] // none was begun
     const edges = this.nodes.filter(({ role }) => role === 'edge')
+    if (url.pathname === '/v1/problems') {
+      const down = edges.filter(({ state }) => state !== 'healthy').map(({ name }) => describeDown(name))
+      const problems = [...this.failures.flatMap(kind => FAILURES[kind]?.(edges.map(({ name }) => name)) ?? []), ...down]
+      return [200, { problems: problems.sort((one, other) => one.severity.localeCompare(other.severity)) }]
+    }
+    if (url.pathname === '/v1/series') return [200, buildSeries(url.searchParams, this)]
+    if (url.pathname === '/v1/events') return [200, { events: EVENTS, error: null }]
+    if (url.pathname === '/v1/purges') return [200, { purges: this.purges, next: null }]
     if (url.pathname === '/v1/stores') return [200, { stores: Object.fromEntries(edges.map(({ name }) => [name, 12_345_678])) }]
     if (url.pathname === '/v1/origins') return [200, { edges: edges.slice(0, 12).map(({ name }) => ({ edge: name, origins: this.#status(name).origins })), more: Math.max(0, edges.length - 12) }]
     if (url.pathname === '/v1/loads') return [200, { loads: this.loads }]
@@ -324,6 +336,6 @@ export class Fake {
 
 if (process.argv[1] === import.meta.filename) {
   const flag = { type: 'boolean', default: false }
-  const { values } = parseArgs({ options: { port: { type: 'string', default: '8600' }, edges: { type: 'string', default: '3' }, direct: flag, foreign: flag, locked: flag, far: flag } })
+  const { values } = parseArgs({ options: { port: { type: 'string', default: '8600' }, edges: { type: 'string', default: '3' }, direct: flag, foreign: flag, locked: flag, far: flag, idle: flag, failures: { type: 'string', multiple: true } } })
   console.log(await new Fake({ ...values, edges: Number(values.edges) }).listen(Number(values.port)))
 }

@@ -10,6 +10,7 @@ import { Stage } from '../clients/cdn.mjs'
 import { Chromium } from '../clients/chromium.mjs'
 import { Report } from '../clients/report.mjs'
 import { CLUSTER, conflicts } from './cluster.mjs'
+import { DASHBOARD, DASHBOARD_STATES } from './dashboard.mjs'
 import { AVAILABLE, LAB } from './lab.mjs'
 import { OUTAGE_STATES, checkRealOutage } from './outage.mjs'
 import { objects, pictures } from './pictures.mjs'
@@ -57,7 +58,7 @@ await bounded(LIMIT, async () => {
     ran++
   }
   const states = async () => {
-    for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...OUTAGE_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
+    for (const [name, check] of [...STATES, ...TRAFFIC_STATES, ...DASHBOARD_STATES, ...OUTAGE_STATES]) await carryOut(name, (claim, chromium) => check({ chromium, claim }))
     await started
     await carryOut('real requests', (claim, chromium) => checkRealTraffic({ chromium, claim, meridian: options.meridian }))
     await carryOut('outage: a real cluster', (claim, chromium) => checkRealOutage({ chromium, claim, meridian: options.meridian }))
@@ -82,7 +83,7 @@ await bounded(LIMIT, async () => {
     states(),
     cluster([...LAB, ...CLUSTER], '--control-settings', fileURLToPath(new URL('control.toml', import.meta.url))),
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
-      .then(() => cluster([...SITES, ['remote: tokens', checkTokens], ['remote: init', checkInitFolder]], '--replicas', '1'))
+      .then(() => cluster([...SITES, ...DASHBOARD, ['remote: tokens', checkTokens], ['remote: init', checkInitFolder]], '--replicas', '1'))
   ])
   if (ran === 0) throw new Failed('nothing to check')
   if (broken > 0) console.log(`FAILED: ${broken} claims are false\n${summary.join('\n')}`)

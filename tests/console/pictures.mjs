@@ -30,7 +30,7 @@ export async function pictures ({ chromium, meridian, folder, into, link }) {
   await new Promise(resolve => setTimeout(resolve, MINUTE))
   await Promise.all(VIEWS.map(async ({ name, ...view }) => {
     const screen = await Screen.open(chromium, link, view)
-    await screen.becomes("/3 of 3 control replicas/.test(document.body.innerText)", MINUTE)
+    await screen.becomes("/All systems operational/.test(document.body.innerText)", MINUTE)
     for (const page of PAGES) {
       await screen.go(page)
       await new Promise(resolve => setTimeout(resolve, 2500)) // dots are on their way

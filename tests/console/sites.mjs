@@ -63,10 +63,12 @@ export function createUser (screen, claim) {
   return { type, read, sees, press, checkLayout, edit: async change => type('textarea', change(await read())) }
 }
 
-// Runs `check` for the site `name`, with an origin that answers with the URL and the key that it gets.
-const withSite = (name, check) => async place => {
+const echo = ({ url, headers }, response) => response.setHeader('cache-control', 'max-age=600').end(`${url} ${headers['x-key']}`)
+
+// Runs `check` for the site `name`. By default, its origin answers with the URL and the key that it gets.
+export const withSite = (name, check, respond = echo) => async place => {
   const { link, base, cluster, folder, meridian, claim } = place
-  const origin = await listen(({ url, headers }, response) => response.setHeader('cache-control', 'max-age=600').end(`${url} ${headers['x-key']}`))
+  const origin = await listen(respond)
   const visit = (region, target) => new Promise((resolve, reject) => {
     http.get(cluster.edges.find(edge => edge.region === region).url + target, { headers: { host: `${name}.example` } },
       async response => resolve(`${response.statusCode} ${(await response.toArray()).join('')}`)).on('error', reject)

@@ -66,6 +66,9 @@ async function looks ({ open, claim }) {
       const found = await screen.see(`(${CONTRAST})('--ground', '--${name}')`)
       if (found < least) weak.push(`${name}: ${found.toFixed(1)}, less than ${least}`)
     }
+    for (const [ground, ink] of [['fail-ground', 'fail'], ['warn-ground', 'miss-text'], ['fail-ground', 'quiet'], ['panel', 'quiet'], ['panel', 'ok']]) {
+      if (await screen.see(`(${CONTRAST})('--${ground}', '--${ink}')`) < 4.5) weak.push(`${ink} on ${ground}`)
+    }
     claim(`${dark ? 'dark' : 'light'}: every text can be read`, weak.length === 0, weak.join('\n'))
   }
   const calm = await open('map', { calm: true })
@@ -112,7 +115,8 @@ async function lost ({ fake, url, open, claim }) {
   await screen.becomes("document.querySelector('.region')")
   await fake.end()
   claim('figures stay when the console is gone, with their time',
-    await screen.becomes("/As of \\d\\d:\\d\\d:\\d\\d/.test(document.body.innerText) && /\\d %/.test(document.querySelector('.share').innerText)"), await screen.text())
+    await screen.becomes("/does not answer since \\d\\d:\\d\\d:\\d\\d/.test(document.body.innerText) && /\\d %/.test(document.querySelector('.share').innerText)"), await screen.text())
+  claim('the state is then unknown', await screen.see("document.querySelector('h1').innerText === 'Status unknown' && document.title.includes('does not answer')"), await screen.text())
   claim('and nothing can be changed', await screen.see("document.querySelector('main').style, getComputedStyle(document.documentElement).getPropertyValue('--ink') !== getComputedStyle(document.querySelector('main')).getPropertyValue('--ink')"), 'the figures do not turn quiet')
   await fake.listen(new URL(url).port)
   claim('it goes on by itself', await screen.becomes(HERE), await screen.text())
@@ -120,7 +124,7 @@ async function lost ({ fake, url, open, claim }) {
 
 async function far ({ open, claim }) {
   const screen = await open('map', {})
-  claim('a cluster whose origins are not known is shown', await screen.becomes("document.querySelectorAll('.region').length === 3 && /\\d %/.test(document.querySelector('h1').innerText)"), await screen.text())
+  claim('a cluster whose origins are not known is shown', await screen.becomes("document.querySelectorAll('.region').length === 3 && /\\d %/.test(document.querySelector('.stats').innerText)"), await screen.text())
   await screen.go('origins')
   claim('with the breakers of its edges', await screen.becomes("document.querySelectorAll('.wires li').length === 3"), await screen.text())
   const said = await troubles(screen)
@@ -152,8 +156,8 @@ async function hands ({ open, claim }) {
   const screen = await open('edges', {})
   await screen.becomes("document.querySelector('.edges .opens')")
   await screen.see("document.querySelector('.edges .opens').focus(); document.querySelector('.edges .opens').was = 1; 0")
-  const before = await screen.see("document.querySelector('.edges td:nth-child(4)').innerText")
-  await screen.becomes(`document.querySelector('.edges td:nth-child(4)').innerText !== ${JSON.stringify(before)}`)
+  const before = await screen.see("document.querySelector('.edges td:nth-child(5)').innerText")
+  await screen.becomes(`document.querySelector('.edges td:nth-child(5)').innerText !== ${JSON.stringify(before)}`)
   claim('what has the focus keeps it while figures change', await screen.see('document.activeElement.was === 1'), await screen.see('document.activeElement.outerHTML'))
   await screen.key('Enter', 'Enter', '\r')
   claim('a row opens by the keyboard', await screen.becomes("document.querySelector('.edges').innerText.includes('With twice the memory')"), await screen.text())
@@ -171,7 +175,7 @@ async function key ({ url, open, claim }) {
 
 export const STATES = [
   ['widths', before({}, fits)],
-  ['widths with 100 edges', before({ edges: 100 }, fits)],
+  ['widths with 100 edges', before({ edges: 100, failures: ['origin', 'disk'] }, fits)],
   ['colours and motion', before({}, looks)],
   ['100 edges', before({ edges: 100 }, hundred)],
   ['no links, foreign origin', before({ direct: true, foreign: true }, barred)],

@@ -9,13 +9,13 @@ import { before, troubles } from './states.mjs'
 
 const ROWS = "document.querySelectorAll('.lines tbody tr')"
 const selectText = selector => `document.querySelector(${JSON.stringify(selector)}).innerText`
-const showsText = (screen, selector, text) => screen.becomes(`${selectText(selector)}.includes(${JSON.stringify(text)})`)
-const setField = (screen, name, value) => screen.see(`{
+export const showsText = (screen, selector, text) => screen.becomes(`${selectText(selector)}.includes(${JSON.stringify(text)})`)
+export const setField = (screen, name, value) => screen.see(`{
   const field = document.querySelector('[name=${name}]')
   field.value = ${JSON.stringify(value)}
   field.dispatchEvent(new Event('change', { bubbles: true }))
 }`)
-const followLink = (screen, text) =>
+export const followLink = (screen, text) =>
   screen.becomes(`{ const link = [...document.links].find(one => one.innerText.includes('${text}')); link?.click(); Boolean(link) }`)
 
 // Records the polls of the page from now on, when they start.
@@ -30,31 +30,19 @@ async function checkMap ({ fake, open, claim }) {
   clearInterval(fake.beat)
   fill({ requests: 20, hits: 10, errors: 10 })
   const old = await open('map', {})
-  claim('without attempts, all but the hits reach the origin', await showsText(old, '.head', ', 10 reach the origin'), await old.text())
+  claim('without attempts, all but the hits reach the origin', await showsText(old, '.stats', 'Origin\n10/s'), await old.text())
   fill({ requests: 20, hits: 10, stale: 0, errors: 10, attempts: 12 })
   const screen = await open('map', {})
-  claim('errors and retries reach the origin', await showsText(screen, '.head', '20 a second in all, 12 reach the origin'), await screen.text())
-  claim('errors have a number', await followLink(screen, '600 errors in the last minute'), await screen.text())
+  claim('errors and retries reach the origin', await showsText(screen, '.stats', 'Origin\n12/s') && await showsText(screen, '.stats', 'Requests\n20/s'), await screen.text())
+  claim('errors without a problem are not called operational', await showsText(screen, 'h1', 'Elevated error rate'), await screen.text())
+  claim('errors have a number', await followLink(screen, '600 errors in 1 min'), await screen.text())
   claim('the errors link to their URLs', await showsText(screen, '.top-lists', 'status 5xx') && await showsText(screen, '.top-lists', '/cart'), await screen.text())
 }
 
-async function checkFigures ({ fake, open, claim }) {
-  const now = Math.floor(Date.now() / 60_000) * 60
-  const buildMinute = (age, requests, hits, errors, micros) =>
-    ({ at: now - 60 * age, totals: { requests, hits, local: 0, errors, causes: { first: requests - hits }, miss_micros: micros } })
-  fake.traffic.minutes = [buildMinute(600, 300, 100, 0, 2e6), buildMinute(5, 100, 50, 10, 5e6)]
+async function checkAdvice ({ open, claim }) {
   const screen = await open('traffic', {})
-  const figures = "[...document.querySelectorAll('.metric .share')].map(one => one.innerText).join()"
-  claim('the charts weigh the minutes of a day by their requests', await screen.becomes(`${figures} === '37.5 %,2.5 %,28 ms'`), await screen.text())
-  await screen.press('Hour')
-  claim('an hour leaves out older minutes', await screen.becomes(`${figures} === '50.0 %,10.0 %,100 ms'`), await screen.text())
-  await screen.see("document.querySelector('.plot').focus()")
-  await screen.key('ArrowLeft')
-  claim('arrow keys read single minutes, and no requests are not 0 %', await screen.becomes(`${figures} === '–,–,–'`), await screen.text())
-  await screen.key('Escape')
-  fake.traffic.minutes.push(buildMinute(0, 100, 100, 0, 0))
-  claim('new minutes are added once', await screen.becomes(`${figures} === '75.0 %,5.0 %,100 ms'`), await screen.text())
   claim('advice needs a site', await showsText(screen, '.columns', 'Select a site'), await screen.text())
+  await showsText(screen, '[name=site]', 'shop')
   await setField(screen, 'site', 'shop')
   await screen.see('navigator.clipboard.writeText = async text => { window.copied = text }; 0')
   await screen.press('Copy')
@@ -119,19 +107,21 @@ async function checkHidden ({ open, claim }) {
 
 async function checkFailures ({ fake, open, claim }) {
   const screen = await open('traffic/blog', {})
-  claim('a site without requests says so', await showsText(screen, 'h1', 'No requests yet'), await screen.text())
+  claim('a site without requests says so', await showsText(screen, '.summary', 'No requests yet'), await screen.text())
+  await showsText(screen, '[name=site]', 'shop')
   fake.traffic.unreachable = [{ edge: 'nrt-1', error: 'connection refused' }]
   await setField(screen, 'site', 'shop')
-  claim('a missing edge is named', await showsText(screen, '.overview', 'No data from 1 edge (nrt-1): connection refused'), await screen.text())
+  claim('a missing edge is named', await showsText(screen, '.summary', 'No data from 1 edge (nrt-1): connection refused'), await screen.text())
   fake.traffic.failure = 'overloaded'
-  claim('after a failure the figures stay, with their time', await showsText(screen, '.overview', 'Not updated since') && await showsText(screen, 'h1', '58.0 %'), await screen.text())
+  claim('after a failure the figures stay, with their time', await showsText(screen, '.summary', 'Not updated since') && await showsText(screen, '.summary', '58.0 %'), await screen.text())
   Object.assign(fake.traffic, { failure: null, unreachable: [] })
-  claim('the page recovers', await screen.becomes(`!${selectText('.overview')}.includes('✕')`), await screen.text())
+  claim('the page recovers', await screen.becomes(`!${selectText('.summary')}.includes('✕')`), await screen.text())
 }
 
 async function checkNoKey ({ fake, open, claim }) {
   const screen = await open('traffic', {})
   claim('the page asks for the key, and polls nothing', await showsText(screen, 'main', 'need the console key') && fake.traffic.queries.length === 0, await screen.text())
+  claim('the charts need none', await showsText(screen, '.charts', 'Bandwidth'), await screen.text())
 }
 
 async function checkWidths ({ open, claim }) {
@@ -145,7 +135,7 @@ async function checkWidths ({ open, claim }) {
 
 export const TRAFFIC_STATES = [
   ['traffic: errors on the map', before({}, checkMap)],
-  ['traffic: figures and advice', before({}, checkFigures)],
+  ['traffic: advice', before({}, checkAdvice)],
   ['traffic: text and actions', before({}, checkText)],
   ['traffic: the tail', before({}, checkTail)],
   ['traffic: a hidden tab', before({}, checkHidden)],
@@ -176,18 +166,18 @@ const requestPath = (site, path, headers) => new Promise((resolve, reject) => {
 
 async function checkRequests ({ chromium, claim, link, site }) {
   const screen = await enter({ chromium, link }, 'traffic')
-  claim('a new cluster has no requests', await showsText(screen, 'h1', 'No requests yet') && await showsText(screen, '.tail', 'Waiting for requests'), await screen.text())
+  claim('a new cluster has no requests', await showsText(screen, '.summary', 'No requests yet') && await showsText(screen, '.tail', 'Waiting for requests'), await screen.text())
   for (let n = 0; n < 10; n++) {
     for (const path of ['/good', '/bad?token=secret']) await requestPath(site, path, { 'user-agent': MARKUP })
   }
-  claim('the totals are exact', await showsText(screen, '.overview', '20 requests at 1 edge') && await showsText(screen, 'h1', '45.0 %'), await screen.text())
+  claim('the totals are exact', await showsText(screen, '.summary', '20 requests at 1 edge, hit ratio 45.0 %'), await screen.text())
   claim('the tail has each request once', await screen.becomes(`${ROWS}.length === 20`), await screen.text())
-  claim('the causes are shown', await showsText(screen, '.causes', 'First request'), await screen.text())
+  claim('the causes are shown', await showsText(screen, '.causes', 'First request') && await showsText(screen, '.causes', 'Origin errors'), await screen.text())
   claim('no parameter value is shown', !(await screen.text()).includes('secret'), await screen.text())
   await screen.press('Agents')
   claim('a user agent stays text', await showsText(screen, '.top-lists', MARKUP) && await screen.see('document.images.length === 0'), await screen.text())
   await screen.go('map')
-  await followLink(screen, '10 errors in the last minute')
+  await followLink(screen, '10 errors in 1 min')
   claim('the map leads to the failing URL', await screen.becomes(`/bad\\s+10$/.test(${selectText('.top-lists table')}.trim())`), await screen.text())
   await screen.press('Misses')
   await screen.press('/good')

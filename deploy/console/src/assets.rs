@@ -8,7 +8,10 @@ use http::header::HeaderValue;
 
 /// The name, the media type and the content of each file.
 static FILES: &[(&str, &str, &[u8])] = &[
+    ("alarm.svg", IMAGE, include_bytes!("../web/alarm.svg")),
     ("breaker.js", SCRIPT, include_bytes!("../web/breaker.js")),
+    ("chart.js", SCRIPT, include_bytes!("../web/chart.js")),
+    ("charts.css", STYLE, include_bytes!("../web/charts.css")),
     ("console.css", STYLE, include_bytes!("../web/console.css")),
     ("control.js", SCRIPT, include_bytes!("../web/control.js")),
     ("draw.js", SCRIPT, include_bytes!("../web/draw.js")),
@@ -22,11 +25,14 @@ static FILES: &[(&str, &str, &[u8])] = &[
     ("live.js", SCRIPT, include_bytes!("../web/live.js")),
     ("load.js", SCRIPT, include_bytes!("../web/load.js")),
     ("main.js", SCRIPT, include_bytes!("../web/main.js")),
+    ("map-health.js", SCRIPT, include_bytes!("../web/map-health.js")),
     ("map.js", SCRIPT, include_bytes!("../web/map.js")),
     ("meridian.svg", IMAGE, include_bytes!("../web/meridian.svg")),
+    ("origins-status.js", SCRIPT, include_bytes!("../web/origins-status.js")),
     ("origins.js", SCRIPT, include_bytes!("../web/origins.js")),
     ("outage.js", SCRIPT, include_bytes!("../web/outage.js")),
     ("parts.js", SCRIPT, include_bytes!("../web/parts.js")),
+    ("problems.js", SCRIPT, include_bytes!("../web/problems.js")),
     ("purges.js", SCRIPT, include_bytes!("../web/purges.js")),
     ("sites-common.js", SCRIPT, include_bytes!("../web/sites-common.js")),
     ("sites-detail.js", SCRIPT, include_bytes!("../web/sites-detail.js")),
@@ -36,6 +42,7 @@ static FILES: &[(&str, &str, &[u8])] = &[
     ("sites-trial.js", SCRIPT, include_bytes!("../web/sites-trial.js")),
     ("sites.css", STYLE, include_bytes!("../web/sites.css")),
     ("sites.js", SCRIPT, include_bytes!("../web/sites.js")),
+    ("stats.js", SCRIPT, include_bytes!("../web/stats.js")),
     ("traffic-causes.js", SCRIPT, include_bytes!("../web/traffic-causes.js")),
     ("traffic-charts.js", SCRIPT, include_bytes!("../web/traffic-charts.js")),
     ("traffic-common.js", SCRIPT, include_bytes!("../web/traffic-common.js")),

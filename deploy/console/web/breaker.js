@@ -35,11 +35,11 @@ export function waits({ width, height, span = 40 }) {
   const left = 58, rise = (seconds) => height - (Math.log10(Math.max(seconds, 0.001) * 1000) / 4.1) * (height - 40);
   const marks = { miss: s("path", { class: "dots miss" }), fail: s("path", { class: "crosses fail" }), wait: s("path", { class: "dots wait" }) };
   const strip = s("g", { class: "strip" }), turned = s("g", { class: "turned" });
-  const element = s("svg", { class: "waits", viewBox: `0 0 ${width} ${height + 58}`, role: "img", "aria-label": `How long each client waited, over the last ${span} seconds` },
+  const element = s("svg", { class: "waits", viewBox: `0 0 ${width} ${height + 58}`, role: "img", "aria-label": `Latency of each request over the last ${span} seconds` },
     [[0.001, "1 ms"], [0.01, "10 ms"], [0.1, "0.1 s"], [1, "1 s"], [10, "10 s"]].map(([seconds, text]) => [
       s("path", { class: "rule", d: `M${left} ${rise(seconds).toFixed(1)}H${width}` }),
       s("text", { x: left - 10, y: rise(seconds) + 5, "text-anchor": "end" }, text)]),
-    turned, marks.wait, marks.miss, marks.fail, s("text", { x: left - 10, y: height + 37, "text-anchor": "end" }, "switch"), strip);
+    turned, marks.wait, marks.miss, marks.fail, s("text", { x: left - 10, y: height + 37, "text-anchor": "end" }, "breaker"), strip);
   return { element, show({ now, requests, phases = [], turns = [] }) {
     const x = (at) => width - ((now - at) / span) * (width - left), seen = { miss: [], fail: [], wait: [] };
     for (const { at, took, failed } of requests) {

@@ -3,10 +3,15 @@
 import { DASH, clock, count, h, keep, many, ms } from "./draw.js";
 import { at, live, on, send, watch } from "./live.js";
 import { action, notes, quoted } from "./parts.js";
+import { findProblems, lacksQuorum, nameProblem } from "./problems.js";
 
 const SHORT = 80; // characters of a value in the list
 
-const ROLES = { leader: "leads", follower: "follows", candidate: "is a candidate", learner: "learns", single: "is the only replica", peer: "is a peer", stopped: "has stopped" };
+const ROLES = { leader: "Leader", follower: "Follower", candidate: "Candidate", learner: "Learner", single: "Standalone", peer: "Peer", stopped: "Stopped" };
+const OPERATIONS = {
+  purge: "Purge", "purge until at edges": "Purge propagation", "read purges": "Purge history read",
+  "read config": "Config read", "write config": "Config write", "read edges": "Edge list read",
+};
 const cityOf = (code) => live.cluster.regions.find(({ region }) => region === code)?.city || code;
 const path = (key) => key.split("/").map(encodeURIComponent).join("/"); // the slashes of a key are those of the path
 const json = (value, room) => JSON.stringify(value, null, room);
@@ -14,14 +19,16 @@ const brief = (value) => { const text = json(value); return text.length > SHORT 
 
 /// Each replica hangs from a line, as regions do on the map.
 function replica({ name, region }) {
-  const role = h("b", { class: "share" }), term = h("p", { class: "quiet" }), lag = h("p", { class: "quiet" });
-  const element = h("section", { class: "replica" }, h("h3", {}, cityOf(region), " ", h("code", {}, name)), role, term, lag);
+  const role = h("b", { class: "share" }), term = h("p", { class: "quiet" }), lag = h("p", { class: "quiet" }), alarms = h("ul", { class: "alarms" });
+  const element = h("section", { class: "replica" }, h("h3", {}, cityOf(region), " ", h("code", {}, name)), role, term, lag, alarms);
   return { element, show({ reachable, role: now, term: number, applied, lag: behind }) {
     element.classList.toggle("gone", !reachable);
-    role.textContent = reachable ? ROLES[now] ?? now : "no answer";
+    const node = live.cluster.nodes.find((one) => one.name === name);
+    role.textContent = reachable ? ROLES[now] ?? now : node?.state === "healthy" ? "Isolated" : "Down";
+    alarms.replaceChildren(...findProblems({ name, role: "control" }).filter(() => reachable).map((one) => h("li", { "data-tone": one.severity }, nameProblem(one))));
     role.className = reachable ? "share" : "share fail";
-    term.textContent = `${reachable ? "" : "last known: "}term ${number ?? DASH}, entry ${count(applied)}`;
-    lag.textContent = behind == null ? "" : behind === 0 ? "has every entry" : `${many(behind, "entry", "entries")} behind`;
+    term.textContent = `${reachable ? "Term" : "Last seen: term"} ${number ?? DASH}, log index ${count(applied)}`;
+    lag.textContent = behind == null || !reachable ? "" : `Lag: ${many(behind, "entry", "entries")}`;
   } };
 }
 
@@ -39,12 +46,12 @@ function conflict(told) {
 }
 
 const priceRows = ({ rows, condition }) => rows.filter((row) => row.requests > 0 && row.condition === condition).map((row) => [
-  `${row.operation}, ${row.level}`, ms(row.p50_ms), ms(row.p99_ms),
-  row.error_share > 0 ? [`${Math.ceil(row.error_share * 100)} % refused`, "fail"] : row.staleness_p99_ms > 0 ? `≤ ${ms(row.staleness_p99_ms)}` : ms(row.staleness_p99_ms)]);
+  [OPERATIONS[row.operation] ?? row.operation, " ", h("small", {}, row.level)], ms(row.p50_ms), ms(row.p99_ms),
+  row.error_share > 0 ? [`${Math.ceil(row.error_share * 100)} % errors`, "fail"] : row.staleness_p99_ms > 0 ? `≤ ${ms(row.staleness_p99_ms)}` : ms(row.staleness_p99_ms)]);
 
 export function controlPage(page, { signal }) {
-  const title = h("h1"), story = h("p"), told = h("p", { class: "told", role: "status" });
-  const replicas = h("div", { class: "replicas" }), conflicts = h("div"), price = notes("What consistency costs", ["Median", "99 %", "Staleness"]);
+  const title = h("h2", { class: "title" }), story = h("p"), told = h("p", { class: "told", role: "status" });
+  const replicas = h("div", { class: "replicas" }), conflicts = h("div"), price = notes("API latency by consistency level", ["p50", "p99", "Staleness"]);
   const registers = h("table", { class: "registers" }, h("caption", {}, "Configuration"));
   const empty = h("p", { class: "quiet" }), free = h("p", { class: "quiet" });
 
@@ -60,10 +67,10 @@ export function controlPage(page, { signal }) {
   });
   const cluster = () => {
     const { replicas: all = [], consistency } = live.cluster ?? {}, reach = all.filter(({ reachable }) => reachable), leader = reach.find(({ role }) => role === "leader");
-    title.textContent = !live.cluster ? "The control plane" : reach.length === all.length ? `${all.length === 1 ? "One replica decides" : `All ${all.length} replicas answer`}`
-      : `${reach.length} of ${all.length} replicas answer`;
+    title.textContent = !live.cluster ? "Replicas" : lacksQuorum() ? "✕ No quorum" : `${reach.length} of ${many(all.length, "replica")} connected`;
+    title.classList.toggle("fail", lacksQuorum() || reach.length < all.length);
     story.textContent = !live.cluster ? "" : /ap/.test(consistency) && !leader ? "Each replica answers on its own, and they exchange changes. Concurrent writes are both kept as a conflict."
-      : all.length === 1 ? "A single replica needs no consensus, and its data has no other copy." : `A change takes effect once ${Math.floor(all.length / 2) + 1} of ${all.length} have it. Without them, reads and writes are refused.`;
+      : all.length === 1 ? "A single replica needs no consensus, and its data has no other copy." : `The quorum is ${Math.floor(all.length / 2) + 1} of ${all.length} replicas. Without it, purges and configuration changes are rejected.`;
     if (live.cluster) showReplicas(all);
   };
   const showConflicts = keep(conflicts, ({ key, position }) => `${key} ${position}`, conflict(told));
@@ -80,9 +87,9 @@ export function controlPage(page, { signal }) {
     price.show(rows);
     free.textContent = rows.length ? "" : "No requests yet. Requests of this console are not included.";
   });
-  on("cluster", signal, cluster);
+  on("cluster problems", signal, cluster);
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, title, story, price.element, free, told),
-    h("div", { class: "stage" }, replicas, conflicts, h("div", { class: "wide" }, registers), empty)));
+    h("div", { class: "guide" }, h("h1", {}, "Control plane"), story, price.element, free, told),
+    h("div", { class: "stage" }, title, replicas, conflicts, h("div", { class: "wide" }, registers), empty)));
   cluster();
 }

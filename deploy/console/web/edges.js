@@ -1,10 +1,12 @@
 // The edges: what happens to a URL, and each edge with what it has stored. The sick come first.
 
-import { DASH, count, h, keep, many, narrow, percent, size } from "./draw.js";
+import { DASH, h, keep, many, narrow, percent, size } from "./draw.js";
 import { answer, silent } from "./explain.js";
-import { course, edgesOf, isDown, isReached, names, share, total } from "./figures.js";
+import { RATIO_SECONDS, course, edgesOf, isDown, isReached, share, total } from "./figures.js";
 import { at, get, live, on, watch } from "./live.js";
 import { action, notes, quoted, terminal, typed } from "./parts.js";
+import { findProblems, nameProblem } from "./problems.js";
+import { formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
 
 const PAGE = 50; // rows at a time
 const [ASKED, OPEN] = [12, 4]; // edges that are asked about a URL, one of each region; so many give their reasons at once
@@ -20,7 +22,8 @@ function question(signal, only, place, initial) {
     const well = edgesOf(only).filter(isReached);
     const nodes = (only ? well : live.cluster.regions.map(({ region }) => well.find((node) => node.region === region)).filter(Boolean)).slice(0, ASKED);
     if (nodes.length === 0) throw new Error("no edge answers");
-    const said = await Promise.allSettled(nodes.map(({ name }) => get(`${at(name, "v1/explain")}?url=${encodeURIComponent(typed(url.value))}`, signal)));
+    const target = typed(url.value).replace(/["<>`]/g, encodeURIComponent); // as a browser would send it
+    const said = await Promise.allSettled(nodes.map(({ name }) => get(`${at(name, "v1/explain")}?url=${encodeURIComponent(target)}`, signal)));
     signal.throwIfAborted();
     const first = said.findIndex(({ status }) => status === "fulfilled");
     if (first < 0) throw said[0].reason;
@@ -28,15 +31,15 @@ function question(signal, only, place, initial) {
     place.replaceChildren(...said.map(({ value, reason }, n) => (value ? answer(title(nodes[n]), value, narrow.matches ? n === first : nodes.length <= OPEN) : silent(title(nodes[n]), reason))));
     told.textContent = "Done. Explaining a URL does not change the cache.";
   };
-  const ask = action("Ask", { type: "submit", class: "next", command, click, told, free: true });
+  const ask = action("Explain", { type: "submit", class: "next", command, click, told, free: true });
   const form = h("form", { submit: (event) => event.preventDefault() }, h("div", { class: "line" }, url, ask));
-  const first = new AbortController(); // the site itself, before anything else is asked
+  const first = new AbortController(); // the URL of the address, once the edges are known
   signal.addEventListener("abort", () => first.abort());
-  const begin = () => { if (live.cluster) { first.abort(); ask.click(); } };
+  const begin = () => { if (live.cluster && initial) { first.abort(); ask.click(); } };
   on("cluster", first.signal, begin);
   queueMicrotask(begin);
-  return h("div", { class: "guide" }, h("h1", {}, "What happens to this URL?"),
-    h("p", {}, "A path or a full URL. Each region has its own cache, so each may handle the next request differently."), form, terminal(command, form), told);
+  return h("div", { class: "guide" }, h("h1", {}, "Edges"), h("h2", {}, "Explain a URL"),
+    h("p", {}, "Enter a path or a URL to see whether each region has it cached, and why."), form, terminal(command, form), told);
 }
 
 /// What one edge says of itself, asked when its row is opened.
@@ -46,11 +49,12 @@ function inside(node, signal) {
     const { store, control, hit_ratio_estimates: estimates } = status, twice = estimates.find(({ memory }) => memory === 2), now = estimates.find(({ memory }) => memory === 1);
     told.replaceChildren();
     table.show([
+      ...findProblems(node).map((one) => ["Problem", [one.message, "fail"]]),
       ["Cache", `${many(store.urls, "URL")}, ${size(store.bytes)} of ${size(store.capacity_bytes)}`],
       twice && ["With twice the memory", `${percent(twice.hit_ratio)} hits${now ? ` instead of ${percent(now.hit_ratio)}` : ""}`],
       ["Pinned", many(store.pinned_urls, "URL")],
       ["Control plane", !control ? "not used" : control.reachable ? "reachable" : ["✕ unreachable", "fail"]],
-      control && ["Purges", control.staleness_seconds == null ? "not known yet" : `late by at most ${control.staleness_seconds.toFixed(1)} s`],
+      control && ["Purge lag", control.staleness_seconds == null ? "unknown" : `≤ ${control.staleness_seconds.toFixed(1)} s`],
       ["Clients", many(status.client_connections, "connection")],
       ["Address", h("a", { href: node.url }, node.url)],
     ]);
@@ -61,8 +65,8 @@ function inside(node, signal) {
 
 /// A row, and below it what the edge says, once it is opened.
 function row(node, signal) {
-  const cells = { state: h("td"), ratio: h("td"), pace: h("td"), store: h("td") };
-  const more = h("tr", { hidden: true }, h("td", { colspan: 5 })), opener = h("button", { type: "button", class: "opens", "aria-expanded": "false" }, node.name);
+  const cells = { state: h("td"), ratio: h("td"), errors: h("td"), pace: h("td"), store: h("td") };
+  const more = h("tr", { hidden: true }, h("td", { colspan: 6 })), opener = h("button", { type: "button", class: "opens", "aria-expanded": "false" }, node.name);
   let closed = new AbortController();
   signal.addEventListener("abort", () => closed.abort());
   opener.addEventListener("click", () => {
@@ -76,23 +80,27 @@ function row(node, signal) {
   const element = h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, opener, " ", h("small", {}, cityOf(node.region))), Object.values(cells)), more);
   return { element, show({ state, name, stored }) {
     const seconds = course([name]), last = total(seconds.slice(-10)), sick = isDown({ state });
-    cells.state.className = sick ? "fail" : "";
-    cells.state.textContent = state;
-    cells.ratio.textContent = percent(share(total(seconds)));
-    cells.pace.textContent = sick && !last.requests ? DASH : count(last.requests / 10);
+    const recent = total(seconds.slice(-RATIO_SECONDS)), [worst] = findProblems(node);
+    cells.state.className = sick || worst?.severity === "critical" ? "fail" : worst ? "warn" : "";
+    cells.state.textContent = !sick && worst ? nameProblem(worst) : state;
+    cells.ratio.textContent = percent(share(recent));
+    cells.errors.className = hasManyErrors(recent) ? "fail" : "";
+    cells.errors.textContent = formatErrorRate(recent.errors, recent.requests);
+    cells.pace.textContent = sick && !last.requests ? DASH : formatRate(last.requests / 10);
     cells.store.textContent = size(stored);
   } };
 }
 
 export function edgesPage(page, { path: [only, url], signal }) {
   const title = h("h2", { class: "title" }), place = h("div", { class: "answers" }), more = h("button", { type: "button", hidden: true, click: () => { most += PAGE; show(); } });
-  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "State", "Hits", "Per second", "Cached"].map((name) => h("th", { scope: "col" }, name)))));
+  const table = h("table", { class: "edges" }, h("thead", {}, h("tr", {}, ["Edge", "Status", "Hit ratio", "Error rate", "Requests/s", "Cache size"].map((name) => h("th", { scope: "col" }, name)))));
   const fill = keep(table, ({ name }) => name, (node) => row(node, signal));
   let most = PAGE, stores = {};
   const show = () => {
     if (!live.cluster) { title.textContent = "Edges"; return; }
     const nodes = edgesOf(only), sick = nodes.filter(isDown);
-    const order = [...sick, ...nodes.filter((node) => !isDown(node))].slice(0, most);
+    const rank = (node) => (isDown(node) ? 0 : findProblems(node).length > 0 ? 1 : 2);
+    const order = nodes.toSorted((one, other) => rank(one) - rank(other)).slice(0, most);
     title.replaceChildren(`${only ? `${cityOf(only)}: ` : ""}${many(nodes.length, "edge")}`, sick.length ? h("span", { class: "fail" }, `, ${sick.length} down`) : "",
       ...(only ? [" ", h("a", { href: "#edges" }, "all regions")] : []));
     fill(order.map((node) => ({ ...node, stored: stores[node.name] })));
@@ -100,7 +108,7 @@ export function edgesPage(page, { path: [only, url], signal }) {
     more.textContent = `Show ${Math.min(PAGE, nodes.length - most)} more of ${nodes.length}`;
   };
   page.replaceChildren(h("div", { class: "split" }, question(signal, only, place, url), h("div", { class: "stage" }, place, title, h("div", { class: "wide" }, table), more)));
-  on("cluster second", signal, show);
+  on("cluster second problems", signal, show);
   watch(signal, "/v1/stores", (told) => { stores = told.stores; show(); });
   show();
 }

@@ -12,7 +12,7 @@ const FORWARDED = {
 export function next({ next: { decision, fwd, validates, refreshes }, stored, redirected_to: to }) {
   const found = stored.find(({ selected }) => selected), left = found?.ttl_seconds ?? 0;
   if (decision === "hit") {
-    return refreshes ? ["hit", "from the cache", "stale, and refreshed meanwhile"]
+    return refreshes ? ["hit", "from the cache", "stale, revalidated in the background"]
       : ["hit", "from the cache", left > 0 ? `fresh for ${span(left)}` : `stale for ${span(-left)}`];
   }
   if (decision === "forward") return ["miss", "from the origin", validates ? "to revalidate it" : FORWARDED[fwd] ?? fwd ?? ""];
@@ -31,7 +31,7 @@ function life(one) {
     lifetime > 0 && s("path", { class: "fresh", d: `M2 20H${x(lifetime)}` }),
     later > 0 && s("path", { class: "later", d: `M${x(lifetime)} 20H${x(lifetime + later)}` }),
     s("path", { class: "now", d: `M${x(age)} 8V32` }),
-    age / end > 0.35 && label(0, "stored", "start"), lifetime > 0 && age / end < 0.9 && Math.abs(lifetime - age) / end > 0.25 && label(lifetime, span(lifetime), lifetime / end > 0.85 ? "end" : "middle"),
+    age / end > 0.35 && label(0, "cached", "start"), lifetime > 0 && age / end < 0.9 && Math.abs(lifetime - age) / end > 0.25 && label(lifetime, span(lifetime), lifetime / end > 0.85 ? "end" : "middle"),
     label(age, `${span(age)} old`, age / end > 0.85 ? "end" : age / end < 0.3 ? "start" : "middle"));
 }
 
@@ -40,13 +40,13 @@ const word = (selector) => Object.entries(selector).map(([kind, value]) => (kind
 /// Why it is as it is: names and texts, for a table.
 export function reasons(told) {
   const one = told.stored.find(({ selected }) => selected) ?? told.stored.at(-1), purged = one?.selectors?.find(({ effect }) => effect);
-  const usable = one ? [["while it is refreshed", one.stale_while_revalidate_ends_in_seconds], ["on errors", one.stale_if_error_ends_in_seconds],
-    ["without any origin", one.stale_if_disconnected_ends_in_seconds]].filter(([, ends]) => ends > Math.max(0, one.ttl_seconds)) : [];
+  const usable = one ? [["while revalidating", one.stale_while_revalidate_ends_in_seconds], ["if error", one.stale_if_error_ends_in_seconds],
+    ["if disconnected", one.stale_if_disconnected_ends_in_seconds]].filter(([, ends]) => ends > Math.max(0, one.ttl_seconds)) : [];
   return [
     one ? ["Cached", `${one.status}, ${size(one.body_bytes)}`] : ["Cached", "nothing"],
     told.stored.length > 1 && ["Variants", `${told.stored.length}, by ${one.vary || "rules"}`],
     one && ["TTL", `${span(one.lifetime_seconds)} (${one.lifetime_from})`],
-    usable.length > 0 && ["Usable when stale", usable.map(([when, ends]) => `${when}: ${span(ends)}`).join(", ")],
+    usable.length > 0 && ["Serve stale", usable.map(([when, ends]) => `${when}: ${span(ends)}`).join(", ")],
     one?.cache_control && ["Cache-Control", one.cache_control],
     one?.etag && ["ETag", one.etag.length > 20 ? `${one.etag.slice(0, 16)}…` : one.etag],
     one?.tags.length > 0 && ["Tags", one.tags.join(" ")],
@@ -54,7 +54,7 @@ export function reasons(told) {
     ...told.rules.map(({ name, does }) => [`Rule ${name}`, does.join("; ")]),
     told.not_stored && ["Last response", `was not cached ${span(told.not_stored.seconds_ago)} ago: ${told.not_stored.reason}`],
     ["Site", told.site],
-    ["Purges", told.purges.staleness_seconds == null ? "unknown: no contact with control" : `up to date as of ${told.purges.staleness_seconds.toFixed(1)} s ago`],
+    ["Purge lag", told.purges.staleness_seconds == null ? "unknown: no control plane" : `≤ ${told.purges.staleness_seconds.toFixed(1)} s`],
     ...told.origins.map((origin) => [origin.shield ? "Shield" : "Origin", `${origin.name}, breaker ${origin.breaker.state}`]),
   ].filter(Boolean);
 }
@@ -64,6 +64,6 @@ export function answer(name, told, open) {
   const [kind, who, why] = next(told), stored = told.stored.find(({ selected }) => selected);
   return h("section", { class: "answer" },
     h("h3", {}, name), h("p", { class: `from ${kind}` }, who), h("p", { class: "quiet" }, why), stored ? life(stored) : h("div", { class: "life-of" }),
-    h("details", { open }, h("summary", {}, "Why"), h("dl", {}, reasons(told).map(([what, text]) => [h("dt", {}, what), h("dd", {}, text)]))));
+    h("details", { open }, h("summary", {}, "Details"), h("dl", {}, reasons(told).map(([what, text]) => [h("dt", {}, what), h("dd", {}, text)]))));
 }
 export const silent = (name, error) => h("section", { class: "answer" }, h("h3", {}, name), h("p", { class: "fail" }, `✕ ${error.message}`));

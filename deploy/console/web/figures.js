@@ -29,5 +29,5 @@ export const names = (nodes) => nodes.map(({ name }) => name);
 export const isDown = ({ state }) => state !== "healthy" && state !== "draining" && state !== "starting";
 /// An edge that control does not hear still answers: its clients, and the console.
 export const isReached = ({ state }) => state !== "unreachable";
-/// "3 of 4" replicas agree: they reach each other, and none is far behind.
-export const agree = () => (live.cluster?.replicas ?? []).filter(({ reachable }) => reachable);
+/// Seconds over which ratios are shown: those of the effects in the banner.
+export const RATIO_SECONDS = 30;

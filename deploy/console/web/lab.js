@@ -26,7 +26,7 @@ const EXPERIMENTS = {
     ways: ["The edge has", ["breaker", "A breaker"], ["retries", "Few retries"], ["storm", "No limit"]] },
 };
 const MARKS = { done: "done", refused: "fail", old: "old" };
-const PHASES = { closed: ["Closed", "requests pass"], open: ["Open", "none passes"], "half-open": ["Half-open", "a few may try"], "ramping-up": ["Ramping up", "more and more pass"] };
+const PHASES = { closed: ["Closed", "all pass"], open: ["Open", "all blocked"], "half-open": ["Half-open", "probes only"], "ramping-up": ["Ramping up", "some pass"] };
 
 /// Clients, an edge, the switch and the origin, with those who wait before it; below how long each waited.
 function patients(signal) {
@@ -56,16 +56,16 @@ function patients(signal) {
     const begun = performance.now() / 1000, rate = Math.round(pace.reduce((all, one) => all + one, 0) * (2 / pace.length)), state = turns.at(-1)?.text ?? "is fine";
     if (!calm.matches && !document.hidden) flights.push(...Array.from({ length: Math.min(arrived, MOST) }, (_, one) => begun + (one / arrived) * 0.5));
     fly(begun);
-    clients("Clients", "10 a second");
+    clients("Clients", small ? "10/s" : "10 requests/s");
     edge("Edge", name);
     blade(...PHASES[phase] ?? [phase, ""]);
-    origin("Origin", waiting > 2 && small ? `${state}, ${waiting} wait` : `${state}, gets ${rate}${small ? "/s" : " a second"}${waiting > 2 ? `, ${waiting} wait` : ""}`);
+    origin("Origin", waiting > 2 && small ? `${state}, ${waiting} waiting` : `${state}, ${rate}${small ? "" : " requests"}/s${waiting > 2 ? `, ${waiting} waiting` : ""}`);
     draw();
   };
   show({ now: 0, requests: [], phases: [], turns: [], edge: "" });
   animate(signal, (now) => { if (told.requests.length > 0 && !calm.matches) { draw(); fly(now); } });
-  const legend = h("ul", { class: "legend" }, h("li", { class: "miss" }, "answered by the origin"), h("li", { class: "fail" }, "error"), h("li", { class: "wait" }, "still waits"));
-  return { elements: [cable.element, h("div", { class: "between" }, h("h2", {}, "How long each client waited"), legend), heights.element], show };
+  const legend = h("ul", { class: "legend" }, h("li", { class: "miss" }, "answered by the origin"), h("li", { class: "fail" }, "error"), h("li", { class: "wait" }, "waiting"));
+  return { elements: [cable.element, h("div", { class: "between" }, h("h2", {}, "Latency of each request"), legend), heights.element], show };
 }
 
 export function labPage(page, { path, signal }) {

@@ -24,9 +24,7 @@ export function lifelines(lines, { wall = false, look = () => {} } = {}) {
   const top = h("div", { class: "heads" }, heads.map(({ element }) => element));
   const record = h("ol", { class: "record" }), heard = h("p", { class: "unseen", role: "status" });
   const element = h("div", { class: "lifelines" }, top, record, heard);
-  element.style.setProperty("--columns", wall ? `4rem repeat(${last}, 1fr) 2rem 1fr` : `4rem repeat(${last + 1}, 1fr)`);
-  element.style.setProperty("--rails", wall ? `repeat(${last}, 1.4rem) 0.9rem 1.6rem` : `repeat(${last + 1}, 1.4rem)`);
-  element.style.setProperty("--count", lines.length);
+  element.style.setProperty("--columns", `var(--time) repeat(${last}, minmax(0, 1fr)) ${wall ? "var(--wall)" : ""} minmax(0, 1fr)`);
 
   const arrow = ({ from, to, stopped }) => {
     const [a, b] = [column[from], stopped ? barrier : column[to]];

@@ -1,33 +1,32 @@
 // Load tests: the hit ratio measured at the origin, claimed by the edges, and predicted by a simulation.
 
-import { DASH, count, h, ms, percent, s } from "./draw.js";
+import { Cursor, createChart, formatMetric } from "./chart.js";
+import { DASH, count, h, ms, percent } from "./draw.js";
 import { get, live, on, send } from "./live.js";
 import { action, notes, terminal } from "./parts.js";
 
-const [WIDTH, HEIGHT, LEFT] = [900, 380, 60];
+const RATIOS = [{ key: "measured", label: "Measured", color: "blue thick" }, { key: "claimed", label: "Claimed", color: "amber dashed" }, { key: "predicted", label: "Predicted", color: "grey dotted" }];
+const RATES = [{ key: "ok", label: "Successful", color: "blue" }, { key: "errors", label: "Errors", color: "red" }];
 
-/// The course of a run: hit ratios from 0 to 100 %, and below them the requests of each second.
+/// The hit ratios and the requests of a run over time.
 function chart() {
-  const y = (share) => 14 + (1 - share) * (HEIGHT - 110);
-  const lines = { measured: s("path", { class: "course measured" }), claimed: s("path", { class: "course claimed" }), predicted: s("path", { class: "course predicted" }) };
-  const bars = s("path", { class: "bars" }), failed = s("path", { class: "bars fail" }), most = s("text", { x: LEFT - 8, y: HEIGHT - 52, "text-anchor": "end" }), end = s("text", { x: WIDTH, y: HEIGHT - 4, "text-anchor": "end" });
-  const element = s("svg", { class: "chart", viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": "Hit ratio and requests over time" },
-    [0, 0.25, 0.5, 0.75, 1].map((share) => [s("path", { class: "rule", d: `M${LEFT} ${y(share)}H${WIDTH}` }), s("text", { x: LEFT - 8, y: y(share) + 5, "text-anchor": "end" }, `${share * 100} %`)]),
-    bars, failed, Object.values(lines), most, end);
-  return { element, show(steps, predicted) {
-    const last = Math.max(steps.at(-1)?.seconds ?? 0, 10), x = (seconds) => LEFT + (seconds / last) * (WIDTH - LEFT);
-    const course = (what) => steps.filter((step) => step[what] != null).map((step, n) => `${n ? "L" : "M"}${x(step.seconds).toFixed(1)} ${y(step[what]).toFixed(1)}`).join("");
-    lines.measured.setAttribute("d", course("hit_ratio"));
-    lines.claimed.setAttribute("d", course("claimed_hit_ratio"));
-    lines.predicted.setAttribute("d", predicted == null ? "" : `M${LEFT} ${y(predicted).toFixed(1)}H${WIDTH}`);
-    const pace = steps.map((step, n) => step.requests / Math.max(0.001, step.seconds - (steps[n - 1]?.seconds ?? 0))), high = Math.max(1, ...pace), base = HEIGHT - 22;
-    const wide = Math.max(1, ((WIDTH - LEFT) / Math.max(steps.length, 10)) * 0.6);
-    const bar = (n, to) => `M${(x(steps[n].seconds) - wide).toFixed(1)} ${base}V${(base - to * 46).toFixed(1)}`;
-    bars.setAttribute("d", steps.map((step, n) => bar(n, pace[n] / high)).join(""));
-    failed.setAttribute("d", steps.map((step, n) => (step.errors ? bar(n, (pace[n] / high) * (step.errors / step.requests)) : "")).join(""));
-    for (const one of [bars, failed]) one.setAttribute("stroke-width", wide.toFixed(1));
-    most.textContent = steps.length ? `${count(high)}/s` : "";
-    end.textContent = `${last.toFixed(0)} s`;
+  const cursor = new Cursor();
+  const ratios = createChart({ title: "Hit ratio", unit: "of requests", type: "lines", minTop: 1, series: RATIOS, format: (share) => `${Math.round(share * 100)} %` }, cursor);
+  const rates = createChart({ title: "Requests", unit: "per second", type: "stack", minTop: 1, series: RATES, format: formatMetric }, cursor);
+  return { element: h("div", { class: "dashboard" }, ratios.element, rates.element), show(timeline, predicted) {
+    const end = Math.max(timeline.at(-1)?.seconds ?? 0, 10), power = 10 ** Math.floor(Math.log10(end / 5));
+    const gap = power * [1, 2, 5, 10].find((factor) => factor * power >= end / 5);
+    const ticks = Array.from({ length: 6 }, (_, index) => ({ at: index * gap, text: `${index * gap} s` }));
+    const steps = timeline.map(({ seconds: to, requests, errors, hit_ratio: measured, claimed_hit_ratio: claimed }, index) => {
+      const from = timeline[index - 1]?.seconds ?? 0, length = Math.max(0.001, to - from);
+      return { from, to, values: { measured, claimed, predicted, ok: (requests - errors) / length, errors: errors / length } };
+    });
+    const describe = (series, format) => (index) => {
+      const { from, to, values } = steps[index];
+      return { title: `${from.toFixed(1)} – ${to.toFixed(1)} s`, rows: Object.fromEntries(series.map(({ key }) => [key, [format(values[key])]])) };
+    };
+    ratios.show({ steps, ticks, end, describe: describe(RATIOS, percent) });
+    rates.show({ steps, ticks, end, describe: describe(RATES, (rate) => `${count(rate)}/s`) });
   } };
 }
 
@@ -38,14 +37,14 @@ const answers = ({ total, predicted, tool }) => [
   tool?.busy > 0.9 && ["Limited by", ["the generator", "fail"], ""],
 ];
 const waits = ({ total: { requests, errors, requests_per_second: rate, latency_seconds: late } }) => [
-  ["Requests", count(requests)], ["Per second", count(rate)],
+  ["Requests", count(requests)], ["Requests/s", count(rate)],
   ["Errors", Object.keys(errors).length ? [Object.entries(errors).map(([kind, number]) => `${count(number)} ${kind}`).join(", "), "fail"] : "none"],
-  late && ["Median", ms(late.p50 * 1000)], late && ["99 % within", ms(late.p99 * 1000)], late && ["Longest", ms(late.max * 1000)],
+  late && ["Latency p50", ms(late.p50 * 1000)], late && ["Latency p99", ms(late.p99 * 1000)], late && ["Latency max", ms(late.max * 1000)],
 ];
 
 export function loadPage(page, { signal }) {
   const requests = h("input", { type: "number", name: "requests", value: "10000", min: "1", max: "10000000", required: true });
-  const rate = h("input", { type: "number", name: "rate", value: "200", min: "1", max: "100000", placeholder: "as many as it can" });
+  const rate = h("input", { type: "number", name: "rate", value: "200", min: "1", max: "100000", placeholder: "unlimited" });
   const told = h("p", { class: "told", role: "status" }), drawing = chart(), title = h("h2", { class: "title" }, "No load test yet");
   const ratios = notes("Hit ratio", ["Requests", "Bytes"]), figures = notes("Clients");
   const command = () => `meridian load --requests ${requests.value || 1}${rate.value ? ` --rate ${rate.value}` : ""}`;
@@ -57,7 +56,7 @@ export function loadPage(page, { signal }) {
     drawing.show(report?.timeline ?? timeline, report?.predicted?.hit_ratio);
     const last = timeline.findLast((step) => step.claimed_hit_ratio != null), counted = timeline.findLast((step) => step.hit_ratio != null);
     ratios.show(report ? answers(report) : [["Measured", [percent(counted?.hit_ratio), "hit"], DASH], ["Claimed", percent(last?.claimed_hit_ratio), DASH], ["Predicted", "at the end", ""]]);
-    figures.show(report ? waits(report) : [["Median", ms(last?.p50_seconds && last.p50_seconds * 1000)], ["99 % within", ms(last?.p99_seconds && last.p99_seconds * 1000)]]);
+    figures.show(report ? waits(report) : [["Latency p50", ms(last?.p50_seconds && last.p50_seconds * 1000)], ["Latency p99", ms(last?.p99_seconds && last.p99_seconds * 1000)]]);
     for (const table of [ratios, figures]) table.element.hidden = false;
     told.textContent = failure ?? (report?.notes ?? []).map((note) => `${note[0].toUpperCase()}${note.slice(1)}.`).join(" ");
     told.className = failure ? "told fail" : "told";
@@ -69,12 +68,12 @@ export function loadPage(page, { signal }) {
   } });
   const stop = action("Stop", { told, command: "Ctrl-C", hidden: true, click: () => send("DELETE", `/v1/loads/${run.id}`) });
   const form = h("form", { submit: (event) => event.preventDefault() },
-    h("div", { class: "pair" }, h("label", {}, "Requests", requests), h("label", {}, "Per second", rate)), start, stop);
+    h("div", { class: "pair" }, h("label", {}, "Requests", requests), h("label", {}, "Requests/s", rate)), start, stop);
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, h("h1", {}, "Is the reported hit ratio correct?"),
-      h("p", {}, "The hit ratio is measured: what clients received, minus what the origin sent. Next to it is what the edges claim, and what a simulation of the same requests predicts."),
+    h("div", { class: "guide" }, h("h1", {}, "Load test"),
+      h("p", {}, "The hit ratio is measured by counting requests at the origin, claimed by the Cache-Status headers of the edges, and predicted by a simulation."),
       form, terminal(command, form), told, ratios.element, figures.element),
-    h("div", { class: "stage" }, title, h("ul", { class: "legend courses" }, ["measured", "claimed", "predicted"].map((kind) => h("li", { class: kind }, kind))), drawing.element)));
+    h("div", { class: "stage" }, title, drawing.element)));
   drawing.show([], null);
   for (const table of [ratios, figures]) table.element.hidden = true;
   on("load", signal, (now) => { if (!run || now.id === run.id || now.running) show(now); });

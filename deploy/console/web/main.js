@@ -1,6 +1,6 @@
 // Which page is shown, in which light, and what every page says of the cluster.
 
-import { clock, h } from "./draw.js";
+import { h } from "./draw.js";
 import { controlPage } from "./control.js";
 import { edgesPage } from "./edges.js";
 import { follow, live, on, send, takeKey } from "./live.js";
@@ -10,6 +10,7 @@ import { mapPage } from "./map.js";
 import { originsPage } from "./origins.js";
 import { outagePage } from "./outage.js";
 import { action, refresh } from "./parts.js";
+import { createBanner, followProblems, listFailures } from "./problems.js";
 import { purgesPage } from "./purges.js";
 import { trafficPage } from "./traffic.js";
 
@@ -23,7 +24,7 @@ const onDemand = (file) => (page, route) => {
 /// By what the address says behind `#`. A page is a function of its element, and of `{ path, signal }`:
 /// the rest of the address, and what aborts when the page is left.
 const PAGES = {
-  map: ["Map", mapPage],
+  map: ["Overview", mapPage],
   sites: ["Sites", onDemand("./sites.js")],
   traffic: ["Traffic", trafficPage],
   edges: ["Edges", edgesPage],
@@ -36,12 +37,12 @@ const PAGES = {
 };
 
 const noPage = (page) => page.replaceChildren(h("div", { class: "missing" },
-  h("h1", {}, "No such page"), h("p", {}, h("a", { href: "#map" }, "The map"), " shows where everything is.")));
+  h("h1", {}, "No such page"), h("p", {}, h("a", { href: "#map" }, "Go to the overview"), ".")));
 
 const page = document.getElementById("page"), nav = document.querySelector(".top nav");
 nav.append(...Object.entries(PAGES).map(([name, [text]]) => h("a", { href: `#${name}` }, text)));
 
-let shown = new AbortController();
+let shown = new AbortController(), pageName = "";
 const word = (text) => { try { return decodeURIComponent(text); } catch { return text; } };
 function go() {
   takeKey();
@@ -50,7 +51,8 @@ function go() {
   const [name, ...path] = (location.hash.slice(1) || "map").split("/").map(word);
   const [text, draw] = Object.hasOwn(PAGES, name) ? PAGES[name] : ["No such page", noPage];
   page.className = `page-${Object.hasOwn(PAGES, name) ? name : "none"}`;
-  document.title = `${text} · Meridian`;
+  pageName = text;
+  showTitle();
   draw(page, { path, signal: shown.signal });
   for (const link of nav.children) {
     if (link.hash === `#${name}`) link.setAttribute("aria-current", "page"); else link.removeAttribute("aria-current");
@@ -58,14 +60,20 @@ function go() {
   scrollTo(0, 0);
 }
 
-// What is not as usual, on every page: no answer, no key, what was broken on purpose.
+function showTitle() {
+  const [worst, ...others] = listFailures(), icon = document.querySelector("[rel=icon]"), file = worst ? "alarm.svg" : "meridian.svg";
+  const alarm = worst && `${worst.severity === "critical" ? "✕" : "▲"} ${worst.title}${others.length ? ` (+${others.length})` : ""}`;
+  document.title = [alarm, pageName, "Meridian"].filter(Boolean).join(" · ");
+  if (icon.getAttribute("href") !== file) icon.setAttribute("href", file);
+}
+
+// Notices on every page: no key, and faults that were injected on purpose.
 const notice = document.querySelector(".notice"), heal = action("Heal", { command: "meridian net heal", click: () => send("DELETE", "/v1/cuts") });
 let said = "";
 function tell() {
-  const { state, cluster, heard } = live, broken = state === "live" ? cluster.broken ?? [] : [];
+  const { state, cluster } = live, broken = state === "live" ? cluster.broken ?? [] : [];
   const link = ["Open the link that ", h("code", {}, "meridian up"), " printed"];
   const lines = [
-    state === "lost" && [heard ? `As of ${clock(heard)}: the console does not answer` : "The console does not answer"],
     state === "locked" && [...link, " to read"],
     state === "live" && !cluster.may_change && [...link, " to change things"],
     ...broken.map(({ what, text }) => (what === "faults" ? [h("a", { href: "#origins" }, text)] : [text])),
@@ -81,6 +89,11 @@ function tell() {
 }
 const forever = new AbortController().signal;
 on("state cluster", forever, tell);
+const showBanner = createBanner(document.querySelector(".banner"));
+on("state problems", forever, () => {
+  showBanner();
+  showTitle();
+});
 
 const root = document.documentElement, dark = matchMedia("(prefers-color-scheme: dark)");
 const light = (scheme) => { root.dataset.theme = scheme; };
@@ -89,5 +102,6 @@ follows();
 dark.addEventListener("change", follows);
 document.querySelector(".theme").addEventListener("click", () => light(root.dataset.theme === "dark" ? "light" : "dark"));
 addEventListener("hashchange", go);
+followProblems(forever);
 go();
 follow();

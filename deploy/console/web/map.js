@@ -1,15 +1,18 @@
-// The map: where requests are answered. A hit stays with its region, a miss travels to the origin.
+// The overview: key figures, and the map of where requests are answered. A hit stays with its region, a miss travels to the origin.
 // Each region's meridian leaves the map and becomes the line that its figures hang from.
 
-import { DASH, animate, calm, count, crosses, dots, h, many, ms, percent, s } from "./draw.js";
-import { agree, course, edgesOf, isDown, names, share, total } from "./figures.js";
+import { animate, calm, crosses, dots, h, many, ms, percent, s } from "./draw.js";
+import { RATIO_SECONDS, course, edgesOf, isDown, names, share, total } from "./figures.js";
 import { LAND } from "./land.js";
 import { at, live, on, send } from "./live.js";
+import { createSummary, drawAlarm, findOriginAlarm, findRegionAlarms, hasFailingLink } from "./map-health.js";
 import { action, item, menu, quoted } from "./parts.js";
+import { formatErrorRate, formatRate, hasManyErrors } from "./stats.js";
 
 const WIDTH = 1344, CELL = WIDTH / LAND.columns, HEIGHT = LAND.rows * CELL, DROP = 26;
 const MOST = 30; // dots a second, of one kind: if there are more requests, a dot counts more of them
 const FEW = 4; // regions with room for a button each
+const MAX_ALARMS = 2; // lines below a region
 
 const across = (longitude) => (((longitude - LAND.west + 360) % 360) / 360) * WIDTH;
 const down = (latitude) => Math.min(HEIGHT, Math.max(0, ((LAND.north - latitude) / LAND.step) * CELL));
@@ -67,14 +70,14 @@ function regionMenu(region, told) {
         told, click: () => send("POST", "/v1/cuts", { region: code }),
         bars: () => (live.cluster.direct ? "`up --direct` has no links that could be cut" : ""),
       }),
-    h("a", { href: `#edges/${encodeURIComponent(code)}` }, "Its edges"),
+    h("a", { href: `#edges/${encodeURIComponent(code)}` }, "Show edges"),
   ];
 }
 
 /// What hangs from a region's meridian; `ask(kind)` lets a dot travel.
 function column(region, roomy, ask) {
   const code = region.region, told = h("p", { class: "told", role: "status" });
-  const ratio = h("b", { class: "share" }), pace = h("p", { class: "quiet" }), edges = h("p", { class: "quiet" });
+  const ratio = h("b", { class: "share" }), meaning = h("small"), alarms = h("ul", { class: "alarms" }), pace = h("p", { class: "quiet" }), edges = h("p", { class: "quiet" });
   const bars = { miss: s("path", { class: "bars miss" }), hit: s("path", { class: "bars hit" }), fail: s("path", { class: "bars fail" }) };
   let again = null;
   const click = async () => {
@@ -92,59 +95,33 @@ function column(region, roomy, ask) {
   const button = action("Request a new page", { click, told, command });
   const [opener, list] = menu([region.city || code, " ", region.city && h("code", {}, code)], `Change ${region.city || code}`, () => regionMenu(region, told));
   const element = h("section", { class: "region", "aria-label": region.city || code }, h("h2", {}, opener), list,
-    ratio, pace, s("svg", { class: "minute", viewBox: "0 0 180 40", "aria-hidden": "true" }, Object.values(bars)), roomy ? button : edges, told);
+    h("p", { class: "figure" }, ratio, " ", meaning), pace, s("svg", { class: "minute", viewBox: "0 0 180 40", "aria-hidden": "true" }, Object.values(bars)), alarms, roomy ? button : edges, told);
   return { element, show(now) {
     const nodes = edgesOf(code), sick = nodes.filter(isDown), seconds = course(names(nodes)), last = total(seconds.slice(-10));
-    ratio.textContent = percent(share(total(seconds)));
-    const state = now.cut ? "cut off from the others" : now.intent === "drained" ? "drained: no new clients"
-      : sick.length && sick.length === nodes.length ? (nodes.length > 1 ? "no edge is healthy" : `${nodes[0].name} is ${nodes[0].state}`) : "";
-    pace.className = state && !now.cut && now.intent !== "drained" ? "fail" : "quiet";
-    pace.textContent = state || `${count(last.requests / 10)}${roomy ? " requests" : ""} a second`;
+    const recent = total(seconds.slice(-RATIO_SECONDS)), isOut = sick.length > 0 && sick.length === nodes.length, found = findRegionAlarms(code);
+    [ratio.textContent, meaning.textContent] = isOut ? ["Down", ""]
+      : hasManyErrors(recent) ? [formatErrorRate(recent.errors, recent.requests), "errors"] : [percent(share(recent)), "hits"];
+    ratio.classList.toggle("fail", isOut || hasManyErrors(recent));
+    pace.textContent = now.cut ? "cut off from the others" : now.intent === "drained" ? "drained: no new clients" : `${formatRate(last.requests / 10)} requests/s`;
+    alarms.replaceChildren(...found.slice(0, MAX_ALARMS).map(({ severity, text }) => h("li", { "data-tone": severity }, text)),
+      found.length > MAX_ALARMS ? h("li", {}, `and ${found.length - MAX_ALARMS} more`) : "");
     edges.replaceChildren(many(nodes.length, "edge"), ...(sick.length ? [h("b", { class: "fail" }, `, ${sick.length} down`)] : []));
     const drawn = minute(seconds);
     for (const kind in bars) bars[kind].setAttribute("d", drawn[kind]);
   } };
 }
 
-/// Low rates keep a decimal, so that a few requests do not read as none.
-const formatRate = (rate) => (rate < 10 ? String(Math.round(rate * 10) / 10) : count(rate));
-
-/// What is said above the map.
-function headline() {
-  const title = h("h1"), line = h("p", { class: "quiet" });
-  const breakers = (origins) => {
-    const all = origins.map((origin) => origin.breakers ?? {}), open = all.reduce((sum, one) => sum + (one.open ?? 0) + (one.half_open ?? 0), 0);
-    return open ? [h("a", { href: "#origins" }, `${open} of its breakers ${open === 1 ? "is" : "are"} open`)] : ["Its breakers are closed"];
-  };
-  return { title, line, show() {
-    const { cluster } = live;
-    if (!cluster) {
-      title.replaceChildren(h("span", { class: "hit" }, DASH), " of requests are answered at the edge");
-      return line.replaceChildren("The first figures come with the cluster's first answer.");
-    }
-    const seconds = course(names(edgesOf())), ratio = share(total(seconds)), last = total(seconds.slice(-10));
-    const replicas = cluster.replicas ?? [], { errors } = total(seconds);
-    title.replaceChildren(...(ratio === null ? ["No requests in the last minute"]
-      : [h("span", { class: "hit" }, percent(ratio)), " of requests are answered at the edge"]));
-    line.replaceChildren(...(ratio === null
-      ? [...(cluster.site ? [h("a", { href: cluster.site }, "Open the site"), ", request"] : ["Request"]), " a page below, or ", h("a", { href: "#load" }, "start a load test"), ". "]
-      : [`${formatRate(last.requests / 10)} a second in all, ${formatRate(last.attempts / 10)} reach the origin. `]),
-    ...(ratio === null || !cluster.origins?.length ? [] : [...breakers(cluster.origins), ", and "]), h("a", { href: "#control" }, `${agree().length} of ${replicas.length}`), " control replicas agree.",
-    ...(errors ? [" ", h("a", { href: "#traffic//errors", class: "fail" }, `${many(errors, "error")} in the last minute`), "."] : []));
-  } };
-}
-
 export function mapPage(page, { signal }) {
-  const head = headline(), hitText = h("li", { class: "hit" }), missText = h("li", { class: "miss" }), failText = h("li", { class: "fail", hidden: true }, "an error");
+  const head = createSummary(), hitText = h("li", { class: "hit" }), missText = h("li", { class: "miss" }), failText = h("li", { class: "fail", hidden: true }, "an error");
   const moving = { hit: s("path", { class: "dots hit" }), miss: s("path", { class: "dots miss" }), fail: s("path", { class: "crosses fail" }), asked: s("path", { class: "dots asked" }) };
-  const fixed = s("g"), marks = s("g"), columns = h("div", { class: "regions" });
+  const fixed = s("g"), marks = s("g"), alarms = s("g"), columns = h("div", { class: "regions" });
   const world = s("svg", { class: "world", viewBox: `0 0 ${WIDTH} ${HEIGHT + DROP}`, role: "img" },
-    s("path", { class: "land", d: land() }), fixed, Object.values(moving), marks);
+    s("path", { class: "land", d: land() }), fixed, Object.values(moving), marks, alarms);
   const globe = h("div", { class: "globe" }, world, columns);
-  page.replaceChildren(h("div", { class: "head" }, head.title, head.line, h("ul", { class: "legend" }, hitText, missText, failText)), globe);
+  page.replaceChildren(h("div", { class: "head" }, head.title, head.hint, h("ul", { class: "legend" }, hitText, missText, failText)), head.stats, globe);
 
   const flights = [], counts = { hit: 10, miss: 1, fail: 1 }, left = {};
-  let regions = [], drawn = "", home = [0, 0];
+  let regions = [], drawn = "", home = [0, 0], originMark = s("g");
   const fly = (region, kind, from, who = kind) => region.spot && flights.push({ region, kind, from, who, angle: Math.random() * 2 * Math.PI });
   const bend = ([x, y]) => [(x + home[0]) / 2, Math.min(y, home[1]) - Math.abs(x - home[0]) * 0.2 - 12];
   const way = (spot, done) => {
@@ -163,15 +140,15 @@ export function mapPage(page, { signal }) {
     });
     const seen = regions.filter(({ spot }) => spot);
     home = origin ?? [WIDTH / 2, 14]; // where it is not known: at the edge of the map
-    if (seen.some(({ spot: [x, y] }) => Math.hypot(x - home[0], y - home[1]) < 20)) home = [home[0] - 30, home[1] - 26];
+    if (seen.some(({ spot: [x, y] }) => Math.hypot(x - home[0], y - home[1]) < 40)) home = [home[0] - 44, home[1] - 36];
     for (const one of seen) {
       one.route = s("path", { class: "route", d: `M${one.spot}Q${bend(one.spot)} ${home}` });
       one.mark = s("circle", { class: "spot", cx: one.spot[0], cy: one.spot[1], r: 7 });
     }
     fixed.replaceChildren(...seen.flatMap(({ line, route }) => [line, route]));
-    marks.replaceChildren(...seen.map(({ mark }) => mark),
-      s("rect", { class: "origin", x: home[0] - 7, y: home[1] - 7, width: 14, height: 14 }),
-      s("text", { class: "place", x: home[0] - 15, y: home[1] + 5, "text-anchor": "end" }, "origin"));
+    originMark = s("g", {}, s("rect", { class: "origin", x: home[0] - 7, y: home[1] - 7, width: 14, height: 14 }),
+      s("text", { class: "place", x: home[0] - 15, y: home[1] + 5, "text-anchor": "end" }, "Origin"));
+    marks.replaceChildren(...seen.map(({ mark }) => mark), originMark);
     world.setAttribute("aria-label", `World map: ${list.map(({ city, region }) => city || region).join(", ")}${origins[0]?.city ? `, and the origin in ${origins[0].city}` : ""}`);
     globe.classList.toggle("many", !roomy);
     columns.replaceChildren(...regions.map((one) => one.column.element));
@@ -193,6 +170,16 @@ export function mapPage(page, { signal }) {
   watch.observe(world);
   signal.addEventListener("abort", () => watch.disconnect());
 
+  const showAlarms = () => {
+    const origin = findOriginAlarm(), seen = regions.filter(({ spot }) => spot);
+    originMark.setAttribute("visibility", origin ? "hidden" : "visible");
+    alarms.replaceChildren(
+      ...seen.filter(({ code, spot }) => hasFailingLink(code) && Math.hypot(spot[0] - home[0], spot[1] - home[1]) > 100)
+        .map(({ spot }) => s("path", { class: "break", d: crosses([way(spot, 0.5)], 8) })),
+      ...seen.flatMap(({ code, spot }) => findRegionAlarms(code).slice(0, 1).map((alarm) => drawAlarm(alarm, spot, spot[0] > WIDTH * 0.8))),
+      origin ? drawAlarm(origin, home, home[0] > WIDTH * 0.15) : "");
+  };
+
   const tell = () => {
     head.show();
     if (!live.cluster) return;
@@ -203,15 +190,16 @@ export function mapPage(page, { signal }) {
       one.column.show(now);
       const off = now.cut ? " cut" : now.intent === "drained" || (nodes.length && nodes.every(isDown)) ? " off" : "";
       one.mark?.setAttribute("class", `spot${off}`);
-      one.route?.setAttribute("class", `route${off}`);
+      one.route?.setAttribute("class", `route${hasFailingLink(one.code) ? " failing" : off}`);
     }
+    showAlarms();
     const all = total(course(names(edgesOf()), 10));
     counts.hit = unit(all.hits / 10, counts.hit);
     counts.miss = unit(all.attempts / 10, counts.miss);
     counts.fail = unit(all.errors / 10, counts.fail);
-    hitText.textContent = `${many(counts.hit, "hit")}, from the edge's cache`;
-    missText.textContent = `${many(counts.miss, "fetch", "fetches")} from the origin`;
-    failText.textContent = many(counts.fail, "error");
+    hitText.textContent = `= ${many(counts.hit, "cache hit")}`;
+    missText.textContent = `= ${many(counts.miss, "origin request")}`;
+    failText.textContent = `= ${many(counts.fail, "error")}`;
     failText.hidden = all.errors === 0;
   };
   const second = () => {
@@ -229,7 +217,7 @@ export function mapPage(page, { signal }) {
     }
   };
   on("second", signal, second);
-  on("cluster", signal, tell);
+  on("cluster state problems", signal, tell);
   tell();
 
   animate(signal, (now) => {

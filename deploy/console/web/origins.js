@@ -1,18 +1,20 @@
-// The origin as each edge sees it: the breaker is a switch in the wire. Faults are set and lifted here.
+// Each origin with its health and, for each edge, its breaker: a switch in the wire. Faults are injected here.
 
 import { wire } from "./breaker.js";
 import { animate, calm, choice, count, h, keep, many, ms } from "./draw.js";
 import { at, live, on, send, watch } from "./live.js";
+import { createOriginStatus, groupOrigins, isFailing } from "./origins-status.js";
 import { action, guard, notes, quoted, terminal } from "./parts.js";
 
 const MOST = 12; // requests of one kind and second in a wire
+const MAX_ORIGINS = 20;
 const FAULTS = {
-  fine: ["Is fine", []],
-  fails: ["Fails", [{ path: "/*", status: 503 }]],
-  slow: ["Is slow", [{ path: "/*", delay: "8s" }]],
-  hangs: ["Hangs", [{ path: "/*", hang: true }]],
+  fine: ["None", []],
+  fails: ["503", [{ path: "/*", status: 503 }]],
+  slow: ["8 s delay", [{ path: "/*", delay: "8s" }]],
+  hangs: ["Hang", [{ path: "/*", hang: true }]],
 };
-const NOW = { closed: "all goes through", open: "nothing goes through", "half-open": "a few may try", "ramping-up": "more and more go through" };
+const NOW = { closed: "requests pass", open: "requests are blocked", "half-open": "only probes pass", "ramping-up": "a rising share passes" };
 
 const origin = () => live.cluster?.origins?.[0];
 const adminOf = (name) => live.cluster?.nodes.find((node) => node.name === name)?.admin ?? "";
@@ -30,7 +32,7 @@ function faults(signal) {
     orders--;
     show();
   };
-  const options = guard(choice("The origin", "fault", Object.entries(FAULTS).map(([name, [text]]) => [name, text]), chosen, (to) => {
+  const options = guard(choice("Inject a fault", "fault", Object.entries(FAULTS).map(([name, [text]]) => [name, text]), chosen, (to) => {
     chosen = to;
     orders++;
     heard = null; // what was true before must not turn the switch back
@@ -86,43 +88,57 @@ function line({ name, of }, signal) {
   const order = (to) => action({ auto: "Auto", open: "Open", closed: "Close" }[to], { told, command: () => { wanted = to; return command(); },
     click: () => send("PUT", at(name, path), { state: to }) });
   const orders = { auto: order("auto"), open: order("open"), closed: order("closed") };
-  const element = h("li", {}, h("h3", {}, name), drawing.element, h("p", {}, state, " ", why),
+  const element = h("li", {}, h("span", {}, name), drawing.element, h("p", {}, state, " ", why),
     h("div", { class: "orders", role: "group", "aria-label": `Breaker of ${name}` }, Object.values(orders)), told);
   return { element, show({ of: now }) {
     const { breaker } = now;
     requests.send(now.attempts - before.attempts, breaker.refusals - before.breaker.refusals);
     before = now;
     drawing.turn(breaker.state);
-    state.textContent = breaker.state.replace("-", " ");
-    const load = [now.requests_waiting && `${count(now.requests_waiting)} wait`, now.requests_in_flight && `${count(now.requests_in_flight)} in flight`, now.latency_seconds != null && `median ${ms(now.latency_seconds * 1000)}`];
-    why.textContent = breaker.set !== "auto" ? `by an operator: ${NOW[breaker.state]}` : breaker.state === "closed" && load.some(Boolean) ? load.filter(Boolean).join(", ") : NOW[breaker.state];
+    state.textContent = `Breaker ${breaker.state === "ramping-up" ? "ramping up" : breaker.state}`;
+    element.classList.toggle("failing", isFailing(now));
+    const load = [now.requests_waiting && `${count(now.requests_waiting)} queued`, now.requests_in_flight && `${count(now.requests_in_flight)} in flight`, now.latency_seconds != null && `p50 ${ms(now.latency_seconds * 1000)}`];
+    why.textContent = breaker.set !== "auto" ? `set by an operator: ${NOW[breaker.state]}` : breaker.state === "closed" && load.some(Boolean) ? load.filter(Boolean).join(", ") : NOW[breaker.state];
     for (const to in orders) orders[to].setAttribute("aria-pressed", String(to === breaker.set));
   } };
 }
 
+function originCard(signal) {
+  const status = createOriginStatus(), lines = h("ol", { class: "wires" });
+  const showLines = keep(lines, ({ name }) => name, (one) => line(one, signal));
+  const element = h("section", { class: "origin-card" }, status.element, lines);
+  return { element, show(group) {
+    element.dataset.tone = status.show(group);
+    showLines(group.edges);
+  } };
+}
+
 export function originsPage(page, { signal }) {
-  const title = h("h1", {}, "The origin, as its edges see it"), rest = h("p", { class: "quiet" });
-  const lines = h("ol", { class: "wires" }), sums = notes("Since these edges started"), form = faults(signal), place = h("div");
-  let begun = false;
-  const show = keep(lines, ({ name, of }) => `${name} ${of.name}`, (one) => line(one, signal));
+  const rest = h("p", { class: "quiet" }, "Loading…"), cards = h("div", { class: "origin-cards" });
+  const sums = notes("Totals since the edges started"), form = faults(signal), place = h("div");
+  let begun = false, groups = [];
+  const fill = keep(cards, ({ name }) => name, () => originCard(signal));
   const cluster = () => {
-    const { breakers = {} } = origin() ?? {}, open = (breakers.open ?? 0) + (breakers.half_open ?? 0);
     if (!origin()) return;
-    title.textContent = open ? `${many(open, "edge has", "edges have")} stopped using the origin` : "Every edge uses the origin";
-    place.replaceChildren(live.cluster.foreign_origin ? form.foreign : form.element);
+    const wanted = live.cluster.foreign_origin ? form.foreign : form.element;
+    if (place.firstChild !== wanted) place.replaceChildren(wanted);
     if (!begun && !live.cluster.foreign_origin) { begun = true; form.begin(); }
   };
   watch(signal, "/v1/origins", ({ edges, more }) => {
-    const found = edges.flatMap(({ edge: name, origins }) => origins.map((of) => ({ name, of })));
-    show(found);
-    const sum = (what) => found.reduce((all, { of }) => all + of[what], 0), refused = found.reduce((all, { of }) => all + of.breaker.refusals, 0);
-    sums.show([["Requests for it", count(sum("requests"))], ["Attempts per request", (sum("attempts") / Math.max(1, sum("requests"))).toFixed(2)],
-      ["Retries refused", count(sum("retries_denied"))], ["Rejected by breakers", count(refused)]]);
-    rest.textContent = more ? `${many(more, "more edge")} ${more === 1 ? "is" : "are"} not drawn.` : "";
-  });
+    const all = groupOrigins(edges), found = edges.flatMap(({ origins }) => origins);
+    groups = all.slice(0, MAX_ORIGINS);
+    fill(groups);
+    const sum = (what) => found.reduce((total, one) => total + one[what], 0), blocked = found.reduce((total, { breaker }) => total + breaker.refusals, 0);
+    sums.show([["Origin requests", count(sum("requests"))], ["Attempts per request", (sum("attempts") / Math.max(1, sum("requests"))).toFixed(2)],
+      ["Retries over budget", count(sum("retries_denied"))], ["Blocked by breakers", count(blocked)]]);
+    const omitted = [more > 0 && many(more, "more edge"), all.length > MAX_ORIGINS && many(all.length - MAX_ORIGINS, "more origin")].filter(Boolean);
+    rest.textContent = edges.length === 0 ? "No edge answers." : omitted.length ? `Not shown: ${omitted.join(", ")}.` : "";
+  }, (error) => rest.replaceChildren(h("span", { class: "fail" }, `✕ ${error.message}`)));
   on("cluster", signal, cluster);
+  on("problems", signal, () => fill(groups));
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, title, h("p", {}, "A breaker opens when the origin fails or takes too long. Clients then get a quick response, and the origin can recover."), place, sums.element),
-    h("div", { class: "stage" }, lines, rest)));
+    h("div", { class: "guide" }, h("h1", {}, "Origins"),
+      h("p", {}, "Each edge has a circuit breaker for each origin. It opens when the origin fails or times out, so that clients do not wait and the origin can recover."), place, sums.element),
+    h("div", { class: "stage" }, cards, rest)));
   cluster();
 }

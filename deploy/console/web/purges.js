@@ -1,12 +1,11 @@
 // Purges: order one, and watch it arrive. Each edge is a mark at its time; one that is cut off stays open
 // until it has caught up.
 
-import { choice, clock, h, keep, many, ms, s } from "./draw.js";
+import { DASH, choice, clock, h, keep, many, ms, s } from "./draw.js";
 import { edgesOf } from "./figures.js";
 import { at, send, watch } from "./live.js";
 import { action, quoted, terminal, typed } from "./parts.js";
 
-const MOST = 50; // purges in the list
 const NAMED = 14; // edges with a line of their own; more of them are marks on one line
 
 const KINDS = [["url", "URL"], ["prefix", "Prefix"], ["tag", "Tag"], ["all", "All"]];
@@ -15,6 +14,8 @@ const EXAMPLES = { url: "/", prefix: "/img/", tag: "news", all: "" };
 export const word = (selector) => (selector.all ? "everything" : Object.entries(selector).map(([kind, value]) =>
   (kind === "url" ? value : `${kind} ${typeof value === "object" ? `${value.host ?? ""}${value.path ?? ""}` : value}`)).join(" "));
 const selected = ({ selectors, soft }) => `${selectors.slice(0, 3).map(word).join(", ")}${selectors.length > 3 ? ` and ${selectors.length - 3} more` : ""}${soft ? " (soft)" : ""}`;
+/// Without the key, the console cannot tell which site has the host of a URL.
+const nameSites = ({ sites }) => (!sites ? DASH : sites.join(", ") || "All sites");
 
 /// The form: what to purge, and the same as a command.
 function order(ordered, url) {
@@ -35,9 +36,9 @@ function order(ordered, url) {
     told.textContent = `Applied by ${edges.acked} of ${many(edges.total, "edge")}.`;
     ordered(id);
   };
-  const form = h("form", { submit: (event) => event.preventDefault() }, choice("What", "kind", KINDS, kind, turn),
+  const form = h("form", { submit: (event) => event.preventDefault() }, choice("Purge by", "kind", KINDS, kind, turn),
     h("div", { class: "line" }, text, action("Purge", { type: "submit", class: "next", click, command, told })),
-    h("label", { class: "tick" }, soft, " Soft: keep it for when the origin fails"));
+    h("label", { class: "tick" }, soft, " Soft purge: mark as stale"));
   return [form, terminal(command, form), told];
 }
 
@@ -49,7 +50,7 @@ function arrivals({ delivery }) {
     const line = h("i", { class: state === "acked" ? "way" : "way open" });
     line.style.setProperty("--far", `${state === "acked" ? share(late ?? 0) : 100}%`);
     return h("li", {}, h("span", {}, edge), line,
-      h("b", { class: state === "acked" ? "" : "fail" }, state === "acked" ? (late == null ? "applied" : ms(late)) : state === "lapsed" ? "stopped using its cache" : state === "unreachable" ? "unreachable, pending" : "on its way"));
+      h("b", { class: state === "acked" ? "" : "fail" }, state === "acked" ? (late == null ? "applied" : ms(late)) : state === "lapsed" ? "stopped using its cache" : state === "unreachable" ? "unreachable, pending" : "pending"));
   };
   if (delivery.length <= NAMED) return h("ol", { class: "arrivals" }, [...done, ...open].map(mark));
   const column = new Map(), points = done.map(({ latency_ms: late }) => {
@@ -64,8 +65,8 @@ function arrivals({ delivery }) {
 }
 
 export function purgesPage(page, { path: [url], signal }) {
-  const title = h("h2", { class: "title" }, "The newest purge"), drawn = h("div", { class: "drawn" });
-  const table = h("table", { class: "purges" }, h("thead", {}, h("tr", {}, ["Purged", "At edges", "When", "By"].map((name) => h("th", { scope: "col" }, name)))));
+  const title = h("h2", { class: "title" }, "Latest purge"), drawn = h("div", { class: "drawn" });
+  const table = h("table", { class: "purges" }, h("thead", {}, h("tr", {}, ["Target", "Site", "Edges", "Time", "User"].map((name) => h("th", { scope: "col" }, name)))));
   let chosen = null, newest = null, shown = null, leave = () => {};
   // One purge is watched in detail: the newest, or the one that was chosen.
   const one = () => {
@@ -78,7 +79,7 @@ export function purgesPage(page, { path: [url], signal }) {
   const look = (id) => { chosen = id; one(); };
   const list = keep(table, ({ id }) => id, ({ id, at: when, by, ...purge }) => {
     const acked = h("td"), opener = h("button", { type: "button", class: "opens", click: () => look(id) }, selected(purge));
-    const element = h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, opener), acked, h("td", {}, clock(when)), h("td", {}, by)));
+    const element = h("tbody", {}, h("tr", {}, h("th", { scope: "row" }, opener), h("td", {}, nameSites(purge)), acked, h("td", {}, clock(when)), h("td", {}, by)));
     return { element, show({ edges }) {
       acked.textContent = edges ? `${edges.acked} of ${edges.total}` : "";
       acked.className = edges && edges.acked < edges.total ? "fail" : "";
@@ -87,20 +88,20 @@ export function purgesPage(page, { path: [url], signal }) {
   });
   const show = (purge) => {
     const { edges } = purge, last = Math.max(...purge.delivery.map(({ latency_ms: late }) => late ?? 0));
-    title.replaceChildren(`${selected(purge)}: `, edges.acked === edges.total ? `at ${many(edges.total, "edge")}${last > 0 ? ` after ${ms(last)}` : ""}`
-      : h("span", { class: "fail" }, `at ${edges.acked} of ${many(edges.total, "edge")}`));
+    title.replaceChildren("Purge ", h("code", {}, selected(purge)), " ", edges.acked === edges.total ? `applied at ${many(edges.total, "edge")}${last > 0 ? ` in ${ms(last)}` : ""}`
+      : h("span", { class: "fail" }, `applied at ${edges.acked} of ${many(edges.total, "edge")}`));
     drawn.replaceChildren(arrivals(purge));
   };
-  watch(signal, `${at("control", "v1/purges")}?most=${MOST}`, ({ purges }) => {
+  watch(signal, "/v1/purges", ({ purges }) => {
     newest = purges[0]?.id ?? null;
-    if (!newest) drawn.replaceChildren(h("p", { class: "quiet" }, "Nothing was purged yet."));
+    if (!newest) drawn.replaceChildren(h("p", { class: "quiet" }, "No purges yet."));
     list(purges);
     table.hidden = purges.length === 0;
     one();
   }, (error) => drawn.replaceChildren(h("p", { class: "fail" }, `✕ ${error.message}`)));
   page.replaceChildren(h("div", { class: "split" },
-    h("div", { class: "guide" }, h("h1", {}, "Purge, and watch it arrive"),
-      h("p", {}, "Each edge stops serving the purged responses, and reports when it did. An edge that is cut off catches up later."),
+    h("div", { class: "guide" }, h("h1", {}, "Purges"),
+      h("p", {}, "A purge removes cached responses at all edges. An unreachable edge applies it when it reconnects."),
       order(look, url)),
     h("div", { class: "stage" }, title, drawn, h("div", { class: "wide" }, table))));
   if (edgesOf().length === 0) drawn.replaceChildren();

@@ -20,7 +20,7 @@ function drawResult(reports) {
     ? h("p", { class: "miss" }, `Cannot decide: these pages differ even between identical requests, first at ${all[0].difference}`)
     : h("p", { class: "fail" }, `✕ Do not apply this file: ${many(conflicts, "request")} would have received a wrong response.`);
   return [
-    drawTable([many(requests, "request"), "Hit ratio", "Refused", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>
+    drawTable([many(requests, "request"), "Hit ratio", "Denied", "Redirected"], /** @type {const} */ (["current", "proposed"]).map((key) =>
       [key, percent(sum((one) => one[key].hits) / requests), count(sum((one) => one[key].refused)), count(sum((one) => one[key].redirected))])),
     ...conflicts === 0 ? [h("p", {}, "No conflicts. Both began with an empty cache.")] : [
       verdict, drawTable(["URL", "Requests differed in"], [...examples].slice(0, 10))],

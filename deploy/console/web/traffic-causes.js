@@ -39,7 +39,7 @@ export async function copyAdvice(advice, status, next = "Add it to the end of th
  * @param {ShowRequests} showRequests
  */
 function createRow({ cause }, showRequests) {
-  const share = h("b"), requests = h("small"), summary = h("p"), hint = h("p", { class: "quiet" }), bar = h("i", { class: "amount miss" });
+  const share = h("b"), requests = h("small"), summary = h("p"), hint = h("p", { class: "quiet" }), bar = h("i", { class: cause === "failed" ? "amount fail" : "amount miss" });
   const advice = h("pre"), status = h("p", { class: "quiet", role: "status" }), name = CAUSES[cause] ?? cause;
   const copy = h("button", { type: "button", "aria-label": `Copy the advice for ${name}`, click: () => copyAdvice(advice, status) }, "Copy");
   const box = h("div", { class: "advice" }, advice, copy), opener = createLinkButton(name, () => showRequests({ cause }));
@@ -82,10 +82,10 @@ export function createCauses(showRequests) {
     draw();
     setText(note, [
       report.causes.length ? "Shares of all requests." : "No request has missed the cache.",
-      report.local > 0 && `The edges answered ${percent(report.local / report.requests)} themselves: redirects, refusals and functions.`,
+      report.local > 0 && `The edges answered ${percent(report.local / report.requests)} themselves: redirects, denials and functions.`,
       !report.site && report.causes.length > 0 && "Select a site to get advice.",
     ].filter(Boolean).join(" "));
     setText(command, `meridian traffic misses${siteArgument}`);
   };
-  return { element: h("section", {}, h("h2", {}, "Why requests miss"), note, list, h("p", {}, more), h("p", { class: "terminal" }, command)), show };
+  return { element: h("section", {}, h("h2", {}, "Cache misses by cause"), note, list, h("p", {}, more), h("p", { class: "terminal" }, command)), show };
 }

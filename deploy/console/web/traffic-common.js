@@ -5,8 +5,6 @@ import { live } from "./live.js";
 import { menu } from "./parts.js";
 
 /**
- * @typedef {{ requests: number, hits: number, errors: number, miss_micros: number, causes: Record<string, number> }} Totals
- * @typedef {{ at: number, totals: Totals }} Minute
  * @typedef {{ name: string, value: number, error: number }} TopRow
  * @typedef {{ edge: string, error: string }} EdgeError
  * @typedef {object} CauseRow
@@ -19,7 +17,6 @@ import { menu } from "./parts.js";
  * @property {string | null} hint
  * @typedef {object} Report
  * @property {string | null} site
- * @property {Record<string, number>} sites
  * @property {number} since
  * @property {number} edges
  * @property {EdgeError[]} unreachable
@@ -30,14 +27,13 @@ import { menu } from "./parts.js";
  * @property {number} hit_ratio
  * @property {CauseRow[]} causes
  * @property {Record<string, TopRow[]>} top
- * @property {Minute[]} minutes
  * @typedef {(filters: Record<string, string>) => void} ShowRequests Sets the filters of the tail and moves to it.
  */
 
 /** @type {Record<string, string>} */
 export const CAUSES = {
   first: "First request", expired: "Expired", evicted: "Evicted", purged: "Purged", query: "Query parameter",
-  variant: "Variant", rule: "Cache skipped", method: "Method", "not-stored": "Not cacheable",
+  variant: "Variant", rule: "Cache skipped", method: "Method", "not-stored": "Not cacheable", failed: "Origin errors",
 };
 
 /** @returns {{ may_change: boolean, site: string | null } | null} */

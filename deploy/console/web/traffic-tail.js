@@ -39,7 +39,7 @@ function createRow(line, showRequests) {
     h("td", {}, h("div", { class: "clipped" }, createLinkButton(client, () => showRequests({ client })))),
     h("td", {}, line.method), h("td", {}, h("div", { class: "clipped" }, createUrlMenu(line.url, showRequests))),
     h("td", { class: status >= 500 && "fail" }, String(status)),
-    h("td", {}, h("span", { class: cause ? "miss" : HITS.includes(outcome) && "hit" }, outcome), cause && [" ", h("small", {}, CAUSES[cause] ?? cause)]),
+    h("td", {}, h("span", { class: cause === "failed" ? "fail" : cause ? "miss" : HITS.includes(outcome) && "hit" }, outcome), cause && [" ", h("small", {}, CAUSES[cause] ?? cause)]),
     h("td", {}, size(line.bytes)), h("td", {}, ms(line.micros / 1000)));
 }
 
