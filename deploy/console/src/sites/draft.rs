@@ -1,14 +1,17 @@
 //! Converts a stored site to the text in the editor, and an edited text back. No I/O.
 
+use std::sync::LazyLock;
+
 use meridian_config::diff::format_diff;
 use meridian_config::edge::site_json::{
     format_site_file, parse_remote_site, stored_site_from_json, without_defaults,
 };
+use meridian_config::preset::Preset;
 use meridian_config::units::SiteName;
 use meridian_config::violation::Violation;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::sites::comments::Comments;
 use crate::sites::layout::format_file;
@@ -97,7 +100,57 @@ impl OriginalSite {
 }
 
 fn format_text(site: &Value, comments: &Comments, secrets: &Secrets) -> Result<String, String> {
-    let text = format_site_file(site).map_err(|error| error.to_string())?;
+    let folded = fold_preset(site);
+    let text =
+        format_site_file(folded.as_ref().unwrap_or(site)).map_err(|error| error.to_string())?;
     let table = text.parse::<toml::Table>().map_err(|error| error.message().to_owned())?;
     Ok(secrets.insert_markers(format_file(table, comments)))
+}
+
+/// Sites are stored with their preset expanded. Returns `site` with `preset` in place of what it
+/// added, if expanding that gives exactly `site` again.
+fn fold_preset(site: &Value) -> Option<Value> {
+    static ADDED: LazyLock<Vec<(Preset, Value)>> = LazyLock::new(|| {
+        let list_added = |preset| {
+            let site = json!({"name": "site", "hosts": ["h"], "origins": ["o"], "preset": preset});
+            let mut added = expand_site(&site)?;
+            added.as_object_mut()?.retain(|key, _| site.get(key).is_none());
+            Some((preset, added))
+        };
+        Preset::ALL.into_iter().filter_map(list_added).collect()
+    });
+    let count_rules = |site: &Value| site.get("rule").and_then(Value::as_array).map_or(0, Vec::len);
+    let candidates = ADDED.iter().map(|(preset, added)| {
+        let mut own = site.clone();
+        remove_added(&mut own, added);
+        (preset, own)
+    });
+    let (preset, mut own) = candidates
+        .min_by_key(|(_, own)| count_rules(own))
+        .filter(|(_, own)| count_rules(own) < count_rules(site))?;
+    own.as_object_mut()?.insert("preset".to_owned(), json!(preset));
+    (expand_site(&own)? == *site).then_some(own)
+}
+
+fn expand_site(site: &Value) -> Option<Value> {
+    let site = stored_site_from_json(site.get("name")?.as_str()?, site).ok()?;
+    Some(without_defaults(&site))
+}
+
+/// Removes from `own` what a preset has `added`. Returns whether anything is left.
+fn remove_added(own: &mut Value, added: &Value) -> bool {
+    match (own, added) {
+        (Value::Object(own), _) => {
+            own.retain(|key, own| added.get(key).is_none_or(|added| remove_added(own, added)));
+            !own.is_empty()
+        }
+        (Value::Array(own), Value::Array(added)) => {
+            // A preset appends to lists, so an entry before one of the site's own is its own too.
+            let length = own.iter().rposition(|entry| !added.contains(entry));
+            own.truncate(length.map_or(0, |last| last + 1));
+            own.retain(|entry| entry.is_string() || !added.contains(entry));
+            !own.is_empty()
+        }
+        (own, _) => *own != *added,
+    }
 }

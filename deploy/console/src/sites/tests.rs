@@ -64,6 +64,24 @@ fn an_unedited_text_is_the_stored_site() {
 }
 
 #[test]
+fn a_saved_site_keeps_its_preset() {
+    let own = "harmless_cookies = ['_gid', 'mine']\n[[rule]]\nwhen = { path = ['/a'] }\nttl = '7m'\n\
+               [[rule]]\nname = 'preset-last-resort'\nlast_resort = '2h'\n";
+    for name in Preset::ALL.map(Preset::name) {
+        let mut stored = create_site(&format!("{HEAD}preset = '{name}'\n{own}")).value;
+        let original = open_site(&stored, &Comments::default());
+        let text = &original.text;
+        assert!(text.contains(&format!("preset = \"{name}\"")), "{text}");
+        assert!(text.matches("[[rule]]").count() == 2 && !text.contains("utm_"), "{text}");
+        assert_eq!(original.parse_edit(text).unwrap().value, stored);
+
+        // The preset would bring back a rule that this site does not have.
+        stored["rule"].as_array_mut().unwrap().remove(0);
+        assert!(!open_site(&stored, &Comments::default()).text.contains("preset = "));
+    }
+}
+
+#[test]
 fn a_secret_follows_its_rule_but_cannot_change_its_key() {
     let original = open_site(&create_site(SECRETS).value, &Comments::default());
     let insert = |text: &str| text.replacen("[[rule]]", "[[rule]]\nttl = '1s'\n[[rule]]", 1);
