@@ -66,8 +66,11 @@ export const lacksQuorum = () => listProblems().some(({ code, affected }) => QUO
  * The problems of a node itself, worst first; not those that it reports about others.
  * @param {ClusterNode} node
  */
-export const findProblems = ({ name, role }) => listProblems().filter(({ affected, nodes, subject }) =>
-  affected.kind === (role === "control" ? "replica" : role) && (affected.name === name || ((role === "edge" || !subject) && nodes.includes(name))));
+export const findProblems = ({ name, role }) => listProblems().filter(({ affected, nodes, subject }) => {
+  // Nodes of several roles can share a problem that has no subject, and `affected` is only the first of them.
+  const isShared = ["edge", "replica", "front"].includes(affected.kind) && (!subject || (role === "edge" && affected.kind === "edge"));
+  return (affected.kind === (role === "control" ? "replica" : role) && affected.name === name) || (isShared && nodes.includes(name));
+});
 
 /** @param {Problem} problem */
 export const nameProblem = ({ code }) => (Object.hasOwn(SHORT_NAMES, code) ? SHORT_NAMES[code] : code.replaceAll("_", " "));
@@ -114,7 +117,7 @@ function createRow() {
   return { element, show(/** @type {Problem} */ problem) {
     element.dataset.tone = icon.ariaLabel = problem.severity;
     setText(title, problem.title);
-    setText(start, describeStart(problem));
+    setText(start, describeStart(problem) + (problem.code === "disk_off" ? ` (${problem.message})` : "")); // its title has no reason
     setText(effect, problem.effect.replaceAll(" %", "\u00a0%"));
     setText(next, problem.next?.label ?? "");
     next.hidden = !problem.next;
