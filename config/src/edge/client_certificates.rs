@@ -50,12 +50,18 @@ impl ClientCertificates {
     }
 }
 
-/// Only a rough check: the edge parses the certificates. A private key is rejected because a site's
-/// text is stored and shown unencrypted.
-fn check_pem(text: &str) -> Result<(), &'static str> {
+/// A site's CA certificates are stored and shown unencrypted.
+pub(super) fn reject_private_key(text: &str) -> Result<(), &'static str> {
     if text.contains("PRIVATE KEY-----") {
-        Err("contains a private key: only the certificate of the CA is needed")
-    } else if text.contains("CERTIFICATE-----") {
+        return Err("contains a private key: only the certificate of the CA is needed");
+    }
+    Ok(())
+}
+
+/// Only a rough check: the edge parses the certificates.
+fn check_pem(text: &str) -> Result<(), &'static str> {
+    reject_private_key(text)?;
+    if text.contains("CERTIFICATE-----") {
         Ok(())
     } else {
         Err("must contain a certificate in PEM format")
@@ -90,6 +96,19 @@ mod tests {
         fs::write(folder.path().join("ca.pem"), PEM).unwrap();
         assert_eq!(read(""), Ok(Some((None, Some(PEM.to_owned())))));
         assert!(read("roots_pem = 'a'").unwrap_err().contains("exactly one"));
+    }
+
+    #[test]
+    fn the_roots_of_an_upstream_may_not_hold_a_private_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("site.toml");
+        let text =
+            "origin = 'o'\n[[upstream]]\nname = 'o'\naddress = 'a:443'\ntls.roots = 'ca.pem'";
+        fs::write(&path, text).unwrap();
+        fs::write(folder.path().join("ca.pem"), format!("{PEM}-----BEGIN PRIVATE KEY-----"))
+            .unwrap();
+        let error = load_site(&path).err().unwrap().to_string();
+        assert!(error.contains("contains a private key"), "{error}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, absolute};
 
 use crate::edge::Site;
+use crate::edge::client_certificates::reject_private_key;
 use crate::edge::origin_tls::OriginTls;
 use crate::file::read_regular_file;
 use crate::load::parse_role;
@@ -79,7 +80,12 @@ impl Role for Site {
                 s3.inline_key(&at.key("upstream").index(index).key("s3"), errors);
             }
             let Some(tls) = &mut upstream.tls else { continue };
-            match tls.roots_file().map(read_regular_file) {
+            let read_roots = |file| {
+                let pem = read_regular_file(file)?;
+                reject_private_key(&pem)?;
+                Ok::<_, String>(pem)
+            };
+            match tls.roots_file().map(read_roots) {
                 Some(Ok(pem)) => {
                     (tls.roots, tls.roots_pem) = (OriginTls::default().roots, Some(pem))
                 }
