@@ -399,8 +399,7 @@ async fn series_agree_with_the_requests_of_clients() {
 #[tokio::test]
 async fn problems_are_those_of_status_with_their_effect() {
     let cluster =
-        Cluster::with_default_timeouts(&["--regions", "fra,iad", "--replicas", "3", "--direct"])
-            .await;
+        Cluster::with_default_timeouts(&["--regions", "fra,iad", "--replicas", "3"]).await;
     let console = Console::of(&cluster);
     let edge = cluster.edge("fra");
     Client::get(&edge.url).await;
@@ -419,7 +418,8 @@ async fn problems_are_those_of_status_with_their_effect() {
     let worst = &list["problems"][0];
     let origins = console.read_until("/v1/origins", |_| true).await;
     let origin = &origins["edges"][0]["origins"][0];
-    let title = format!("Origin {} returns errors", origin["address"].as_str().unwrap());
+    let url = cluster.file().origins[0].url.clone();
+    let title = format!("Origin {} returns errors", url.trim_start_matches("http://"));
     assert!(worst["title"].as_str().unwrap().starts_with(&title), "{worst:#}");
     assert!(worst["effect"].as_str().unwrap().ends_with("% fail."), "{worst:#}");
     assert_eq!(worst["links"], json!([{"from": "fra-1", "to": "origin-1"}]));

@@ -283,7 +283,10 @@ impl Context<'_> {
             None if about == About::Peer => "edge",
             None => "front", // the topology has all other nodes
         };
-        let address = self.find_origin(name).map(|origin| origin.address.clone());
+        // Under `up`, edges know only the address of the proxy that simulates their link.
+        let address = node
+            .and_then(|node| Some(node.url.split_once("://")?.1.trim_end_matches('/').to_owned()))
+            .or_else(|| Some(self.find_origin(name)?.address.clone()));
         AffectedPart {
             kind,
             name: name.to_owned(),
