@@ -317,9 +317,9 @@ pub struct Site {
     /// Example: `["Cache-Tags"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tag_headers: Vec<String>,
-    /// The networks that may purge this site with `PURGE` and `BAN` requests, without a token. Other
-    /// senders then get a 403. With a control plane, the token in `control.token_file` needs the
-    /// scope `purge`.
+    /// The networks that may purge this site without a token, with requests such as `PURGE` and
+    /// `BAN`. Other senders then get a 403. With a control plane, the token in `control.token_file`
+    /// needs the scope `purge`.
     /// Example: `["10.0.0.7/32"]`
     #[serde(default, skip_serializing_if = "<[Network]>::is_empty")]
     pub purge_allow: NetworkSet,

@@ -36,7 +36,7 @@ fn wrong_types_name_the_expected_value() {
             ("cores = -1", "must be a whole number from 1 to 65535"),
             ("accept = 1", "must be a table, not a whole number"),
             ("accept = []", "must be a table, not an array"),
-            ("token = 1979-05-27", "must be an array, not a date or time"),
+            ("token = 1979-05-27", "token: must be an array, not a date or time"),
             (
                 "cache.capacity = 1024",
                 "must be a size such as '64MiB' or '1KiB', not a whole number",
