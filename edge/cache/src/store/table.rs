@@ -284,7 +284,8 @@ impl<V: TableValue> Table<V> {
             let (kind, score) = occupied.get().current_rank(capacity);
             let mut queue = self.queue();
             queue.remove(position, hash); // in case the entry was replaced concurrently and queued at the same position
-            if kind != position.kind || score > position.score {
+            let has_room = self.balance.weight() <= capacity; // another thread has evicted meanwhile
+            if has_room || kind != position.kind || score > position.score {
                 let entry = occupied.get_mut();
                 entry.score = queue.push(kind, score, hash).score;
                 entry.kind = kind;
@@ -410,6 +411,22 @@ mod tests {
         }
         assert_eq!(table.weight_of(0), None);
         is_sound(&table);
+    }
+
+    #[test]
+    fn concurrent_evictions_remove_no_more_than_needed() {
+        let table = Table::new(200);
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for n in 0..20_000 {
+                    table.put(n, 100);
+                    assert!(n == 0 || table.weight() >= 200, "{n}");
+                }
+            });
+            while !writer.is_finished() {
+                table.resize(200, |_, _, _| {}); // as the timer of the memory budget does
+            }
+        });
     }
 
     /// The share of requests for 75 popular images that hit in a store with twice their size, while
