@@ -103,7 +103,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("site.toml");
         let text =
-            "origin = 'o'\n[[upstream]]\nname = 'o'\naddress = 'a:443'\ntls.roots = 'ca.pem'";
+            "origin = 'o'\n[[upstream]]\nname = 'o'\nurl = 'https://a'\ntls.roots = 'ca.pem'";
         fs::write(&path, text).unwrap();
         fs::write(folder.path().join("ca.pem"), format!("{PEM}-----BEGIN PRIVATE KEY-----"))
             .unwrap();

@@ -16,7 +16,7 @@ use meridian_control_wire::traffic::{
 use serde_json::Value;
 
 use crate::traffic::tracking::is_tracking;
-use crate::traffic::wording::{describe_input, describe_inputs};
+use crate::traffic::wording::describe_input;
 
 /// Min pairs of equal responses for any advice.
 const MIN_PAIRS: u64 = 20;
@@ -200,9 +200,7 @@ impl<'t> Advisor<'t> {
         }
         let mut hint = match found.iter().filter_map(|one| one.pairs).min() {
             Some(pairs) => format!("{pairs} pairs of responses were equal, and none differed."),
-            None => {
-                format!("Only analytics scripts in the browser use {}.", describe_inputs(detail))
-            }
+            None => "Only analytics scripts in the browser use this.".to_owned(),
         };
         let mut blocks = Vec::new();
         if inputs.iter().any(|input| input.starts_with(PARAMETER)) {
