@@ -48,7 +48,7 @@ fn apply_exceptions(cell: Cell, exchange: &Exchange, received: &Received, want: 
         want.retain(|line| !line.starts_with("interim 103"));
     }
     // The front door asks for the body before the edge has decided, unless the refusal overtakes it.
-    let is_expecting = request.find_header("expect").is_some() && !received.interim.is_empty();
+    let is_expecting = request.find_header("expect").is_some() && !received.interims.is_empty();
     if cell.route.has_front_door() && exchange.is_refused && is_expecting {
         want.push("interim 100".to_owned());
     }
