@@ -118,9 +118,7 @@ async fn no_purge_is_lost_if_its_sender_does_not_wait() {
     }
     eventually("the history has every purge", WAIT_TIMEOUT, async || {
         let history = run(&cluster, &["purge", "history", "--last", "100"]).await;
-        // A replica that stalls on a busy machine makes the edge refuse purges, and log that.
-        let has_stalled = cluster.up().stderr().contains("no control replica accepted the purge");
-        (has_stalled || targets.iter().all(|target| history.contains(target))).then_some(())
+        targets.iter().all(|target| history.contains(target)).then_some(())
     })
     .await;
 }
