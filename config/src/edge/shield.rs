@@ -1,4 +1,4 @@
-//! `[shield]`: edges that other edges fetch from instead of the origins.
+//! `[shield]`: edges that other edges fetch from instead of the origins, and the region cache.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use crate::units::{HumanDuration, NodeName};
 /// and the same secret recognize each other. They exchange cache tags and purge positions, so that
 /// a purge takes effect on both tiers. Without this table, another edge is treated like any client.
 ///
-/// Requests from another edge only go to origins, never to another shield, so there are at most two
-/// tiers and no loops.
+/// A request passes at most three edges: the client's, the owner of the URL in its region, and a
+/// shield. A shield only fetches from origins, so there are no loops.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Shield {
     /// The shields of this edge, at most 64, by the names of their `[[origin]]` tables. They must
@@ -22,16 +22,31 @@ pub struct Shield {
     /// Example: `["iad-1"]`
     #[serde(default)]
     pub nodes: Vec<NodeName>,
+    /// Whether the edges of this region act as one cache. Each URL has one owner among them. The
+    /// others fetch it from there, and keep copies of popular URLs only. The members come from the
+    /// control plane, so this needs `[control]`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub region_cache: bool,
+    /// Whether this edge is a shield for the cluster. The control plane announces it to all edges
+    /// that have this table and no `nodes`, so this needs `[control]`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub announce: bool,
+    /// The URL at which other edges reach `listen`, for `region_cache` and `announce`. It must lead
+    /// to this edge alone, not to a load balancer.
+    /// Default: `http://`, the host of `admin_url` and the port of `listen`.
+    /// Example: `"http://10.0.0.7:8080"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_url: Option<String>,
     /// The file with the secret that all edges share: one line of at least 16 visible characters.
     /// Example: `"node-secret"`
     pub secret_file: PathBuf,
     /// How long a request from another edge waits for a purge that the other edge has applied but
     /// this one has not received yet. After that, the request bypasses the cache and running
-    /// fetches.
+    /// fetches. Also how long the response to a POST waits for the owner of its URL to invalidate it.
     /// Range: 0s to 10s.
     #[serde(default = "default_catch_up")]
     pub catch_up: HumanDuration,
-    /// How long a shield may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
+    /// How long a shield or a peer may be silent while a probe (`OPTIONS *`) is unanswered. Then its waiting
     /// idempotent requests go to the next shield or the origins. Other requests fail after five
     /// times as long. Probes start when a request has waited for a third of this time.
     /// Range: 10ms to 1h.

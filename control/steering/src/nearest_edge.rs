@@ -24,9 +24,9 @@ use meridian_config::places::{
     estimate_round_trip, find_place, great_circle_km, measured_round_trip, round_trip,
 };
 use meridian_config::shared::Location;
-use meridian_config::signed_path::strip_token;
 use meridian_config::units::{NodeName, Region};
 use meridian_control_wire::base_url::BaseUrl;
+use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::steering::{RankedEdge, RoundTripBasis};
 use meridian_control_wire::{EdgeState, EdgeView, Intent};
 use parking_lot::RwLock;
@@ -375,21 +375,6 @@ fn measure_distance(client: &ClientLocation, group: &RegionEdges) -> Distance {
             Distance { km, round_trip: estimate_round_trip(km), basis: RoundTripBasis::GreatCircle }
         }
     }
-}
-
-/// The rendezvous hash of `edge` for the URL `key`; the highest score wins. FNV-1a over both, then
-/// the finalizer of splitmix64, because FNV-1a alone mixes its last bytes poorly.
-///
-/// This must never change: front doors and replicas of different versions must agree.
-pub fn rendezvous_score(edge: &str, key: &str) -> u64 {
-    let key = strip_token(key); // all viewers of a segment use one edge's cache
-    let separated = edge.bytes().chain([0]).chain(key.bytes());
-    let mut hash = separated.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
 }
 
 fn round_to_tenths(value: f64) -> f64 {

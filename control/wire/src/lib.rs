@@ -8,6 +8,7 @@
 //! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
+//! - [`peers`]: the edges that an edge fetches from, and the owner of a URL
 //! - [`limits`]: the rate limit counters that the edges of a region share
 //! - [`register`], [`site_history`], [`rollout`], [`seed`], [`steering`], [`pacelc`], [`members`],
 //!   [`replica_status`]: other resources of the control API
@@ -56,6 +57,7 @@ pub mod operation;
 pub mod outage;
 pub mod pacelc;
 pub mod pattern;
+pub mod peers;
 pub mod plugin_purge;
 pub mod problem;
 pub mod purge;

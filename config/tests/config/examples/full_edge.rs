@@ -120,6 +120,9 @@ pub(crate) fn full_edge() -> Edge {
         origin: vec![full_upstream()],
         shield: Some(Shield {
             nodes: vec!["i".parse().unwrap()],
+            region_cache: true,
+            announce: false,
+            peer_url: Some("http://p:1".into()),
             secret_file: "n".into(),
             catch_up: HumanDuration::millis(3),
             probe_timeout: HumanDuration::millis(31),

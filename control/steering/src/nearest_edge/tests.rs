@@ -229,14 +229,6 @@ fn rankings_state_their_reasons() {
 }
 
 #[test]
-fn preferences_never_change() {
-    // Computed by another program.
-    assert_eq!(rendezvous_score("", ""), 0x25fc_6dd3_6ce0_4b20);
-    assert_eq!(rendezvous_score("fra-1", "/a?b=c"), 0x30ff_d2e8_9620_673f);
-    assert_ne!(rendezvous_score("a", "b/c"), rendezvous_score("a/b", "c"));
-}
-
-#[test]
 fn loads_halve_each_second() {
     let start = sys::now();
     let map = EdgeMap::of(&[edge("a", "fra", (50.0, 8.5), Healthy, Active)]);

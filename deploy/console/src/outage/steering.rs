@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_control_steering::nearest_edge::rendezvous_score;
 use meridian_control_wire::outage::Verdict;
+use meridian_control_wire::peers::rendezvous_score;
 
 use crate::outage::{Edge, UrlList};
 

@@ -1,7 +1,7 @@
 //! Reports from scripted edges.
 
-use meridian_control_steering::nearest_edge::rendezvous_score;
 use meridian_control_wire::outage::{MAX_URLS, Part, Verdict};
+use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
 
 use super::advice::build_advice;
