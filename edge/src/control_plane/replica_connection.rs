@@ -157,7 +157,7 @@ impl ReplicaConnection {
         .await
     }
 
-    async fn send_request(
+    pub(crate) async fn send_request(
         &mut self,
         request: Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), ReplicaError> {
