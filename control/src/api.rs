@@ -3,8 +3,9 @@
 //!
 //! - [`routes`] the table of all endpoints · [`route`] the type of its rows
 //! - `edges`, `regions`, `steer`, `purges`, `registers`, `conflicts`, `seeds`, `status`,
-//!   `consistency_cost`, `tls`, `admin` the handlers, one file per resource · `config`, `siblings`
-//!   registers in `cp` and `ap` mode · `exchange` calls between replicas in `ap` mode
+//!   `consistency_cost`, `query_policies`, `tls`, `admin` the handlers, one file per resource ·
+//!   `config`, `siblings` registers in `cp` and `ap` mode · `exchange` calls between replicas in
+//!   `ap` mode
 //! - `site_secrets` encrypts and redacts the secrets of sites · `validation` validates register
 //!   values
 //! - `auth::site_tokens` tokens that are limited to sites · `registers::sites` history and rollback
@@ -30,6 +31,7 @@ mod exchange;
 mod forward;
 mod input;
 mod purges;
+pub(crate) mod query_policies;
 mod regions;
 pub(crate) mod registers;
 pub(crate) mod replica_listener;

@@ -33,6 +33,7 @@ use crate::edges::seed_schedule::SeedScheduler;
 use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
+use crate::policy_cache::PolicyCache;
 use crate::rollout_plan::StageMonitor;
 
 /// The state of a running replica.
@@ -45,6 +46,7 @@ pub(crate) struct Context {
     pub(crate) joins: Option<Arc<Joins>>,
     pub(crate) tokens: CurrentTokens,
     pub(crate) steering: ArcSwap<SteeringSettings>,
+    pub(crate) policies: PolicyCache,
     /// Applies a changed configuration file, if there is one.
     pub(crate) reloads: OnceLock<Arc<Reloader<Control>>>,
     pub(crate) stores: Stores,

@@ -12,6 +12,7 @@
 //! - [`reencryption`] encrypts the secrets of sites that were stored in clear text
 //! - [`site_history`] the revisions of sites
 //! - [`context`] the shared state of API resources
+//! - [`policy_cache`] the query policies of sites, for steering
 //! - [`rollout_plan`] decides whether a staged rollout continues
 //! - [`joins`] invitations, and certificates for nodes
 //! - [`edges`] the state of edges, and their change streams
@@ -22,7 +23,8 @@
 //!   author.
 //! - Acknowledged changes are on disk. Heartbeats are only kept in memory.
 //! - Nodes are found by their names in `[peers]`. An address from the network is only used for the
-//!   admin listener of an edge, if `[peers]` has none, and for a replica that has joined.
+//!   admin listener of an edge, if `[peers]` has none, and for a replica that has joined. The
+//!   `peer_url` of an edge is only passed on to other edges.
 //!
 //! This crate deliberately contains nothing about HTTP caching.
 
@@ -35,6 +37,7 @@ pub mod joins;
 mod membership;
 mod metrics;
 mod observers;
+mod policy_cache;
 mod reencryption;
 pub mod replica;
 mod rollout_plan;

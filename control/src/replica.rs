@@ -48,6 +48,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
+use crate::api::query_policies::refresh_policies;
 use crate::api::registers::rollouts::driver;
 use crate::api::replica_listener::ReplicaApi;
 use crate::api::routes::resource_labels;
@@ -62,6 +63,7 @@ use crate::joins::Joins;
 use crate::metrics::ControlMetrics;
 use crate::metrics::pacelc::Pacelc;
 use crate::observers::poll_replicas;
+use crate::policy_cache::PolicyCache;
 use crate::{certificates, membership, reencryption, seeding};
 
 /// Subdirectory of `data` for the `cp` data, if there is also `ap` data.
@@ -199,6 +201,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
         joins,
         tokens: CurrentTokens::new(tokens),
         steering: ArcSwap::from_pointee(steering),
+        policies: PolicyCache::default(),
         reloads: OnceLock::new(),
         stores,
         ap,
@@ -366,6 +369,7 @@ impl BoundReplica {
         tasks.spawn(membership::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(driver::run(Arc::clone(&context), stop.clone()));
         tasks.spawn(run_maintenance(Arc::clone(&context), stop.clone()));
+        tasks.spawn(refresh_policies(Arc::clone(&context), stop.clone()));
         tasks.spawn(poll_replicas(Arc::clone(&context), stop.clone()));
         if let Some(keyring) = &context.keyring {
             tasks.spawn(reencryption::run(Arc::clone(&context), Arc::clone(keyring), stop.clone()));

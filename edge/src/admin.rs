@@ -4,6 +4,7 @@
 //! - [`status`], [`metrics`] the same counters as JSON and for Prometheus · [`explain`] one URL
 //! - [`traffic`] why requests miss, top lists, the tail, and trials
 //! - [`outage`] what survives an origin outage · [`resolve`] from a URL to its cache key
+//! - [`query_policies`] the query parameters in cache keys, for front doors
 //!
 //! # Invariants
 //! - Changes need a token, except over loopback: the scope `operate` for breakers, `publish` for
@@ -21,6 +22,7 @@ mod memory_metrics;
 pub(crate) mod metrics;
 mod outage;
 mod purges;
+mod query_policies;
 mod reload;
 mod resolve;
 mod response_metrics;
@@ -114,8 +116,8 @@ impl Handler for Admin {
 }
 
 impl Admin {
-    /// Enforces `require_read_token`. Control replicas proxy `explain` and authenticate with their
-    /// certificate instead.
+    /// Enforces `require_read_token`. Control replicas pass on explanations and query policies, and
+    /// authenticate with their certificate instead.
     fn authorize_read(
         &self,
         endpoint: &Endpoint,
@@ -124,7 +126,8 @@ impl Admin {
     ) -> Result<(), Denied> {
         let role =
             connection.node().and_then(|handshake| NodeRole::from_names(&handshake.peer_names));
-        let is_replica = role == Some(NodeRole::Control) && endpoint.path == "/v1/explain";
+        let is_replica = role == Some(NodeRole::Control)
+            && matches!(endpoint.path, "/v1/explain" | "/v1/query-policies");
         if !self.require_read_token || !endpoint.is_plain_read() || is_replica {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use crate::source::Package;
 pub(crate) type Restraint = (&'static str, &'static [&'static str], &'static str);
 
 /// The rules that are the purpose of these packages.
-pub(crate) const RESTRAINTS: [Restraint; 21] = [
+pub(crate) const RESTRAINTS: [Restraint; 22] = [
     (
         "meridian-edge-http2",
         &["tokio", "hyper", "h2", "meridian-config"],
@@ -26,6 +26,11 @@ pub(crate) const RESTRAINTS: [Restraint; 21] = [
         "meridian-edge-access",
         &["tokio", "hyper", "meridian-edge-semantics"],
         "access is decided without waiting, from values",
+    ),
+    (
+        "meridian-edge-url",
+        &["tokio", "hyper", "meridian-edge-semantics"],
+        "nodes that do not cache need it to find the owner of a URL",
     ),
     (
         "meridian-edge-disk",

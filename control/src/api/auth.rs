@@ -123,7 +123,7 @@ fn is_node_read(
         })
     };
     match route.resource {
-        "edges" | "tls_hosts" => role == Some(NodeRole::Front),
+        "edges" | "query_policies" | "tls_hosts" => role == Some(NodeRole::Front),
         "observations" | "status" => {
             !headers.contains_key(FORWARDED) && (role == Some(NodeRole::Control) || has_secret())
         }

@@ -7,6 +7,8 @@
 //! - Visitors do not depend on a quorum: without a `Consistency` header, the replica answers from
 //!   its own state.
 
+use std::time::Duration;
+
 use http::StatusCode;
 use meridian_config::control::consistency::DataClass;
 use meridian_control_node::response::{ApiResponse, json};
@@ -18,6 +20,7 @@ use meridian_control_steering::nearest_edge::{EdgeMap, LocalHealth};
 use meridian_control_wire::frame::Mode;
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::steering::{ChosenEdge, Steering};
+use meridian_edge_url::key_targets::KeyTargets;
 
 use crate::api::admin::nodes::list_edges;
 use crate::api::consistency::{LEVEL_HEADER, Level, empty_barrier, local_barrier, store_error};
@@ -25,11 +28,15 @@ use crate::api::input::query_param;
 use crate::api::route::Call;
 use crate::context::Context;
 
+/// Max wait for current query policies, after which the last ones are used.
+const POLICY_WAIT: Duration = Duration::from_millis(250);
+
 /// Responds with the requested consistency, and reports the actual one.
 pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let Call { context, request, started_at, .. } = call;
     let store = context.store(DataClass::Health);
     let headers = request.headers();
+    let query = request.uri().query().map(str::to_owned);
     let level = match store.mode() {
         Mode::Cp if !headers.contains_key("consistency") => Level::Read(ReadLevel::Local),
         mode => Level::for_read(headers, mode)?,
@@ -51,18 +58,19 @@ pub(super) async fn get_steering(call: Call<'_>) -> Result<ApiResponse, ApiError
     let barrier = barrier.map_err(|error| {
         store_error(error).with_header(LEVEL_HEADER, header(&empty_barrier(store)))
     })?;
-    let mut response = rank_edges(context, request.uri().query())?;
+    let mut response = rank_edges(context, query.as_deref()).await?;
     response.headers_mut().insert(LEVEL_HEADER, header(&barrier));
     Ok(response)
 }
 
 /// Returns the ranking; `edge` is `null` if no edge is usable.
-fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, ApiError> {
+async fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, ApiError> {
     let rule = "must be a label such as fra, lat,lon such as 50.03,8.57, or an IP address";
     let from = query_param(query, "from").ok_or_else(|| {
         ApiError::new(ErrorCode::BadRequest, format!("the parameter from is missing: it {rule}"))
     })??;
     let url = query_param(query, "url").transpose()?;
+    let target = format_key_target(context, url.as_deref().unwrap_or("/")).await;
     let steering = context.steering.load();
     let health = LocalHealth { full_at: steering.full_at, ..LocalHealth::default() };
     let map = EdgeMap::new(&list_edges(context), &health);
@@ -77,7 +85,7 @@ fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, Api
             return Err(ApiError::new(ErrorCode::BadRequest, detail));
         }
     };
-    let ranking = map.ranking(&client, path_and_query(url.as_deref().unwrap_or("/")));
+    let ranking = map.ranking(&client, &target);
     let edge = ranking.iter().find(|ranked| ranked.usable).map(|ranked| ChosenEdge {
         name: ranked.edge.clone(),
         url: ranked.url.clone(),
@@ -87,29 +95,9 @@ fn rank_edges(context: &Context, query: Option<&str>) -> Result<ApiResponse, Api
     Ok(json(StatusCode::OK, &Steering { from, location, edge, ranking }))
 }
 
-/// Path and query of a URL or of a path: front doors hash these.
-fn path_and_query(url: &str) -> &str {
-    if url.starts_with('/') {
-        return url;
-    }
-    let Some((_, rest)) = url.split_once("://") else { return url };
-    rest.find('/').and_then(|at| rest.get(at..)).unwrap_or("/")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::path_and_query;
-
-    #[test]
-    fn uses_the_path_and_query_of_a_url() {
-        let rows = [
-            ("http://127.0.0.1:8080/a?b", "/a?b"),
-            ("https://shop.example", "/"),
-            ("/a?b=http://c/d", "/a?b=http://c/d"),
-            ("/a", "/a"),
-        ];
-        for (url, want) in rows {
-            assert_eq!(path_and_query(url), want);
-        }
-    }
+/// The path and query of a URL or a path as in its cache key: front doors hash these.
+async fn format_key_target(context: &Context, url: &str) -> String {
+    let policies = if url.contains('?') { context.policies.read(POLICY_WAIT).await } else { None };
+    let unknown = KeyTargets::default();
+    policies.as_ref().map_or(&unknown, |policies| &policies.targets).format_url(None, url)
 }

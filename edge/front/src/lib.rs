@@ -1,8 +1,8 @@
 //! The front door: redirects each client to the nearest usable edge with a 307, or proxies its
 //! requests.
 //!
-//! - `state.rs`: the state of the edges. `poller.rs`: updates it from any replica, and keeps it
-//!   while none is reachable
+//! - `state.rs`: the state of the edges. `poller.rs`: updates it and the query policies of sites
+//!   from any replica, and keeps them while none is reachable
 //! - `edge_monitor.rs`: detects immediately when an edge stops listening. `edge_probes.rs`: whether
 //!   this node can reach edges that the control plane reports as unhealthy
 //! - `dns.rs`: steering by DNS, if configured; `dns_zone.rs`: from a query to its response;

@@ -5,6 +5,7 @@
 //! single response is consistent. Any replica responds with its own state, so a failover of clients
 //! does not depend on a leader or an election.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,8 @@ use meridian_control_tls::node_role::NodeRole;
 use meridian_control_wire::Edges;
 use meridian_control_wire::front_tls::{FrontTls, LocalHosts};
 use meridian_control_wire::observation::Observers;
+use meridian_control_wire::steering::MAX_POLICIES_SIZE;
+use meridian_edge_url::key_targets::KeyTargets;
 use tokio_util::sync::CancellationToken;
 
 use crate::state::FrontState;
@@ -34,6 +37,8 @@ const READ_LEVEL: HeaderValue = HeaderValue::from_static("local");
 const MAX_TLS_RESPONSE: usize = 64 << 20;
 /// Interval between polls for the hosts whose certificates the local CA issues.
 const HOSTS_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between polls for the query policies of sites.
+const POLICIES_INTERVAL: Duration = Duration::from_secs(1);
 /// Max characters of an unusable response in the log.
 const MAX_LOGGED_CHARS: usize = 500;
 
@@ -107,6 +112,10 @@ struct Poller {
     has_warned: bool,
     /// When the hosts for the local CA were last polled.
     hosts_polled_at: Option<Instant>,
+    /// When the query policies were last polled.
+    policies_polled_at: Option<Instant>,
+    /// The `ETag` of the query policies in use.
+    policies_etag: Option<HeaderValue>,
 }
 
 impl Poller {
@@ -124,6 +133,7 @@ impl Poller {
                     self.on_success(front, name, edges);
                     self.sync_certificates(front, address).await;
                     self.sync_local_hosts(front, address).await;
+                    self.sync_query_policies(front, address).await;
                     return;
                 }
                 Ok(edges) => isolated = Some((name, edges)),
@@ -282,6 +292,43 @@ impl Poller {
             _ => tracing::debug!(%address, "cannot request the hosts with local certificates"),
         }
     }
+
+    /// Fetches the query policies of sites. On failure the previous ones stay in use, and without
+    /// any, as with older replicas, the whole query is hashed.
+    async fn sync_query_policies(&mut self, front: &FrontState, address: &Address) {
+        let now = sys::now();
+        let is_recent = |last| now.saturating_duration_since(last) < POLICIES_INTERVAL;
+        if self.policies_polled_at.is_some_and(is_recent) || !has_choice(front) {
+            return;
+        }
+        self.policies_polled_at = Some(now);
+        let mut request = build_get(front, "/v1/query-policies");
+        request.headers_mut().extend(self.policies_etag.clone().map(|etag| (IF_NONE_MATCH, etag)));
+        let timeout = front.config.limits.call_timeout.get();
+        let response =
+            match self.send_request(front, address, request, MAX_POLICIES_SIZE, timeout).await {
+                Ok(response) if response.status() == StatusCode::OK => response,
+                Ok(_) => return, // unchanged, or an older replica
+                Err(error) => return tracing::debug!(%error, "cannot request query policies"),
+            };
+        let Some(etag) = response.headers().get(ETAG).cloned() else {
+            return; // the replica has not received any yet
+        };
+        let compile = move || serde_json::from_slice(response.body()).map(KeyTargets::new);
+        match sys::blocking(compile).await {
+            Ok(Ok(targets)) => front.key_targets.store(Arc::new(targets)),
+            Ok(Err(error)) => tracing::warn!(%address, %error, "cannot read query policies"),
+            Err(error) => tracing::error!(%error, "cannot compile query policies"),
+        }
+        self.policies_etag = Some(etag);
+    }
+}
+
+/// Whether a region has several edges. Otherwise the URL does not matter.
+fn has_choice(front: &FrontState) -> bool {
+    let view = front.view.load();
+    let mut regions = BTreeSet::new();
+    view.edges.iter().any(|edge| !regions.insert(&edge.region))
 }
 
 /// A GET with the token of `token_file`, if there is one.

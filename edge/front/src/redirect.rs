@@ -72,6 +72,8 @@ const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 pub(crate) struct SteeringInput {
     /// Path and query, without the location parameter.
     pub(crate) path: String,
+    /// The same as in the cache key, so that the first choice among edges is the owner of the URL.
+    pub(crate) key_target: String,
     pub(crate) client: ClientLocation,
     /// Whether the client specified its own location.
     has_explicit_location: bool,
@@ -107,8 +109,13 @@ impl SteeringInput {
             .ok_or_else(no_edge_error)?;
         let has_explicit_location =
             parameter.is_some() || headers.keys().any(|name| *name == FROM_HEADER);
-        Ok(Self { path: target.path, client, has_explicit_location })
+        let key_target = format_key_target(front, request, &target.path);
+        Ok(Self { path: target.path, key_target, client, has_explicit_location })
     }
+}
+
+fn format_key_target<B>(front: &FrontState, request: &Request<B>, target: &str) -> String {
+    front.key_targets.load().format_target(|| request_host(request), target)
 }
 
 /// Builds the 307 for `request` from a client at `from`, and adds the client to the load of the
@@ -132,7 +139,12 @@ pub(crate) fn redirect<B>(
     }
     let view = front.view.load();
     let filter = |edge: &Candidate| edge.url_for(is_https).is_some();
-    let chosen = view.map.choose_edge(&input.client, &input.path, &mut front.lock_loads(), filter);
+    // The edge gets the target as it is in `Location`.
+    let key_target = match Cow::from(utf8_percent_encode(&input.path, ESCAPED)) {
+        Cow::Borrowed(_) => input.key_target,
+        Cow::Owned(escaped) => format_key_target(front, request, &escaped),
+    };
+    let chosen = view.map.choose_edge(&input.client, &key_target, &mut front.lock_loads(), filter);
     let chosen = chosen.and_then(|(group, edge)| Some((group, edge.url_for(is_https)?)));
     let (group, url) = chosen
         .ok_or_else(|| if view.map.is_usable() { no_https_error() } else { no_edge_error() })?;

@@ -143,6 +143,7 @@ pub async fn bind(config: Front) -> Result<BoundFront, NodeError> {
         steering: ArcSwap::from_pointee(steering),
         tokens: CurrentTokens::new(tokens),
         reloads: OnceLock::new(),
+        key_targets: ArcSwap::default(),
         view: ArcSwap::default(),
         health: Mutex::new(health),
         edges_changed: Notify::new(),

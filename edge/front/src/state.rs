@@ -30,6 +30,7 @@ use meridian_control_wire::{EdgeState, EdgeView, Edges, Intent};
 use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
+use meridian_edge_url::key_targets::KeyTargets;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
@@ -62,6 +63,8 @@ pub(crate) struct FrontState {
     pub(crate) read_token: Mutex<Option<header::HeaderValue>>,
     /// Applies a changed configuration file, if there is one.
     pub(crate) reloads: OnceLock<Arc<Reloader<Front>>>,
+    /// The query policies of the sites, as last reported by a replica.
+    pub(crate) key_targets: ArcSwap<KeyTargets>,
     pub(crate) view: ArcSwap<ClusterView>,
     /// This node's own observations of edges. Updates of the view must hold this lock.
     pub(crate) health: Mutex<LocalHealth>,

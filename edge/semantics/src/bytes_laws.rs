@@ -27,10 +27,10 @@ use crate::structured::{self, BareItem, Member, Parser};
 use crate::targeted::{EffectiveDirectives, SURROGATE_CONTROL};
 use crate::validate::{EntityTag, Validators, any_tag};
 use crate::vary::{Codings, Vary};
-use crate::{date, hop_by_hop, language, list, target, trailers};
+use crate::{date, hop_by_hop, language, list, trailers};
 
 /// Values that some parser accepts.
-const SOUND: [&str; 35] = [
+const SOUND: [&str; 33] = [
     "max-age=60, s-maxage=\"5\", no-cache=\"set-cookie, x-a\", private",
     "no-store, stale-while-revalidate=30;x=\"a;,b\", public",
     "max-age=60+30, no-store",
@@ -55,8 +55,6 @@ const SOUND: [&str; 35] = [
     "for=192.0.2.1;proto=http;host=\"a:80\", for=\"[2001:db8::1]\"",
     "192.0.2.1, 2001:db8::1",
     "meridian; id=\"fra-1\", other;x=\"a,b;c\"",
-    "/a/b/../c/./d%2e%2E/%7euser/%2F?x=%41&y",
-    "/%2e%2e/..%2f/%25%34%31",
     "www.example.com:8080",
     "[2001:db8::1]:443",
     "8589934592",
@@ -334,28 +332,6 @@ proptest! {
             prop_assert!(range.range.last < range.complete_length);
             prop_assert_eq!(read(range.to_value()), Some(range));
         }
-    }
-
-    #[test]
-    fn normalising_is_idempotent_and_bounded(text in bytes("%")) {
-        let text = String::from_utf8_lossy(&text);
-        let spelled = |path: &str, query: Option<&str>| {
-            let mut into = String::new();
-            target::write_target(&mut into, path, query);
-            into
-        };
-        let (path, query) = match text.split_once('?') {
-            Some((path, query)) => (format!("/{path}"), Some(query)),
-            None => (format!("/{text}"), None),
-        };
-        let once = spelled(&path, query);
-        let most = |text: &str| -> usize {
-            text.bytes().map(|byte| if byte.is_ascii() && byte != b'"' { 1 } else { 3 }).sum()
-        };
-        prop_assert!(once.len() <= most(&path) + query.map_or(0, |query| most(query) + 1));
-        let (path, query) = once.split_once('?').map_or((&*once, None), |(p, q)| (p, Some(q)));
-        prop_assert_eq!(&spelled(path, query), &once);
-        prop_assert!(!path.split('/').any(|segment| matches!(segment, "." | "..")), "{}", once);
     }
 
     #[test]

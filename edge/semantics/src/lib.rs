@@ -26,7 +26,7 @@
 //! | [`invalidate`], [`groups`] | what an unsafe request invalidates (§4.4, RFC 9875) |
 //! | [`header_edits`] | how site rules edit headers for clients |
 //! | [`hop_by_hop`], [`trailers`] | headers that are not forwarded (RFC 9110 §7.6.1, §6.5.1) |
-//! | [`authority`], [`target`] | syntax of hosts; normalised targets (RFC 3986 §6.2) |
+//! | [`authority`] | syntax of hosts (RFC 3986 §3.2) |
 //! | [`forwarded`], [`cdn_loop`] | the client and the nodes of a request (RFC 7239, RFC 8586) |
 //! | [`cache_status`], [`proxy_status`] | reports of outcomes (RFC 9211) and errors (RFC 9209) |
 //! | [`policy`], [`time`], [`exchange`] | inputs from callers |
@@ -80,7 +80,6 @@ pub mod hop_by_hop;
 pub mod trailers;
 
 pub mod authority;
-pub mod target;
 
 pub mod cdn_loop;
 pub mod forwarded;

@@ -18,6 +18,7 @@ use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::seed::SeedUrl;
 use meridian_control_wire::series::EdgeSeries;
+use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::{EdgeTraffic, TailPage, UnstablePage};
 use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_control_wire::uncounted::UncountedMark;
@@ -79,10 +80,10 @@ pub(super) const ROUTES: &[Route] = &[
         handler: Handler::Immediate(Admin::get_store),
     },
     Route {
-        endpoint: Endpoint::get("/v1/stored", "Lists cached URLs")
+        endpoint: Endpoint::get("/v1/stored", "Lists cached URLs, the most used first")
             .parameters(&[Parameter::query("most", "Maximum number of URLs, up to 10000")])
             .returns::<Vec<SeedUrl>>(),
-        handler: Handler::Immediate(Admin::list_stored),
+        handler: Handler::Async(|admin, call| Box::pin(admin.list_stored(call))),
     },
     Route {
         endpoint: Endpoint::change(
@@ -107,6 +108,14 @@ pub(super) const ROUTES: &[Route] = &[
             .parameters(&[Parameter::query("secrets", "`stored`: no placeholders for secrets")])
             .returns::<Value>(),
         handler: Handler::Immediate(Admin::get_site),
+    },
+    Route {
+        endpoint: Endpoint::get(
+            "/v1/query-policies",
+            "Lists the query parameters in the cache keys of each site",
+        )
+        .returns::<QueryPolicies>(),
+        handler: Handler::Immediate(Admin::get_query_policies),
     },
     Route {
         endpoint: Endpoint::get("/v1/series", "Counts the responses to clients over time")

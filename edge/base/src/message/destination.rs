@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderMap, Uri};
-use meridian_edge_semantics::target::{normalise, write_path};
+use meridian_edge_url::target::{normalise, write_path};
 
 use crate::message::host;
 use crate::message::unkeyed_input::is_ambiguous;

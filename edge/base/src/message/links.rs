@@ -6,7 +6,7 @@
 use http::header::{self, HeaderName, HeaderValue};
 use meridian_edge_access::target::split_query;
 use meridian_edge_semantics::authority::is_authority;
-use meridian_edge_semantics::target::write_target;
+use meridian_edge_url::target::write_target;
 
 /// The headers whose links the edge adjusts for clients.
 pub const LINK_HEADERS: [HeaderName; 3] =

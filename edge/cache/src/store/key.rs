@@ -4,11 +4,11 @@
 //!
 //! # Invariants
 //! - Targets that RFC 3986 §6.2.2 calls equivalent have one key. Upstream gets the same normalised
-//!   target as the key (`meridian_edge_semantics::target`), so that a response is never stored under a
+//!   target as the key (`meridian_edge_url::target`), so that a response is never stored under a
 //!   target that did not produce it.
 //! - Parts cannot be confused: they are separated by bytes that no target contains.
 
-use std::borrow::{Borrow, Cow};
+use std::borrow::Borrow;
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt;
@@ -18,8 +18,8 @@ use memchr::memchr;
 use meridian_config::query::Query;
 use meridian_edge_base::message::host::normalize_authority;
 use meridian_edge_base::message::proxy_headers::PublicUrl;
-use meridian_edge_semantics::target::normalise;
-use percent_encoding::percent_decode_str;
+use meridian_edge_url::key_query::{is_keyed, parameter_name, write_query};
+use meridian_edge_url::target::normalise;
 
 use crate::purge::client_targets::ClientTargets;
 use crate::purge::selector::{Resource, TARGET_SEPARATOR};
@@ -230,34 +230,6 @@ fn add_to_scheme(key: &mut String, label: &str, value: &str) {
     }
 }
 
-fn write_query(out: &mut String, query: &str, rules: &Query) {
-    if rules.keep.is_none() && rules.drop.is_empty() && !rules.sort {
-        out.push('?');
-        normalise(out, query);
-        return;
-    }
-    // Compares decoded names, as the origin does: `%69d` is `id`.
-    let named = |parameter| (parameter_name(parameter), parameter);
-    let mut parameters: Vec<_> =
-        query.split('&').map(named).filter(|(name, text)| is_keyed(rules, name, text)).collect();
-    if rules.sort {
-        // A stable sort, because the order of equal names may matter.
-        parameters.sort_by(|(one, _), (other, _)| one.cmp(other));
-    }
-    for (n, (_, parameter)) in parameters.into_iter().enumerate() {
-        out.push(if n == 0 { '?' } else { '&' });
-        normalise(out, parameter);
-    }
-}
-
-/// Whether a parameter is part of the key. One with a `;` always is: some origins split it into
-/// several parameters, and its first name would hide the others.
-fn is_keyed(rules: &Query, name: &[u8], parameter: &str) -> bool {
-    let is_allowed =
-        rules.keep.as_ref().is_none_or(|keep| keep.iter().any(|p| matches_name(p, name)));
-    is_allowed && !rules.drop.iter().any(|p| matches_name(p, name)) || parameter.contains(';')
-}
-
 /// `target` without the parameters that the site excludes from the key; `None` if it excludes none.
 pub fn strip_unkeyed(target: &str, rules: &Query) -> Option<String> {
     if rules.keep.is_none() && rules.drop.is_empty() {
@@ -289,19 +261,6 @@ pub fn list_dropped(query: &str, rules: &Query, present: &str) -> String {
         }
     }
     dropped
-}
-
-/// The decoded name of a parameter.
-fn parameter_name(parameter: &str) -> Cow<'_, [u8]> {
-    percent_decode_str(parameter.split('=').next().unwrap_or_default()).into()
-}
-
-/// Whether `pattern` matches `name`; a trailing `*` matches any suffix.
-fn matches_name(pattern: &str, name: &[u8]) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(start) => name.starts_with(start.as_bytes()),
-        None => name == pattern.as_bytes(),
-    }
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl Failover {
 
     /// The nearest edge that has not been tried yet; one that hangs only if there is no other.
     fn select_edge(&self, request: &ProxiedRequest<'_>) -> Option<Arc<UpstreamEdge>> {
-        let ProxiedRequest { input: SteeringInput { client, path, .. }, tried, .. } = request;
+        let ProxiedRequest { input: SteeringInput { client, key_target, .. }, tried, .. } = request;
         let view = self.front.view.load();
         let select = |allow_hung: bool| {
             let filter = |edge: &Candidate| {
@@ -143,10 +143,10 @@ impl Failover {
             };
             if tried.is_empty() {
                 let chosen =
-                    view.map.choose_edge(client, path, &mut self.front.lock_loads(), filter);
+                    view.map.choose_edge(client, key_target, &mut self.front.lock_loads(), filter);
                 return chosen.map(|(_group, edge)| edge);
             }
-            view.map.nearest_edges(client, path, filter).first().copied()
+            view.map.nearest_edges(client, key_target, filter).first().copied()
         };
         self.edges.find_edge(select(false).or_else(|| select(true))?)
     }

@@ -189,5 +189,21 @@ mod tests {
             prop_assert!(once.starts_with('/'));
             prop_assert!(!once.split('/').any(|segment| matches!(segment, "." | "..")));
         }
+
+        #[test]
+        fn normalising_is_idempotent_and_bounded(
+            text in r#"(%|%2[eEfF5]|%3[41]|%41|[./?"0-9a-f]|/\.\.?|\PC|[\x00-\x20]){0,30}"#,
+        ) {
+            let normalize = |text: &str| match text.split_once('?') {
+                Some((path, query)) => target(path, Some(query)),
+                None => target(text, None),
+            };
+            let once = normalize(&format!("/{text}"));
+            let widths = text.bytes().map(|byte| if byte.is_ascii() && byte != b'"' { 1 } else { 3 });
+            prop_assert!(once.len() <= 1 + widths.sum::<usize>());
+            prop_assert_eq!(&normalize(&once), &once);
+            let path = once.split('?').next().unwrap();
+            prop_assert!(!path.split('/').any(|segment| matches!(segment, "." | "..")), "{}", once);
+        }
     }
 }
