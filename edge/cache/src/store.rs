@@ -47,6 +47,7 @@ pub mod ticket;
 mod tier;
 pub mod withdrawal;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -267,6 +268,10 @@ impl Store {
         self.pins.pin(key, until)
     }
 
+    pub fn is_pinned(&self, key: &str) -> bool {
+        self.pins.contains(key)
+    }
+
     /// Removes expired pins.
     pub fn expire_pins(&self, now: Instant) {
         for (key, slot) in self.pins.expire(now) {
@@ -283,6 +288,30 @@ impl Store {
     /// Iterates over the first variant of each key.
     pub fn list(&self) -> impl Iterator<Item = CacheObject> {
         self.slots.values().filter_map(|slot| slot.first().cloned())
+    }
+
+    /// The first variants of the `max` most used keys among those that pass `filter`, the most used
+    /// first. Keys with more uses than the table counts are in any order.
+    pub fn list_most_used(
+        &self,
+        max: usize,
+        filter: impl Fn(&CacheObject) -> bool,
+    ) -> Vec<CacheObject> {
+        let keep_best = |found: &mut Vec<(u8, CacheObject)>| {
+            found.sort_by_key(|(uses, _)| Reverse(*uses));
+            found.truncate(max);
+        };
+        let mut found = Vec::new();
+        for (uses, slot) in self.slots.values_with_uses() {
+            found.extend(
+                slot.first().filter(|first| filter(first)).map(|first| (uses, first.clone())),
+            );
+            if found.len() / 2 > max {
+                keep_best(&mut found);
+            }
+        }
+        keep_best(&mut found);
+        found.into_iter().map(|(_, stored)| stored).collect()
     }
 
     /// Applies purges and withdrawal to `stored`. A withdrawn response needs validation, and yields

@@ -13,6 +13,7 @@ use meridian_config::shared::Scope;
 use meridian_control_node::metrics_format;
 use meridian_control_node::query::{Plus, parse_params};
 use meridian_control_node::reload::Reloader;
+use meridian_control_node::sys;
 use meridian_control_node::tokens::Denied;
 use meridian_control_wire::edge_admin::{BreakerRequest, BreakerView, StoreView, StoredReceipt};
 use meridian_control_wire::seed::{SeedOutcome, SeedUrl};
@@ -260,31 +261,25 @@ impl Admin {
         })
     }
 
-    /// `GET /v1/stored?most=N`: lists cached URLs in the format of seeds. A full cache retains the
-    /// most popular URLs.
-    pub(super) fn list_stored(&self, call: &SyncCall<'_>) -> Response<Body> {
-        let max = match call.query.strip_prefix("most=").map(str::parse) {
-            None if call.query.is_empty() => MAX_LISTED,
+    /// `GET /v1/stored?most=N`: lists the most used URLs in the format of seeds.
+    pub(super) async fn list_stored(self, call: AsyncCall) -> Response<Body> {
+        let method = call.request.method().clone();
+        let query = call.request.uri().query().unwrap_or_default();
+        let max = match query.strip_prefix("most=").map(str::parse) {
+            None if query.is_empty() => MAX_LISTED,
             Some(Ok(max)) if max <= MAX_LISTED => max,
             _ => {
                 let detail = format!("the only parameter is most=N, at most {MAX_LISTED}");
-                return problem(call.method, StatusCode::BAD_REQUEST, "bad_request", &detail);
+                return problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail);
             }
         };
-        let sites = self.edge.sites.load();
-        let seed = |stored: CacheObject| {
-            let resource = key::resource(stored.key()).split_targets().last()?; // the client-facing URL
-            let site_host = sites.by_name(resource.site).and_then(|site| site.first_host());
-            let host = Some(resource.host).filter(|host| !host.is_empty());
-            let host = host.or(site_host);
-            let scheme = key::scheme(stored.key());
-            let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
-            let is_complete = stored.body().is_complete() && stored.head().status == StatusCode::OK;
-            let url =
-                SeedUrl::new(format!("{host}{}", resource.target)).ok().filter(|_| is_complete)?;
-            Some(SeedUrl { size: Some(stored.body().len()), ..url })
-        };
-        json_response(&self.edge.store.list().take(max).filter_map(seed).collect::<Vec<_>>())
+        // Scans the entire cache, and health checks share this thread.
+        match sys::blocking(move || list_most_used(&self.edge, max)).await {
+            Ok(urls) => json_response(&urls),
+            Err(error) => {
+                problem(&method, StatusCode::INTERNAL_SERVER_ERROR, "internal", &error.to_string())
+            }
+        }
     }
 
     /// `GET /v1/explain`. May read from disk.
@@ -302,6 +297,25 @@ impl Admin {
             Err(detail) => problem(&method, StatusCode::BAD_REQUEST, "bad_request", &detail),
         }
     }
+}
+
+/// The URLs of up to `max` complete responses with status 200, the most used first.
+fn list_most_used(edge: &Edge, max: usize) -> Vec<SeedUrl> {
+    let sites = edge.sites.load();
+    let to_seed = |stored: CacheObject| {
+        let resource = key::resource(stored.key()).split_targets().last()?; // the client-facing URL
+        let site_host = sites.by_name(resource.site).and_then(|site| site.first_host());
+        let host = Some(resource.host).filter(|host| !host.is_empty());
+        let host = host.or(site_host);
+        let scheme = key::scheme(stored.key());
+        let host = host.map(|host| format!("{scheme}://{host}")).unwrap_or_default();
+        let url = SeedUrl::new(format!("{host}{}", resource.target)).ok()?;
+        Some(SeedUrl { size: Some(stored.body().len()), ..url })
+    };
+    let is_complete = |stored: &CacheObject| {
+        stored.body().is_complete() && stored.head().status == StatusCode::OK
+    };
+    edge.store.list_most_used(max, is_complete).into_iter().filter_map(to_seed).collect()
 }
 
 /// The names and values of a query in form encoding.

@@ -89,3 +89,34 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     }
     assert!(asked.load(Ordering::Relaxed) > 0);
 }
+
+#[tokio::test]
+async fn warms_with_the_most_used_urls_of_all_edges_that_fit() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_default(ok(vec![0_u8; 48 << 10]).header("cache-control", "max-age=3600"));
+    let layout = ["--regions", "nrt", "--edges", "2", "--capacity", "1MiB"];
+    let cluster = Cluster::start(&[&[origin.url().as_str()], &layout[..]].concat()).await;
+    // The two edges can hold these 24 URLs together, but a new edge only 18.
+    let is_popular = |page: &u32| page.is_multiple_of(3);
+    let site = cluster.file().site;
+    for page in 0..24 {
+        for _ in 0..if is_popular(&page) { 5 } else { 1 } {
+            assert_eq!(Client::get(&format!("{site}/{page}")).await.status, 200);
+        }
+    }
+    for edge in cluster.file().edges {
+        let listed = Client::get(&format!("{}/v1/stored?most=2", edge.admin())).await.json();
+        let urls = listed.as_array().unwrap().iter().map(|entry| entry["url"].as_str().unwrap());
+        let pages = urls.map(|url| url.rsplit('/').next().unwrap().parse().unwrap());
+        assert_eq!(pages.filter(is_popular).count(), 2, "{listed}");
+    }
+
+    let added = region(&cluster, &["syd", "add", "--edges", "2", "--warm"]).await;
+    assert!(added.stdout.contains("with 18 URLs cached"), "{added:?}");
+    for edge in cluster.file().edges.iter().filter(|edge| edge.region == "syd") {
+        for page in (0..24).filter(is_popular) {
+            let reply = Client::get(&format!("{}/{page}", edge.url)).await;
+            assert!(reply.cache_status().contains(&format!("{}; hit", edge.name)), "{reply:?}");
+        }
+    }
+}

@@ -5,10 +5,12 @@
 //!   first edge stops.
 
 use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
 use meridian_config::places::{find_place, round_trip};
+use meridian_control_wire::edge_admin::StoreView;
 use meridian_control_wire::seed::{SeedOrder, SeedState, SeedUrl, SeedView};
 use meridian_control_wire::{
     EdgeState, Edges, Intent, IntentRequest, RegionState, RegionView, Regions,
@@ -192,7 +194,7 @@ async fn wait_healthy(target: &Target, names: &[String]) -> Result<(), CommandEr
     }
 }
 
-/// Seeds the new edges with what the nearest region has cached. Returns the number of URLs.
+/// Seeds the new edges with the most used URLs of the nearest region. Returns their number.
 async fn warm_region(
     target: &Target,
     args: &RegionArgs,
@@ -206,12 +208,26 @@ async fn warm_region(
         (None, None) => Ordering::Equal,
     });
     let Some(nearest) = nearest else { return Ok(0) };
-    let stored: Vec<SeedUrl> =
-        target.edge_reader(nearest)?.get(&format!("/v1/stored?most={MAX_WARM_URLS}")).await?;
+    // With a front door or a region cache, each edge has only its share of the URLs.
+    let mut lists = Vec::new();
+    let mut failure = None;
+    for edge in existing.iter().filter(|edge| edge.region == nearest.region) {
+        match target.edge_reader(edge)?.get(&format!("/v1/stored?most={MAX_WARM_URLS}")).await {
+            Ok(list) => lists.push(list),
+            Err(error) => {
+                print_notice(&format!("cannot list the URLs of {}: {error}", edge.name));
+                failure = Some(error);
+            }
+        }
+    }
+    if let Some(error) = failure.filter(|_| lists.is_empty()) {
+        return Err(error.into());
+    }
+    let stored = select_urls(&lists, find_warm_budget(target, args).await?);
     if stored.is_empty() {
         print_notice(&format!(
             "{} has no cached responses: {} starts empty",
-            nearest.name, args.region
+            nearest.region, args.region
         ));
         return Ok(0);
     }
@@ -230,6 +246,33 @@ async fn warm_region(
         ));
     }
     Ok(view.edges.iter().map(|edge| edge.stored).min().unwrap_or(0))
+}
+
+/// The memory that the seed may take at each new edge. A tenth stays free, since the memory of a
+/// response is only estimated, and the last URLs would evict the most used ones.
+async fn find_warm_budget(target: &Target, args: &RegionArgs) -> Result<u64, CommandError> {
+    let registry: Edges = target.control.get_edge_state("/v1/edges").await?;
+    let mut capacity = u64::MAX;
+    for edge in registry.edges.into_iter().filter(|edge| edge.region == args.region) {
+        let url = edge.url.to_string();
+        let admin = edge.admin.to_string();
+        let address = EdgeAddress { name: edge.name, region: edge.region, url, admin };
+        let store: StoreView = target.edge_reader(&address)?.get("/v1/store").await?;
+        capacity = capacity.min(store.capacity);
+    }
+    Ok(capacity / 10 * 9)
+}
+
+/// Takes URLs from each list in turn, up to [`MAX_WARM_URLS`] that fit into `budget` bytes. Each
+/// list starts with its most used URL.
+fn select_urls(lists: &[Vec<SeedUrl>], mut budget: u64) -> Vec<SeedUrl> {
+    let longest = lists.iter().map(Vec::len).max().unwrap_or(0);
+    let ranked = (0..longest).flat_map(|rank| lists.iter().filter_map(move |list| list.get(rank)));
+    let mut seen = HashSet::new();
+    let fitting = ranked.filter(|url| seen.insert(&url.url)).filter(|url| {
+        budget.checked_sub(url.min_memory()).inspect(|rest| budget = *rest).is_some()
+    });
+    fitting.take(MAX_WARM_URLS).cloned().collect()
 }
 
 async fn remove_region(target: &Target, args: &RegionArgs) -> Result<ChangeResult, CommandError> {

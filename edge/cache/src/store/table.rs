@@ -307,9 +307,15 @@ impl<V: TableValue> Table<V> {
 
     /// All values; each shard is read when the iteration reaches it.
     pub(crate) fn values(&self) -> impl Iterator<Item = V> {
+        self.values_with_uses().map(|(_, value)| value)
+    }
+
+    /// Like [`Table::values`], with the use count of each.
+    pub(crate) fn values_with_uses(&self) -> impl Iterator<Item = (u8, V)> {
         self.shards.iter().flat_map(|shard| {
             let shard = shard.0.read();
-            shard.iter().map(|entry| entry.value.clone()).collect::<Vec<_>>()
+            let read = |entry: &Entry<V>| (entry.uses.load(Ordering::Relaxed), entry.value.clone());
+            shard.iter().map(read).collect::<Vec<_>>()
         })
     }
 
