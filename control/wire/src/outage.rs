@@ -19,7 +19,8 @@ pub const MAX_REHEARSAL_SECONDS: u64 = 900;
 pub const UNRECORDED: &str = "unrecorded";
 /// A reason: the queries of a path rarely repeat, so the cached ones say little about the next.
 pub const NEW_QUERIES: &str = "new-queries";
-/// A reason: the edge has no copy, and its shield cannot be asked without revealing the query.
+/// A reason: the edge has no copy, and its shield or the owner of the URL cannot be asked without
+/// revealing the query.
 pub const AT_SHIELD: &str = "at-shield";
 
 /// Whether `reason` means that the result is unknown, rather than a failure.
@@ -68,6 +69,9 @@ pub struct Verdict {
     pub reason: String,
     /// What would make it survive, or survive longer.
     pub fix: Option<Fix>,
+    /// The other edge of the region cache that owns the URL. The URL also survives if it does there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The shield that is tried next. The URL also survives if it does there.
     pub shield: Option<String>,
     /// With `any_query`: the verdict is that of the same path with a query.

@@ -10,6 +10,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use meridian_control_node::tokens::format_bearer;
 use meridian_control_wire::edge_status::EdgeStatus;
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
+use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -115,6 +116,10 @@ impl EdgeAdmin {
 impl EdgeApi for EdgeAdmin {
     async fn get_traffic(&self, target: &str) -> Result<EdgeTraffic, String> {
         self.get(target).await
+    }
+
+    async fn get_policies(&self) -> Result<QueryPolicies, String> {
+        self.get("/v1/query-policies").await
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {

@@ -1,6 +1,6 @@
 //! What all edges would serve if the origins failed now, for the console and `meridian outage`.
 //!
-//! - `survey` queries the edges and their shields · [`report`] adds up the verdicts · `advice`
+//! - `survey` queries the edges, owners and shields · [`report`] adds up the verdicts · `advice`
 //!   describes the failures and their fixes · `steering` assigns URLs to the edges of a region
 //!
 //! # Invariants
@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_control_wire::outage::{Fix, OutageQuery, OutageVerdicts};
+use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -35,6 +36,9 @@ pub trait EdgeApi: Clone + Send + Sync + 'static {
     fn get_traffic(&self, target: &str)
     -> impl Future<Output = Result<EdgeTraffic, String>> + Send;
 
+    /// `GET /v1/query-policies`.
+    fn get_policies(&self) -> impl Future<Output = Result<QueryPolicies, String>> + Send;
+
     /// `POST /v1/outage`.
     fn post_query(
         &self,
@@ -45,7 +49,7 @@ pub trait EdgeApi: Clone + Send + Sync + 'static {
 /// An edge to query.
 #[derive(Debug, Clone)]
 pub struct Edge<A> {
-    /// Its name, by which other edges refer to it as a shield.
+    /// Its name, by which other edges refer to it as an owner or a shield.
     pub name: String,
     /// Its region.
     pub region: String,
@@ -105,7 +109,7 @@ pub struct Report {
     pub edges: usize,
     /// The edges that did not. They are missing from the report.
     pub unreachable: Vec<Unreachable>,
-    /// Shields that were not queried. More may survive than is reported.
+    /// Shields and owners of URLs that were not queried. More may survive than is reported.
     pub unchecked_shields: Vec<String>,
     /// The number of different URLs.
     pub checked_urls: usize,
@@ -193,6 +197,6 @@ pub struct UrlRow {
     pub edge: String,
     /// Whether it is answered after `after_seconds`.
     pub survives: bool,
-    /// `fresh`, `stale`, `last-resort`, `rule` or `shield`, or else why it fails.
+    /// `fresh`, `stale`, `last-resort`, `rule`, `owner` or `shield`, or else why it fails.
     pub reason: String,
 }

@@ -58,7 +58,7 @@ export function outagePage(page, { signal }) {
     title.textContent = `${percent(report.share)} of requests survive an origin outage${after && ` of ${after}`}`;
     note.textContent = `Checked ${many(report.checked_urls, "URL")} at ${clock(Date.now())}, covering ${percent(report.coverage)} of all requests.`;
     if (report.unknown > 0) note.append(` For ${percent(report.unknown)} the result is unknown.`);
-    note.append(...report.unchecked_shields.map((name) => ` The shield ${name} was not queried.`));
+    note.append(...report.unchecked_shields.map((name) => ` The shield or peer ${name} was not queried.`));
     results.append(...drawReport(report));
   };
   const check = async () => {

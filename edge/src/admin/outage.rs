@@ -25,6 +25,7 @@ use meridian_edge_access::rehearsal::sign_token;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
+use meridian_edge_proxy::fetch::owner::find_owner;
 use meridian_edge_proxy::site::traffic::targets::PathTargets;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
@@ -163,10 +164,18 @@ impl OutageContext<'_> {
         }
         let shields = list_shields(edge, resolved.site, &probe, edge.clock.now());
         let shield = shields.first().map(|shield| shield.name.clone());
+        let owner = find_owner(edge, resolved.site, &resolved.key).map(|owner| owner.name.clone());
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
-            let requests = PathRequests { edge, sites, site, headers, path: target.path() };
+            let requests = PathRequests {
+                edge,
+                sites,
+                site,
+                headers,
+                path: target.path(),
+                key: &resolved.key,
+            };
             verdict.parts = judge_parts(&requests, targets, shield.is_some()).await;
         }
-        Ok(Verdict { site: Some(site.name.clone()), shield, by_query, ..verdict })
+        Ok(Verdict { site: Some(site.name.clone()), owner, shield, by_query, ..verdict })
     }
 }

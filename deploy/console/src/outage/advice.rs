@@ -31,7 +31,9 @@ pub(super) fn summarize_failure(reason: &str, fix: Option<Fix>) -> String {
         "variant" => "The URL is cached, but not for the headers or cookies of these requests",
         "method" => "Requests such as POST always need the origin",
         NEW_QUERIES => "These queries are cached but rarely repeat, and a new query would fail",
-        AT_SHIELD => "The edge has no copy, but its shield may. Check full URLs with --url",
+        AT_SHIELD => {
+            "The edge has no copy, but its shield or the owner of the URL may. Check full URLs with --url"
+        }
         UNRECORDED => {
             "The result depends on a query, cookie or header that the edge has not recorded. \
              Check such a request with --url and --header"

@@ -8,10 +8,11 @@ use std::mem::take;
 
 use meridian_control_wire::outage::{MAX_URLS, OutageQuery, Verdict};
 use meridian_control_wire::traffic::{EdgeTraffic, TopList};
+use meridian_edge_url::key_targets::KeyTargets;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::task::JoinSet;
 
-use crate::outage::steering::{split_assets, split_urls};
+use crate::outage::steering::{UrlKeys, split_assets, split_urls};
 use crate::outage::{Edge, EdgeApi, Options, UrlList, WeightedUrl};
 use crate::traffic::Unreachable;
 
@@ -24,6 +25,9 @@ const MAX_PAGES: usize = 200;
 /// Max bytes of URLs per query, so that long URLs fit into its body.
 const MAX_QUERY_BYTES: usize = 256 << 10;
 
+/// The reason of a URL that survives only because its owner has it.
+const OWNER: &str = "owner";
+
 /// The results from all edges.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
@@ -32,7 +36,7 @@ pub(super) struct Findings {
     pub(super) unchecked_shields: BTreeSet<String>,
 }
 
-/// The verdicts of one edge, combined with those of its shields.
+/// The verdicts of one edge, combined with those of owners and shields.
 #[derive(Debug)]
 pub(super) struct EdgeFindings {
     pub(super) name: String,
@@ -63,12 +67,13 @@ pub(super) async fn survey_edges<A: EdgeApi>(edges: &[Edge<A>], options: &Option
     // Even without rows, this finds an unknown site, and dead edges that get none of the URLs.
     let rows = if any_query { MAX_TOP_ROWS } else { 0 };
     let top_lists = survey.fetch_top_lists(options.site.as_deref(), rows).await;
-    let lists = options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list));
+    let keys = UrlKeys { targets: survey.fetch_key_targets().await, site: options.site.as_deref() };
+    let lists = options.urls.as_ref().map_or(top_lists, |list| split_urls(edges, list, &keys));
     let urls = lists.iter().map(|list| list.urls.iter().map(|entry| entry.url.clone()).collect());
     let verdicts = survey.judge_urls(urls.collect(), &query).await;
     let urls = verdicts.iter().map(|all| list_pages(all, options.after_seconds)).collect();
     let pages = survey.judge_urls(urls, &OutageQuery { assets: true, ..query.clone() }).await;
-    let assets = survey.judge_urls(split_assets(edges, &pages), &query).await;
+    let assets = survey.judge_urls(split_assets(edges, &pages, &keys), &query).await;
 
     let mut findings =
         Findings { unchecked_shields: survey.unchecked_shields, ..Findings::default() };
@@ -124,6 +129,19 @@ impl<A: EdgeApi> Survey<'_, A> {
         self.run_calls(calls.collect()).await
     }
 
+    /// The query policies of the first edge that reports them. Older edges do not, and then front
+    /// doors also hash the whole query.
+    async fn fetch_key_targets(&self) -> KeyTargets {
+        for (index, edge) in self.edges.iter().enumerate() {
+            if !self.errors.contains_key(&index)
+                && let Ok(policies) = edge.api.get_policies().await
+            {
+                return KeyTargets::new(policies);
+            }
+        }
+        KeyTargets::default()
+    }
+
     async fn query_edges(
         &mut self,
         urls: Vec<Vec<String>>,
@@ -134,43 +152,48 @@ impl<A: EdgeApi> Survey<'_, A> {
         self.run_calls(calls.collect()).await
     }
 
-    /// The verdicts of each edge for its `urls`. A shield's verdict replaces the edge's if it is
-    /// better.
+    /// The verdicts of each edge for its `urls`. The verdict of a URL's owner or shield replaces the
+    /// edge's if it is better.
     async fn judge_urls(
         &mut self,
         urls: Vec<Vec<String>>,
         query: &OutageQuery,
     ) -> Vec<Vec<Verdict>> {
         let mut verdicts = self.query_edges(urls, query).await;
-        let mut by_shield = BTreeMap::<&str, BTreeSet<&str>>::new();
+        let mut by_upstream = BTreeMap::<&str, BTreeSet<&str>>::new();
         for verdict in verdicts.iter().flatten() {
-            if let Some(shield) = &verdict.shield {
-                by_shield.entry(shield).or_default().insert(&verdict.url);
+            for upstream in verdict.owner.iter().chain(&verdict.shield) {
+                by_upstream.entry(upstream).or_default().insert(&verdict.url);
             }
         }
-        // A shield is usually an edge too, and has already reported on many of these URLs.
+        // These are usually among the edges, and have already reported on many of these URLs.
         let mut known = Vec::<Vec<Verdict>>::new();
         let mut urls = Vec::new();
         for (edge, own) in self.edges.iter().zip(&verdicts) {
-            let mut rest = by_shield.remove(edge.name.as_str()).unwrap_or_default();
+            let mut rest = by_upstream.remove(edge.name.as_str()).unwrap_or_default();
             known.push(
                 own.iter().filter(|entry| rest.remove(entry.url.as_str())).cloned().collect(),
             );
             urls.push(rest.into_iter().map(str::to_owned).collect());
         }
-        self.unchecked_shields.extend(by_shield.into_keys().map(str::to_owned));
+        self.unchecked_shields.extend(by_upstream.into_keys().map(str::to_owned));
         let more = self.query_edges(urls, query).await;
-        let mut shields = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
+        let mut upstreams = BTreeMap::<&str, BTreeMap<&str, &Verdict>>::new();
         for (edge, (known, more)) in self.edges.iter().zip(known.iter().zip(&more)) {
-            shields.insert(
+            upstreams.insert(
                 &edge.name,
                 known.iter().chain(more).map(|entry| (&*entry.url, entry)).collect(),
             );
         }
         for verdict in verdicts.iter_mut().flatten() {
-            let shield = verdict.shield.as_deref().and_then(|name| shields.get(name));
-            if let Some(at_shield) = shield.and_then(|all| all.get(verdict.url.as_str())) {
-                apply_shield(verdict, at_shield);
+            let find =
+                |name: Option<&str>| upstreams.get(name?)?.get(verdict.url.as_str()).copied();
+            let at_owner = find(verdict.owner.as_deref());
+            let at_shield = find(verdict.shield.as_deref());
+            for (tier, upstream) in [(OWNER, at_owner), ("shield", at_shield)] {
+                if let Some(upstream) = upstream {
+                    apply_upstream(verdict, upstream, tier);
+                }
             }
         }
         verdicts
@@ -220,20 +243,21 @@ fn read_top_list(traffic: &EdgeTraffic) -> UrlList {
     UrlList { urls: urls.collect(), requests: traffic.totals.requests }
 }
 
-fn apply_shield(own: &mut Verdict, shield: &Verdict) {
-    // These requests may never reach the shield's cache.
+/// Combines an edge's verdict with that of the owner or shield, which `tier` names.
+fn apply_upstream(own: &mut Verdict, upstream: &Verdict, tier: &str) {
+    // These requests may never reach the other edge's cache.
     if matches!(&*own.reason, "control-loss" | "function" | "bypass") {
         return;
     }
     let rank = |entry: &Verdict| {
         entry.survives.then_some((!entry.by_query, entry.seconds_left.unwrap_or(u64::MAX)))
     };
-    if rank(shield) > rank(own) {
-        let reason = if own.survives { own.reason.clone() } else { "shield".to_owned() };
-        *own = Verdict { reason, parts: take(&mut own.parts), ..shield.clone() };
-    } else if own.reason == "not-cached" {
-        // The shield's verdict may explain why seeding would not help.
-        *own = Verdict { parts: take(&mut own.parts), ..shield.clone() };
+    if rank(upstream) > rank(own) {
+        let reason = if own.survives { own.reason.clone() } else { tier.to_owned() };
+        *own = Verdict { reason, parts: take(&mut own.parts), ..upstream.clone() };
+    } else if own.reason == "not-cached" || tier == OWNER && !own.survives {
+        // Its verdict may explain why seeding would not help. Only the owner tries to cache a URL.
+        *own = Verdict { parts: take(&mut own.parts), ..upstream.clone() };
     }
 }
 

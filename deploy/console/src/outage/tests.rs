@@ -3,6 +3,8 @@
 use meridian_control_wire::outage::{MAX_URLS, Part, Verdict};
 use meridian_control_wire::peers::rendezvous_score;
 use meridian_control_wire::traffic::{TopList, TopRow, Totals};
+use meridian_edge_url::key_targets::KeyTargets;
+use serde_json::json;
 
 use super::advice::build_advice;
 use super::report::build_report;
@@ -18,6 +20,11 @@ struct Scripted {
 impl EdgeApi for Scripted {
     async fn get_traffic(&self, _target: &str) -> Result<EdgeTraffic, String> {
         Ok(self.traffic.clone())
+    }
+
+    async fn get_policies(&self) -> Result<QueryPolicies, String> {
+        let site = json!({"default": true, "query": {"drop": ["fbclid"]}});
+        Ok(serde_json::from_value(json!({ "sites": [site] })).unwrap())
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
@@ -107,6 +114,25 @@ async fn takes_the_better_of_edge_and_shield() {
 }
 
 #[tokio::test]
+async fn a_url_survives_if_it_does_at_its_owner_or_behind_that_at_the_shield() {
+    let edges = [
+        build_edge("fra-1", &["/owned", "/shielded", "/cart"], |_| {
+            let owner = Some("fra-2".to_owned());
+            Some(Verdict { owner, shield: Some("iad".to_owned()), ..fail_with("evicted") })
+        }),
+        build_edge("fra-2", &[], |url| {
+            Some(if url == "/owned" { survive_for(100) } else { fail_with("private") })
+        }),
+        build_edge("iad", &[], |url| {
+            Some(if url == "/shielded" { survive_for(100) } else { fail_with("not-cached") })
+        }),
+    ];
+    let report = build_report(&edges, Options { lists_urls: true, ..Options::default() }).await;
+    let rows = Vec::from_iter(report.urls.iter().map(|row| (row.survives, &*row.reason)));
+    assert_eq!(rows, [(true, "owner"), (true, "shield"), (false, "private")]);
+}
+
+#[tokio::test]
 async fn a_shield_does_not_serve_the_parts_that_bypass_the_cache() {
     let edges = [
         build_edge("fra", &["/"], |_| {
@@ -133,8 +159,9 @@ async fn splits_long_lists_and_names_an_edge_that_omits_verdicts() {
 #[tokio::test]
 async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
     fn judge_url(url: &str, edge: &str, other: &str) -> Verdict {
+        let key = url.trim_end_matches("?fbclid=1");
         let survives =
-            url != "/lost.js" && rendezvous_score(edge, url) > rendezvous_score(other, url);
+            url != "/lost.js" && rendezvous_score(edge, key) > rendezvous_score(other, key);
         let assets = ["/site.css", "/lost.js"].map(str::to_owned).into();
         Verdict { survives, is_page: survives, assets, ..survive_for(60) }
     }
@@ -143,7 +170,11 @@ async fn checks_pages_and_assets_at_the_edge_that_a_front_door_prefers() {
         build_edge("fra-2", &[], |url| Some(judge_url(url, "fra-2", "fra-1"))),
     ];
     let edges = edges.map(|edge| Edge { region: "fra".to_owned(), ..edge });
-    let urls = (0..20).map(|page| WeightedUrl { url: format!("/{page}"), requests: 1, misses: 0 });
+    let urls = (0..20).map(|page| WeightedUrl {
+        url: format!("/{page}?fbclid=1"),
+        requests: 1,
+        misses: 0,
+    });
     let urls = Some(UrlList { urls: urls.collect(), requests: 40 });
     let report = build_report(&edges, Options { urls, ..Options::default() }).await;
     assert_eq!((report.share, report.coverage), (Some(1.0), 0.5));
@@ -164,7 +195,9 @@ fn a_signed_link_is_checked_at_the_edge_of_its_path() {
         requests: 1,
         misses: 0,
     });
-    let parts = steering::split_urls(&edges, &UrlList { urls: urls.collect(), requests: 21 });
+    let keys = steering::UrlKeys { targets: KeyTargets::default(), site: None };
+    let parts =
+        steering::split_urls(&edges, &UrlList { urls: urls.collect(), requests: 21 }, &keys);
     assert_eq!(parts.iter().map(|part| part.urls.len()).max(), Some(21));
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use http::{HeaderMap, HeaderValue, header};
 use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
+use meridian_edge_proxy::fetch::owner::find_owner;
 use meridian_edge_proxy::site::traffic::targets::{
     Handling, PathTargets, Target, format_parameter_names,
 };
@@ -26,6 +27,8 @@ pub(super) struct PathRequests<'a> {
     /// The client that the operator has described, if any.
     pub(super) headers: &'a HeaderMap,
     pub(super) path: &'a str,
+    /// The cache key that the verdict of the path is for.
+    pub(super) key: &'a str,
 }
 
 pub(super) async fn judge_parts(
@@ -40,19 +43,27 @@ pub(super) async fn judge_parts(
     for target in &recorded.targets {
         consume_budget().await; // yield, since health checks share this thread
         let (mut verdict, key) = path.judge_target(target).await;
+        let may_be_at_owner = verdict.owner.is_some()
+            && matches!(&*verdict.reason, "not-cached" | "evicted" | "purged");
+        // Such as a dropped parameter: the owner's verdict of the path also applies to these.
+        let is_like_path = may_be_at_owner
+            && key == path.key
+            && target.cookies.is_empty()
+            && target.handling == Handling::Cached;
         if target.handling == Handling::NewQuery && verdict.survives && new_keys.insert(key) {
             new_requests += target.requests;
         }
         if verdict.reason == UNRECORDED && target.handling != Handling::Bypass {
             varying.insert(&target.query);
         }
-        if has_shield && matches!(&*verdict.reason, "not-cached" | "evicted") {
+        if may_be_at_owner || has_shield && matches!(&*verdict.reason, "not-cached" | "evicted") {
             verdict = failure_verdict(AT_SHIELD, None);
         }
         let query = format_parameter_names(&target.query);
         // A seed needs the values of the parameters.
         let fix = verdict.fix.filter(|fix| query.is_empty() || *fix != Fix::Seed);
-        parts.push(Part { query, fix, ..Part::new(target.requests, &verdict) });
+        let requests = if is_like_path { 0 } else { target.requests };
+        parts.push(Part { query, fix, ..Part::new(requests, &verdict) });
     }
     let with_query = recorded.targets.iter().filter(|target| !target.query.is_empty());
     let all_requests: u64 = with_query.map(|target| target.requests).sum();
@@ -70,6 +81,7 @@ pub(super) async fn judge_parts(
             *part = Part { query, ..Part::unserved(part.requests, reason) };
         }
     }
+    parts.retain(|part| part.requests > 0);
     parts
         .extend((recorded.unrecorded > 0).then(|| Part::unserved(recorded.unrecorded, UNRECORDED)));
     parts
@@ -118,7 +130,9 @@ impl PathRequests<'_> {
         };
         match resolve_get(edge, sites, site, target, headers).await {
             Ok((resolved, probe)) => {
-                (judge_url(edge, &resolved, &probe, any_variant).0, resolved.key)
+                let (verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
+                let owner = find_owner(edge, resolved.site, &resolved.key);
+                (Verdict { owner: owner.map(|owner| owner.name.clone()), ..verdict }, resolved.key)
             }
             Err(reason) => (failure_verdict(reason, None), String::new()),
         }

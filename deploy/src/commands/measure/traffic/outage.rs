@@ -11,6 +11,7 @@ mod urls;
 use meridian_console::outage::report::build_report;
 use meridian_console::outage::{EdgeApi, Options, QUERY_TIMEOUT, Report};
 use meridian_control_wire::outage::{OutageQuery, OutageVerdicts};
+use meridian_control_wire::steering::QueryPolicies;
 use meridian_control_wire::traffic::EdgeTraffic;
 
 use crate::cli::outage::OutageArgs;
@@ -43,7 +44,7 @@ pub(crate) fn run_outage(args: &OutageArgs) -> Result<(), CommandError> {
     warn_of_edges(&report.unreachable);
     for shield in &report.unchecked_shields {
         print_notice(&format!(
-            "warning: the shield {} was not queried: more may be served",
+            "warning: the shield or peer {} was not queried: more may be served",
             escape_text(shield)
         ));
     }
@@ -73,6 +74,10 @@ async fn fetch_report(args: &OutageArgs) -> Result<Report, CommandError> {
 impl EdgeApi for Client {
     async fn get_traffic(&self, target: &str) -> Result<EdgeTraffic, String> {
         self.get(target).await.map_err(|error| describe_error(&error))
+    }
+
+    async fn get_policies(&self) -> Result<QueryPolicies, String> {
+        self.get("/v1/query-policies").await.map_err(|error| describe_error(&error))
     }
 
     async fn post_query(&self, query: &OutageQuery) -> Result<OutageVerdicts, String> {
