@@ -8,7 +8,7 @@ use meridian_config::edge::access_log::AccessLog;
 use meridian_load::plan::results::Plan;
 use meridian_load::report::Report;
 use meridian_tests::binary::meridian_binary;
-use meridian_tests::client::Client;
+use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
@@ -74,6 +74,42 @@ async fn with_enough_memory_misses_equal_distinct_keys() {
     let warm = load(&cluster, &["--trace", file]).await;
     assert_eq!((warm.total.hit_ratio, warm.total.byte_hit_ratio), (Some(1.0), Some(1.0)));
     assert_eq!(warm.total.bytes, report.total.bytes);
+}
+
+#[tokio::test]
+async fn measures_and_predicts_a_region_cache() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("trace.csv");
+    std::fs::write(&file, trace()).unwrap();
+    let file = file.to_str().unwrap();
+    let cluster = Cluster::start(&["--trace", file, "--edges", "3"]).await;
+    let edges = cluster.file().edges;
+    for edge in &edges {
+        eventually("the edge knows its peers", WAIT_TIMEOUT, async || {
+            (metric(edge.admin(), "edge_peers").await == 3.0).then_some(())
+        })
+        .await;
+    }
+
+    let report = load(&cluster, &["--trace", file]).await;
+
+    let total = &report.total;
+    assert_eq!((total.failed(), total.origin_requests), (0, Some(total.distinct)), "{report:?}");
+    let predicted = report.predicted.as_ref().unwrap().ratios.hit_ratio;
+    for ratio in [total.claimed_hit_ratio.unwrap(), predicted] {
+        assert!((ratio - total.hit_ratio.unwrap()).abs() < 0.01, "{ratio} {report:?}");
+    }
+    let mut fetches = 0.0;
+    for edge in &edges {
+        fetches += metric(edge.admin(), "edge_peer_fetches_total").await;
+    }
+    let ended =
+        Process::run(&["load", "plan", file, "--edges", "3", "--memory", "1GiB", "--json"]).await;
+    let plan: Plan = serde_json::from_str(&ended.stdout).unwrap();
+    let planned = plan.region_cache.unwrap().points[0];
+    assert!((planned.ratios.hit_ratio - predicted).abs() < 1e-9, "{planned:?} {predicted}");
+    // Which hit is the tenth depends on the order of concurrent requests.
+    assert!((planned.peer_ratio - fetches / 3_000.0).abs() < 0.1, "{planned:?} {fetches}");
 }
 
 /// A day of a real web server, if `MERIDIAN_TRACES` names a folder with it.

@@ -1,13 +1,16 @@
 //! Parses the `Cache-Status` response header (RFC 9211).
 //!
-//! Only the last member is used: the list starts at the cache nearest to the origin (§2), and the
-//! cache under test is the one nearest to the client.
+//! The last member decides: the list starts at the cache nearest to the origin (§2), and the cache
+//! under test is the one nearest to the client. In a region cache, the member before it may be that
+//! of the URL's owner, which is part of the same cache.
 //!
 //! # Invariants
 //! - Parsing never fails: a malformed value yields no claim.
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
+
+use crate::hash::hash;
 
 /// How a response was produced, according to the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -70,6 +73,22 @@ pub(crate) struct CacheStatus {
     pub(crate) stale: bool,
     /// The response is an error from upstream, so the origin has counted the request.
     pub(crate) relayed: bool,
+    /// The claim of the cache that this one forwarded the request to.
+    pub(crate) upstream: Option<UpstreamClaim>,
+}
+
+/// The claim of the member before the last one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct UpstreamClaim {
+    /// The cache's name, by [`hash_name`].
+    pub(crate) name: u64,
+    pub(crate) claim: CacheClaim,
+}
+
+/// Hashes the name of a cache, which may be in quotes.
+pub(crate) fn hash_name(name: &[u8]) -> u64 {
+    let name = name.trim_ascii();
+    hash(name.strip_prefix(b"\"").and_then(|name| name.strip_suffix(b"\"")).unwrap_or(name))
 }
 
 impl CacheStatus {
@@ -78,7 +97,7 @@ impl CacheStatus {
         status: StatusCode,
         values: impl Fn(&'static str) -> I,
     ) -> Self {
-        let member = Member::parse_last(values("cache-status"));
+        let [before, member] = Member::parse_last_two(values("cache-status"));
         let mut claim = member.map_or(CacheClaim::Unknown, Member::claim);
         if claim == CacheClaim::Unknown {
             let legacy = values("x-cache-status").next().or_else(|| values("x-cache").next());
@@ -92,13 +111,18 @@ impl CacheStatus {
                 CacheClaim::Hit | CacheClaim::Collapsed(_) => false,
                 CacheClaim::Forwarded(_) | CacheClaim::Unknown => is_relayed(status, member),
             };
-        Self { claim, stale: member.is_some_and(|member| member.is_stale), relayed }
+        // A hit may repeat the members of the response that filled the cache.
+        let upstream = before
+            .filter(|_| matches!(claim, CacheClaim::Forwarded(_)))
+            .map(|before| UpstreamClaim { name: hash_name(before.name), claim: before.claim() })
+            .filter(|upstream| upstream.claim != CacheClaim::Unknown);
+        Self { claim, stale: member.is_some_and(|member| member.is_stale), relayed, upstream }
     }
 }
 
 /// Whether an error came from upstream. Caches with `Cache-Status` report the received status (RFC
 /// 9211 §2.3); for others, only gateway errors are attributed to the cache.
-fn is_relayed(status: StatusCode, member: Option<Member>) -> bool {
+fn is_relayed(status: StatusCode, member: Option<Member<'_>>) -> bool {
     let gateway_errors = [StatusCode::BAD_GATEWAY, StatusCode::GATEWAY_TIMEOUT];
     member.map_or(!gateway_errors.contains(&status), |member| member.has_fwd_status)
 }
@@ -106,7 +130,8 @@ fn is_relayed(status: StatusCode, member: Option<Member>) -> bool {
 /// The parameters of one `Cache-Status` list member.
 #[derive(Debug, Default, Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a parameter of its own")]
-struct Member {
+struct Member<'a> {
+    name: &'a [u8],
     hit: bool,
     collapsed: bool,
     fwd: Option<ForwardReason>,
@@ -114,9 +139,15 @@ struct Member {
     is_stale: bool,
 }
 
-impl Member {
-    /// Parses the last member in a single pass, because this runs for every response.
-    fn parse_last<'a>(lines: impl Iterator<Item = &'a str>) -> Option<Self> {
+impl<'a> Member<'a> {
+    fn parse_last(lines: impl Iterator<Item = &'a str>) -> Option<Self> {
+        let [_, last] = Self::parse_last_two(lines);
+        last
+    }
+
+    /// Parses in a single pass, because this runs for every response.
+    fn parse_last_two(lines: impl Iterator<Item = &'a str>) -> [Option<Self>; 2] {
+        let mut before = None;
         let mut last = None;
         for mut rest in lines.map(str::as_bytes) {
             let mut member = None;
@@ -125,7 +156,10 @@ impl Member {
                 let ends_member = after.first() != Some(&b';');
                 match &mut member {
                     None if ends_member && part.trim_ascii().is_empty() => {}
-                    None => member = Some(Self::default()), // the name of the cache
+                    None => {
+                        before = last;
+                        member = Some(Self { name: part, ..Self::default() });
+                    }
                     Some(member) => member.apply_parameter(part),
                 }
                 last = member.or(last);
@@ -133,7 +167,7 @@ impl Member {
                 rest = after.get(1..).unwrap_or_default();
             }
         }
-        last
+        [before, last]
     }
 
     fn apply_parameter(&mut self, parameter: &[u8]) {
@@ -216,7 +250,7 @@ mod tests {
     use http::StatusCode;
 
     use super::{
-        CacheClaim, CacheStatus, ForwardReason, is_stale, parse_claim, parse_x_cache,
+        CacheClaim, CacheStatus, ForwardReason, hash_name, is_stale, parse_claim, parse_x_cache,
         parse_x_varnish,
     };
 
@@ -250,6 +284,25 @@ mod tests {
         ];
         for (lines, want) in rows {
             assert_eq!(parse_claim(lines.iter().copied()), want, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn names_the_cache_that_a_request_was_forwarded_to() {
+        let forwarded = CacheClaim::Forwarded(ForwardReason::Stale);
+        let rows: [(&[&str], _); 6] = [
+            (&["fra-2; hit, fra-1; fwd=uri-miss"], Some(("fra-2", CacheClaim::Hit))),
+            (&["iad; hit", "\"2a\"; fwd=stale", "fra-1; fwd=miss"], Some(("2a", forwarded))),
+            (&["fra-2; fwd=uri-miss, fra-1; hit"], None),
+            (&["fra-2; hit, fra-1; fwd=uri-miss; collapsed"], None),
+            (&["fra-2, fra-1; fwd=uri-miss"], None),
+            (&["fra-1; fwd=uri-miss"], None),
+        ];
+        for (lines, want) in rows {
+            let values = |_| lines.iter().copied();
+            let upstream = CacheStatus::from_headers(StatusCode::OK, values).upstream;
+            let want = want.map(|(name, claim)| (hash_name(name.as_bytes()), claim));
+            assert_eq!(upstream.map(|one| (one.name, one.claim)), want, "{lines:?}");
         }
     }
 

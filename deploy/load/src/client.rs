@@ -24,7 +24,7 @@ use meridian_control_node::sys;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::cache_status::{CacheClaim, CacheStatus};
+use crate::cache_status::{CacheClaim, CacheStatus, UpstreamClaim};
 use crate::endpoint::Endpoint;
 use crate::http1::{Connection, ResponseHead, SendError};
 
@@ -41,6 +41,7 @@ pub(crate) struct ResponseSummary {
     /// Size of the body.
     pub(crate) bytes: u64,
     pub(crate) claim: CacheClaim,
+    pub(crate) upstream: Option<UpstreamClaim>,
     /// The cache served a stale response.
     pub(crate) stale: bool,
     /// The response is an error from upstream.
@@ -232,8 +233,8 @@ const AGENT_NAME: &str = concat!("meridian-load/", env!("CARGO_PKG_VERSION"));
 
 impl ResponseSummary {
     const fn new(status: StatusCode, claimed: CacheStatus, bytes: u64, retried: bool) -> Self {
-        let CacheStatus { claim, stale, relayed } = claimed;
-        Self { status, bytes, claim, stale, relayed, retried }
+        let CacheStatus { claim, stale, relayed, upstream } = claimed;
+        Self { status, bytes, claim, upstream, stale, relayed, retried }
     }
 }
 

@@ -201,7 +201,15 @@ mod tests {
         stale: bool,
     ) -> Result<ResponseSummary, RequestError> {
         let status = StatusCode::from_u16(status).unwrap();
-        Ok(ResponseSummary { status, bytes: 1, claim, stale, relayed: false, retried: false })
+        Ok(ResponseSummary {
+            status,
+            bytes: 1,
+            claim,
+            upstream: None,
+            stale,
+            relayed: false,
+            retried: false,
+        })
     }
 
     #[test]

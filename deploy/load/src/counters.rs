@@ -384,6 +384,7 @@ mod tests {
 
     fn answer(status: u16, bytes: u64, claim: CacheClaim) -> Result<ResponseSummary, RequestError> {
         Ok(ResponseSummary {
+            upstream: None,
             status: StatusCode::from_u16(status).unwrap(),
             bytes,
             claim,

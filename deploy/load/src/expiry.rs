@@ -49,13 +49,31 @@ impl<'a> ExpiringCache<'a> {
     }
 
     pub(crate) fn request(&mut self, object: u32, now: f64) -> CacheOutcome {
+        self.request_with(object, now, |cache| cache.access(object))
+    }
+
+    /// Like `request`, for an object that another edge owns.
+    pub(crate) fn request_copy(&mut self, object: u32, now: f64) -> CacheOutcome {
+        self.request_with(object, now, |cache| cache.access_copy(object))
+    }
+
+    pub(crate) fn contains(&self, object: u32) -> bool {
+        self.cache.contains(object)
+    }
+
+    fn request_with(
+        &mut self,
+        object: u32,
+        now: f64,
+        access: impl FnOnce(&mut dyn Cache) -> bool,
+    ) -> CacheOutcome {
         let freshness =
             self.freshness.get(object as usize).filter(|freshness| freshness.is_cacheable);
         let Some((freshness, fetched_at)) = freshness.zip(self.fetched_at.get_mut(object as usize))
         else {
             return CacheOutcome::Uncacheable;
         };
-        let is_cached = self.cache.access(object);
+        let is_cached = access(&mut *self.cache);
         let outcome = match fetched_at.map(|fetched_at| now - fetched_at) {
             None => CacheOutcome::First,
             Some(_) if !is_cached => CacheOutcome::Evicted,
@@ -69,11 +87,11 @@ impl<'a> ExpiringCache<'a> {
         outcome
     }
 
-    /// Copies the object's age from `shield`, as the `Age` header would.
-    pub(crate) fn copy_age(&mut self, shield: &Self, object: u32) {
+    /// Copies the object's age from `upstream`, as the `Age` header would.
+    pub(crate) fn copy_age(&mut self, upstream: &ExpiringCache<'_>, object: u32) {
         let index = object as usize;
         if let Some((own, theirs)) =
-            self.fetched_at.get_mut(index).zip(shield.fetched_at.get(index))
+            self.fetched_at.get_mut(index).zip(upstream.fetched_at.get(index))
         {
             *own = *theirs;
         }

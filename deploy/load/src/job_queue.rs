@@ -156,6 +156,7 @@ mod tests {
                 name: name.parse().unwrap(),
                 url: "http://127.0.0.1:1".parse().unwrap(),
                 admin: None,
+                is_member: false,
             }],
         };
         let options = Options {

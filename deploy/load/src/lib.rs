@@ -16,8 +16,9 @@
 //! - [`report`] the results; [`table`] with [`columns`] formats them; [`compare`](mod@compare)
 //!   compares two reports
 //! - [`plan`](mod@plan) simulates a trace offline with other caches: `requests` the sampled trace,
-//!   [`policies`] eviction, `expiry` TTLs, `simulated_cache` one cache at each size, `tiers` edges
-//!   with a shield; [`predict`] does this for a run
+//!   [`policies`] eviction, `expiry` TTLs, `region_cache` edges that act as one cache,
+//!   `simulated_cache` one cache at each size, `tiers` edges with a shield;
+//!   [`predict`] does this for a run
 //! - [`estimate`] the edges' own estimates for other memory sizes
 //! - [`page`] HTML pages with plots; [`machine`] describes the machine
 //! - [`arrivals`] requests at a fixed rate or in a burst, for the demos; [`client_stats`] their
@@ -59,6 +60,7 @@ pub mod plan;
 pub mod policies;
 pub mod predict;
 pub mod progress;
+mod region_cache;
 pub mod region_shares;
 pub mod report;
 mod requests;

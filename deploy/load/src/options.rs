@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use meridian_config::units::{NodeName, Region};
+use meridian_control_wire::peers::MAX_PEERS;
 
 use crate::endpoint::Endpoint;
 use crate::error::LoadError;
@@ -153,8 +154,16 @@ pub const ZIPF_REQUESTS: u64 = 100_000;
 pub struct RegionTarget {
     /// The region's name.
     pub name: Region,
-    /// The region's edges. A path always goes to the same edge, as with the front door.
+    /// The region's edges. If they act as one cache, a request goes to any of them. Otherwise a path
+    /// always goes to the same edge, as with the front door.
     pub edges: Vec<EdgeTarget>,
+}
+
+impl RegionTarget {
+    /// Whether its edges act as one cache.
+    pub(crate) fn is_one_cache(&self) -> bool {
+        (2..=MAX_PEERS).contains(&self.edges.len()) && self.edges.iter().all(|edge| edge.is_member)
+    }
 }
 
 /// An edge, or any other HTTP cache.
@@ -166,6 +175,8 @@ pub struct EdgeTarget {
     pub url: Endpoint,
     /// Its admin listener, if it has one.
     pub admin: Option<Endpoint>,
+    /// It is a member of its region's cache.
+    pub is_member: bool,
 }
 
 /// The requested objects.

@@ -5,6 +5,7 @@ use meridian_config::units::Region;
 use crate::error::LoadError;
 use crate::hash::hash;
 use crate::options::RegionTarget;
+use crate::region_cache::find_owner;
 use crate::region_shares::RegionShares;
 
 /// Maps requests to the indexes of a region and an edge.
@@ -19,6 +20,7 @@ struct RegionShare {
     /// Upper end of this region's part of `0..1`.
     until: f64,
     edges: Vec<String>,
+    is_one_cache: bool,
 }
 
 impl Placement {
@@ -41,7 +43,12 @@ impl Placement {
         let entries = regions.iter().map(|region| {
             until += share_of(&region.name) / sum;
             let edges = region.edges.iter().map(|edge| edge.name.to_string()).collect();
-            RegionShare { name: region.name.clone(), until, edges }
+            RegionShare {
+                name: region.name.clone(),
+                until,
+                edges,
+                is_one_cache: region.is_one_cache(),
+            }
         });
         Ok(Self { regions: entries.collect() })
     }
@@ -79,18 +86,24 @@ impl Placement {
         })
     }
 
-    /// Selects the edge for a path by rendezvous hashing: a path always uses the same edge, and
-    /// paths are spread evenly.
-    pub(crate) fn select_edge(&self, region: usize, path: u64) -> usize {
-        let edges = self.regions.get(region).map(|entry| entry.edges.as_slice());
-        match edges.unwrap_or_default() {
-            [] | [_] => 0,
-            several => {
-                let ranked = several.iter().enumerate();
-                ranked.max_by_key(|(_, name)| hash(&(name, path))).map_or(0, |(index, _)| index)
-            }
+    /// Selects the edge for request `number`: any edge if they act as one cache, otherwise the one
+    /// that a front door prefers for `path`.
+    pub(crate) fn select_edge(&self, region: usize, path: &str, seed: u64, number: u64) -> usize {
+        match self.regions.get(region) {
+            Some(entry) if entry.is_one_cache => select_entry(seed, number, entry.edges.len()),
+            _ => self.find_owner(region, path),
         }
     }
+
+    pub(crate) fn find_owner(&self, region: usize, path: &str) -> usize {
+        self.regions.get(region).map_or(0, |entry| find_owner(&entry.edges, path))
+    }
+}
+
+/// One of `edges` edges, at random but repeatably, as DNS or a load balancer would choose.
+pub(crate) fn select_entry(seed: u64, number: u64, edges: usize) -> usize {
+    let index = hash(&(seed, number)).checked_rem(edges as u64).unwrap_or(0);
+    usize::try_from(index).unwrap_or(0)
 }
 
 fn join_names<'a>(names: impl Iterator<Item = &'a Region>) -> String {
@@ -108,6 +121,7 @@ mod tests {
             name: format!("{name}-{at}").parse().unwrap(),
             url: "http://127.0.0.1:1".parse().unwrap(),
             admin: None,
+            is_member: false,
         };
         RegionTarget { name: name.parse().unwrap(), edges: (1..=edges).map(edge).collect() }
     }
@@ -157,12 +171,22 @@ mod tests {
         let spread = Placement::new(&three(), &RegionShares::default()).unwrap();
         let mut found = [0_u32; 3];
         for path in 0..3_000 {
-            let edge = spread.select_edge(1, path);
-            assert_eq!(edge, spread.select_edge(1, path));
+            let edge = spread.select_edge(1, &format!("/{path}"), 1, path);
+            assert_eq!(edge, spread.select_edge(1, &format!("/{path}"), 2, path + 1));
             found[edge] += 1;
         }
         assert!(found.iter().all(|count| (900..=1100).contains(count)), "{found:?}");
-        assert_eq!(spread.select_edge(0, 17), 0);
+        assert_eq!(spread.select_edge(0, "/", 1, 17), 0);
+    }
+
+    #[test]
+    fn a_path_reaches_every_member_of_a_region_cache() {
+        let mut members = region("iad", 3);
+        members.edges.iter_mut().for_each(|edge| edge.is_member = true);
+        let spread = Placement::new(&[members], &RegionShares::default()).unwrap();
+        let mut found = [0_u32; 3];
+        (0..3_000).for_each(|number| found[spread.select_edge(0, "/", 1, number)] += 1);
+        assert!(found.iter().all(|count| (900..=1100).contains(count)), "{found:?}");
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! A trace of up to [`MAX_REQUESTS`] requests is simulated completely; longer ones are sampled by
 //! object, as described in [`crate::requests`].
 
+use std::collections::HashMap;
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -17,14 +19,15 @@ use meridian_origin_trace::reader::{Reader, SkippedLines};
 use crate::error::LoadError;
 use crate::hash::hash;
 use crate::options::{CacheSettings, RegionTarget};
-use crate::placement::Placement;
+use crate::placement::{Placement, select_entry};
 use crate::plan::caching::{MIN_UNIX_TIME, SiteRules, TraceClock, TtlSources};
 use crate::plan::forecast::Forecaster;
 use crate::plan::results::{Plan, RegionResult, Unit};
 use crate::plan::simulation::Simulation;
 use crate::policies::Policy;
+use crate::region_cache::find_owner;
 use crate::region_shares::RegionShares;
-use crate::requests::{SampledTrace, TraceBuilder};
+use crate::requests::{Arrival, SampledTrace, TraceBuilder, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
 
 pub mod caching;
@@ -49,6 +52,9 @@ pub struct Options {
     /// Traffic shares of the regions, each with its own cache, unless the trace assigns regions.
     /// Empty: one cache for all.
     pub shares: RegionShares,
+    /// The edges of each region, which act as one cache. Clients reach any of them at random. Memory
+    /// and disk sizes are those of each edge.
+    pub edges: NonZeroU8,
     /// Memory of a shield between all caches and the origin.
     pub shield: Option<MemorySize>,
     /// Sizes of each cache's disk tier. Empty: no disk is simulated.
@@ -185,6 +191,12 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
     };
     let mut assumptions = ttls.list_assumptions(clock.has_times());
     assumptions.push(describe_memory(options, requests.is_sized));
+    let edges = options.edges.get();
+    if edges > 1 {
+        assumptions.push(format!(
+            "{edges} edges act as one cache, and clients reach them at random; sizes are per edge"
+        ));
+    }
     Ok(Plan {
         version: 1,
         trace: describe_traces(&options.traces),
@@ -197,6 +209,8 @@ pub fn plan_capacity(options: &Options) -> Result<Plan, LoadError> {
         shield: options
             .shield
             .map(|memory| simulation.simulate_shield(policies, memory.resolve(total_size))),
+        region_cache: (edges > 1)
+            .then(|| simulation.simulate_peers(&hits, forecaster.policy, edges)),
         disk: simulation.simulate_disks(&resolve_sizes(&options.disk, total_size)),
         forecast: forecaster.build_forecast(total_size),
         assumptions,
@@ -251,8 +265,9 @@ fn read_traces(
     ttls: &mut TtlSources<'_>,
     clock: &mut TraceClock,
 ) -> Result<(SampledTrace, Vec<String>, SkippedLines), LoadError> {
-    let mut builder = TraceBuilder::new(options.max_requests);
-    let mut assigner = CacheAssigner::new(&options.shares)?;
+    let edges = options.edges.get();
+    let mut builder = TraceBuilder::new(limit_sample(options.max_requests, edges.into()));
+    let mut assigner = CacheAssigner::new(&options.shares, edges)?;
     let mut number = 0_u64;
     let mut skipped = SkippedLines::default();
     let mut empty = LoadError::options("there is no trace to read");
@@ -267,7 +282,13 @@ fn read_traces(
             let cache = cache.map_err(|rule| reader.row_error(rule))?;
             let size = row.size.or(row.sent);
             let time = time.unwrap_or(f64::NEG_INFINITY);
-            builder.add_timed(cache, key, size, time, reuse);
+            builder.add_timed(
+                assigner.route_request(cache, &key, number),
+                hash(&*key),
+                size,
+                time,
+                reuse,
+            );
         }
         skipped.merge(reader.skipped());
         empty = reader.no_requests_error().into();
@@ -313,19 +334,22 @@ fn sort_log_files(files: &[PathBuf]) -> Result<Vec<&PathBuf>, TraceError> {
 struct CacheAssigner {
     names: Vec<String>,
     placement: Option<Placement>,
+    edges: u8,
+    /// The names of each region's edges, as `meridian up` chooses them.
+    edge_names: HashMap<u16, Vec<String>>,
 }
 
 /// More regions than this suggest that the trace's region column contains something else.
 const MAX_REGIONS: usize = 1_000;
 
 impl CacheAssigner {
-    fn new(shares: &RegionShares) -> Result<Self, LoadError> {
+    fn new(shares: &RegionShares, edges: u8) -> Result<Self, LoadError> {
         let target = |name: &Region| RegionTarget { name: name.clone(), edges: Vec::new() };
         let regions: Vec<RegionTarget> = shares.iter().map(|(name, _)| target(name)).collect();
         let names = regions.iter().map(|region| region.name.to_string()).collect();
         let placement =
             (!regions.is_empty()).then(|| Placement::new(&regions, shares)).transpose()?;
-        Ok(Self { names, placement })
+        Ok(Self { names, placement, edges, edge_names: HashMap::new() })
     }
 
     fn select_cache(
@@ -344,6 +368,19 @@ impl CacheAssigner {
         };
         let index = u16::try_from(index).ok().filter(|index| usize::from(*index) < MAX_REGIONS);
         index.ok_or_else(|| format!("there are more than {MAX_REGIONS} regions"))
+    }
+
+    /// Chooses the edges for request `number`, which has this cache key.
+    fn route_request(&mut self, cache: u16, key: &str, number: u64) -> Arrival {
+        if self.edges == 1 {
+            return cache.into();
+        }
+        let names = self.edge_names.entry(cache).or_insert_with(|| {
+            let region = self.names.get(usize::from(cache)).map_or("", String::as_str);
+            (1..=self.edges).map(|edge| format!("{region}-{edge}")).collect()
+        });
+        let owner = find_owner(names, key.rsplit(' ').next().unwrap_or(key));
+        Arrival::in_region(cache, names.len(), select_entry(0, number, names.len()), owner)
     }
 
     fn find_or_add(&mut self, name: &str) -> usize {

@@ -12,12 +12,12 @@ use crate::cache_status::ForwardReason;
 use crate::counters::EdgeCounters;
 use crate::error::LoadError;
 use crate::hash::hash;
-use crate::options::{CacheSettings, Options};
+use crate::options::{CacheSettings, Options, RegionTarget};
 use crate::plan::results::{HitRatios, SimulationResult};
 use crate::plan::simulation::Simulation;
 use crate::plan::{DEFAULT_SHARES, MemorySize};
 use crate::policies::Policy;
-use crate::requests::{SampledTrace, TraceBuilder, Traffic};
+use crate::requests::{Arrival, SampledTrace, TraceBuilder, Traffic, limit_sample};
 use crate::simulated_cache::{SimulatedCache, Strategy};
 use crate::workload::{JobSource, ObjectKind};
 
@@ -57,7 +57,7 @@ pub struct CauseCount {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The first request for an object at its edge, which no cache can avoid.
+    /// The first request for an object at its cache, which no cache can avoid.
     First,
     /// The object was evicted, as in the simulation.
     Capacity,
@@ -176,21 +176,31 @@ fn collect_requests(
     sizes: &HashMap<u64, u64>,
 ) -> Result<SampledTrace, LoadError> {
     let mut source = JobSource::new(options, planned)?;
-    let mut builder = TraceBuilder::new(MAX_SAMPLE);
-    let before = |region: usize| -> usize {
-        options.regions.iter().take(region).map(|region| region.edges.len()).sum()
-    };
+    let shared = options.regions.iter().filter(|region| region.is_one_cache());
+    let max_edges = shared.map(|region| region.edges.len()).max().unwrap_or(1);
+    let mut builder = TraceBuilder::new(limit_sample(MAX_SAMPLE, max_edges));
+    let count_caches =
+        |region: &RegionTarget| if region.is_one_cache() { 1 } else { region.edges.len() };
+    let before = |region: usize| options.regions.iter().take(region).map(count_caches).sum();
     let first: Vec<usize> = (0..options.regions.len()).map(before).collect();
     for number in 0..sent {
         if number == options.warm_up {
             builder.end_warm_up();
         }
         let Some(job) = source.next_job()? else { break };
-        let cache = first.get(job.region).map_or(0, |first| first + job.edge);
+        let first = first.get(job.region).copied().unwrap_or(0);
+        let to_cache = |index| u16::try_from(index).unwrap_or(u16::MAX);
+        let arrival = match options.regions.get(job.region) {
+            Some(region) if region.is_one_cache() => {
+                let owner = source.find_owner(&job);
+                Arrival::in_region(to_cache(first), region.edges.len(), job.edge, owner)
+            }
+            _ => to_cache(first + job.edge).into(),
+        };
         // An uncacheable object is treated as new at each request.
         let key = if job.kind == ObjectKind::Private { hash(&(job.key, number)) } else { job.key };
         let size = job.size.or_else(|| sizes.get(&job.key).copied());
-        builder.add(u16::try_from(cache).unwrap_or(u16::MAX), key, size);
+        builder.add(arrival, key, size);
     }
     Ok(builder.finish(None, overhead))
 }

@@ -156,7 +156,7 @@ pub struct TrafficStats {
     pub answered_bytes: u64,
     /// Requests retried because the edge had closed an idle connection.
     pub retried: u64,
-    /// Distinct paths, counted separately at each edge.
+    /// Distinct paths, counted separately at each edge, but once in a region cache.
     pub distinct: u64,
     /// Requests that reached the origin.
     pub origin_requests: Option<u64>,
@@ -191,7 +191,7 @@ pub struct TrafficStats {
 /// Claimed outcomes by `Cache-Status` (RFC 9211).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimedCounts {
-    /// `hit`.
+    /// `hit`, in a region cache also at the owner.
     pub hit: u64,
     /// `fwd` with `collapsed`: served by another request's fetch.
     pub collapsed: u64,
@@ -349,6 +349,7 @@ mod tests {
         };
         for (at, (bytes, claim)) in (1_u64..).zip(claims) {
             let answer = ResponseSummary {
+                upstream: None,
                 status: http::StatusCode::OK,
                 bytes: *bytes,
                 claim: *claim,

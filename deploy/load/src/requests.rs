@@ -14,18 +14,55 @@ use std::collections::HashMap;
 use foldhash::fast::FixedState;
 
 use crate::expiry::{CacheOutcome, Freshness};
+use crate::region_cache::Route;
 
-/// The requests for one cache.
+/// The requests for one cache, which may be that of several edges.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct CacheRequests {
     /// The requested objects in order, only those in the sample.
     pub(crate) objects: Vec<u32>,
     /// The time of each request, in seconds.
     pub(crate) times: Vec<f64>,
+    /// The edges of each request.
+    pub(crate) routes: Vec<Route>,
+    /// Number of edges that act as this cache.
+    pub(crate) edges: usize,
     /// Number of initial requests that only warm the cache.
     pub(crate) warm_up: usize,
     /// Total of all measured requests, including those outside the sample.
     pub(crate) total: Traffic,
+}
+
+impl CacheRequests {
+    /// The object, time and route of each request.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, f64, Route)> {
+        let requests = self.objects.iter().zip(&self.times).zip(&self.routes);
+        requests.map(|((object, time), route)| (*object, *time, *route))
+    }
+}
+
+/// Where a request arrives.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Arrival {
+    pub(crate) cache: u16,
+    /// Number of edges that act as this cache.
+    pub(crate) edges: usize,
+    pub(crate) route: Route,
+}
+
+impl Arrival {
+    /// At a cache of `edges` edges, of which there are at most 256.
+    pub(crate) fn in_region(cache: u16, edges: usize, entry: usize, owner: usize) -> Self {
+        let [entry, owner] = [entry, owner].map(|index| u8::try_from(index).unwrap_or(u8::MAX));
+        Self { cache, edges, route: Route { entry, owner } }
+    }
+}
+
+impl From<u16> for Arrival {
+    /// At a cache of one edge.
+    fn from(cache: u16) -> Self {
+        Self { cache, edges: 1, route: Route::default() }
+    }
 }
 
 /// A number of requests, and their body bytes.
@@ -98,14 +135,20 @@ pub(crate) struct TraceBuilder {
     hashes: Vec<u64>,
     sizes: Vec<Option<u64>>,
     reuse: Vec<Freshness>,
-    totals: Vec<Traffic>,
-    /// Cache, object and time of each request.
-    requests: Vec<(u16, u32, f64)>,
+    /// So far only their totals and numbers of edges.
+    caches: Vec<CacheRequests>,
+    /// Cache, route, object and time of each request.
+    requests: Vec<(u16, Route, u32, f64)>,
     /// Number of initial requests that only warm the caches.
     warm_up: usize,
     sample_shift: u32,
     /// Number and sum of known sizes, to estimate unknown ones.
     known_sizes: (u64, f64),
+}
+
+/// The sample size for caches of `edges` edges: each simulated edge needs memory for every object.
+pub(crate) fn limit_sample(max_requests: usize, edges: usize) -> usize {
+    max_requests.div_ceil(edges.div_ceil(8).max(1))
 }
 
 impl TraceBuilder {
@@ -117,7 +160,7 @@ impl TraceBuilder {
             hashes: Vec::new(),
             sizes: Vec::new(),
             reuse: Vec::new(),
-            totals: Vec::new(),
+            caches: Vec::new(),
             requests: Vec::new(),
             warm_up: 0,
             sample_shift: 0,
@@ -126,30 +169,31 @@ impl TraceBuilder {
     }
 
     /// Adds a request; `key` is the hash of its object.
-    pub(crate) fn add(&mut self, cache: u16, key: u64, size: Option<u64>) {
-        self.add_timed(cache, key, size, 0.0, Freshness::FOREVER);
+    pub(crate) fn add(&mut self, arrival: impl Into<Arrival>, key: u64, size: Option<u64>) {
+        self.add_timed(arrival, key, size, 0.0, Freshness::FOREVER);
     }
 
     /// Adds a request with its time. Only the first `reuse` of an object is used.
     pub(crate) fn add_timed(
         &mut self,
-        cache: u16,
+        arrival: impl Into<Arrival>,
         key: u64,
         size: Option<u64>,
         time: f64,
         reuse: Freshness,
     ) {
+        let Arrival { cache, edges, route } = arrival.into();
         let index = usize::from(cache);
-        if self.totals.len() <= index {
-            self.totals.resize(index + 1, Traffic::default());
+        if self.caches.len() <= index {
+            self.caches.resize(index + 1, CacheRequests { edges: 1, ..CacheRequests::default() });
         }
         if let Some(size) = size {
             self.known_sizes = (self.known_sizes.0 + 1, self.known_sizes.1 + size as f64);
         }
         let mean = self.known_sizes.1 / self.known_sizes.0.max(1) as f64;
-        if let Some(total) = self.totals.get_mut(index) {
-            total.requests += 1.0;
-            total.bytes += size.map_or(mean, |size| size as f64);
+        if let Some(stream) = self.caches.get_mut(index) {
+            stream.edges = edges;
+            stream.total.add(1.0, size.map_or(mean, |size| size as f64));
         }
         if !self.is_sampled(key) {
             return;
@@ -163,7 +207,7 @@ impl TraceBuilder {
         if let Some(known) = self.sizes.get_mut(object as usize) {
             *known = (*known).max(size);
         }
-        self.requests.push((cache, object, time));
+        self.requests.push((cache, route, object, time));
         if self.requests.len() > self.max_requests {
             self.halve_sample();
         }
@@ -186,7 +230,7 @@ impl TraceBuilder {
     /// Marks all requests so far as warm-up.
     pub(crate) fn end_warm_up(&mut self) {
         self.warm_up = self.requests.len();
-        self.totals.iter_mut().for_each(|total| *total = Traffic::default());
+        self.caches.iter_mut().for_each(|stream| stream.total = Traffic::default());
     }
 
     fn is_sampled(&self, key: u64) -> bool {
@@ -214,7 +258,7 @@ impl TraceBuilder {
             }
             let mut index = 0;
             let mut warm_up = 0;
-            self.requests.retain_mut(|(_, object, _)| {
+            self.requests.retain_mut(|(_, _, object, _)| {
                 let new = numbers.get(*object as usize).copied().flatten();
                 let keep = new.inspect(|new| *object = *new).is_some();
                 warm_up += usize::from(keep && index < self.warm_up);
@@ -233,13 +277,12 @@ impl TraceBuilder {
         let mean = sum.checked_div(count);
         let fallback = default.or(mean).unwrap_or(1);
         let sizes: Vec<u64> = self.sizes.into_iter().map(|size| size.unwrap_or(fallback)).collect();
-        let totals = self.totals.into_iter();
-        let mut caches: Vec<CacheRequests> =
-            totals.map(|total| CacheRequests { total, ..CacheRequests::default() }).collect();
-        for (index, (cache, object, time)) in self.requests.iter().enumerate() {
+        let mut caches = self.caches;
+        for (index, (cache, route, object, time)) in self.requests.iter().enumerate() {
             if let Some(stream) = caches.get_mut(usize::from(*cache)) {
                 stream.objects.push(*object);
                 stream.times.push(*time);
+                stream.routes.push(*route);
                 stream.warm_up += usize::from(index < self.warm_up);
             }
         }

@@ -7,12 +7,13 @@
 use std::fmt;
 use std::sync::OnceLock;
 
-use crate::expiry::{CacheOutcome, ExpiringCache, Freshness};
+use crate::expiry::{CacheOutcome, Freshness};
 use crate::policies::Policy;
 use crate::policies::bound::{Bound, belady_hits};
 use crate::policies::cache::Cache;
 use crate::policies::disk_log::WithDisk;
 use crate::policies::reuse_distance::reuse_distances;
+use crate::region_cache::{PeerHop, RegionCache, RegionOutcome};
 use crate::requests::{CacheRequests, SampledTrace, Traffic};
 
 /// How a simulated cache decides what to evict.
@@ -33,7 +34,16 @@ impl fmt::Display for Strategy {
     }
 }
 
+/// The requests of edges to the owners of objects.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct PeerTraffic {
+    pub(crate) fetches: Traffic,
+    /// Those that the owner answered from its cache.
+    pub(crate) hits: f64,
+}
+
 /// One cache with its requests, and with data that is computed once for all capacities.
+/// Capacities are those of each of its edges.
 pub(crate) struct SimulatedCache<'a> {
     trace: &'a SampledTrace,
     requests: &'a CacheRequests,
@@ -131,7 +141,10 @@ impl<'a> SimulatedCache<'a> {
         let sizes = self.trace.sizes.as_slice();
         match strategy {
             Strategy::Policy(Policy::Lru)
-                if capacity >= self.largest && self.disk.is_none() && !self.has_limits =>
+                if capacity >= self.largest
+                    && self.disk.is_none()
+                    && !self.has_limits
+                    && stream.edges == 1 =>
             {
                 let hits = self.lru.get_or_init(|| self.sorted_distances());
                 let count = hits.partition_point(|(distance, _)| *distance <= capacity);
@@ -155,15 +168,16 @@ impl<'a> SimulatedCache<'a> {
         }
     }
 
-    /// Combined capacity of memory and disk, scaled to the sample.
+    /// Combined capacity of memory and disk at all edges, scaled to the sample.
     fn total_capacity(&self, memory: u64) -> u64 {
-        memory.saturating_add(self.disk.map_or(0, |(_, size)| self.trace.scaled(size)))
+        let disk = self.disk.map_or(0, |(_, size)| self.trace.scaled(size));
+        memory.saturating_add(disk).saturating_mul(self.requests.edges as u64)
     }
 
     fn replay(&self, policy: Policy, capacity: u64, reuse: &[Freshness]) -> Traffic {
         let outcomes = self.list_outcomes(policy, capacity, reuse);
         Traffic::sum(
-            outcomes.map(|(outcome, object)| Traffic::saved_by(outcome, self.size(object))),
+            outcomes.map(|(result, object)| Traffic::saved_by(result.outcome, self.size(object))),
         )
     }
 
@@ -173,25 +187,46 @@ impl<'a> SimulatedCache<'a> {
         policy: Policy,
         capacity: u64,
         reuse: &'s [Freshness],
-    ) -> impl Iterator<Item = (CacheOutcome, u32)> {
-        let mut cache = ExpiringCache::new(self.build_cache(policy, capacity), reuse);
-        let requests = self.requests.objects.iter().zip(&self.requests.times).enumerate();
-        requests.filter_map(move |(index, (object, time))| {
-            let outcome = cache.request(*object, *time);
-            (index >= self.requests.warm_up).then_some((outcome, *object))
+    ) -> impl Iterator<Item = (RegionOutcome, u32)> {
+        let build_cache = || self.build_cache(policy, capacity);
+        let mut cache = RegionCache::new(self.requests.edges, build_cache, reuse);
+        self.requests.iter().enumerate().filter_map(move |(index, (object, time, route))| {
+            let result = cache.request(object, time, route);
+            (index >= self.requests.warm_up).then_some((result, object))
         })
+    }
+
+    /// What its edges fetch from each other, and the hits among that.
+    pub(crate) fn count_peer_traffic(&self, policy: Policy, capacity: u64) -> PeerTraffic {
+        let mut traffic = PeerTraffic::default();
+        let scale = self.trace.scale();
+        let capacity = self.trace.scaled(capacity);
+        for (result, object) in self.list_outcomes(policy, capacity, &self.trace.reuse) {
+            let bytes = match result.hop {
+                PeerHop::None => continue,
+                PeerHop::Revalidation => 0.0,
+                PeerHop::Body => self.size(object),
+            };
+            traffic.fetches.add(scale, bytes * scale);
+            traffic.hits += if result.outcome == CacheOutcome::Hit { scale } else { 0.0 };
+        }
+        traffic
     }
 
     /// Misses of objects that were denied admission at their last request.
     pub(crate) fn count_rejected(&self, policy: Policy, capacity: u64) -> f64 {
-        let mut cache = self.build_cache(policy, self.trace.scaled(capacity));
+        let build_cache = || self.build_cache(policy, self.trace.scaled(capacity));
+        let mut cache = RegionCache::new(self.requests.edges, build_cache, &self.trace.reuse);
         let mut rejected = vec![false; self.trace.weights.len()];
         let mut missed = 0.0;
-        for (index, object) in self.requests.objects.iter().enumerate() {
-            let is_hit = cache.access(*object);
-            let Some(rejected) = rejected.get_mut(*object as usize) else { continue };
-            let was_rejected = std::mem::replace(rejected, !cache.contains(*object));
-            missed += f64::from(!is_hit && was_rejected && index >= self.requests.warm_up);
+        for (index, (object, time, route)) in self.requests.iter().enumerate() {
+            if cache.request(object, time, route).outcome == CacheOutcome::Hit {
+                continue;
+            }
+            let is_admitted = cache.owner(route).is_some_and(|owner| owner.contains(object));
+            let Some(rejected) = rejected.get_mut(object as usize) else { continue };
+            let was_rejected = std::mem::replace(rejected, !is_admitted);
+            missed += f64::from(was_rejected && index >= self.requests.warm_up);
         }
         missed * self.trace.scale()
     }

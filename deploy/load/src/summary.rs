@@ -1,5 +1,6 @@
 //! Computes the report from all counters.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use crate::counters::EdgeCounters;
@@ -108,14 +109,20 @@ pub(crate) fn build_report(
     for (region_index, region) in options.regions.iter().enumerate() {
         let mut sum = EdgeSum::new();
         let mut edges = Vec::new();
+        let mut region_paths = HashSet::new();
         for (edge_index, edge) in region.edges.iter().enumerate() {
             let origin = upstream.for_edge(options, edge.name.as_str());
             measured.counters.with_edge(region_index, edge_index, |counters| {
                 let distinct = counters.paths.len() as u64;
                 let stats = TrafficStats::new(counters, distinct, origin, seconds);
                 edges.push(EdgeStats { edge: edge.name.clone(), figures: stats });
+                let added = if region.is_one_cache() {
+                    counters.paths.iter().filter(|path| region_paths.insert(**path)).count() as u64
+                } else {
+                    distinct
+                };
                 for sum in [&mut sum, &mut total] {
-                    sum.add(counters, distinct, origin);
+                    sum.add(counters, added, origin);
                 }
             });
         }

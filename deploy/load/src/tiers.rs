@@ -2,6 +2,7 @@
 
 use crate::expiry::{CacheOutcome, ExpiringCache};
 use crate::policies::Policy;
+use crate::region_cache::RegionCache;
 use crate::requests::{SampledTrace, Traffic};
 
 /// Hits of each tier.
@@ -20,26 +21,26 @@ pub(crate) fn simulate_tiers(
 ) -> TierHits {
     let edge = trace.scaled(edge);
     let shield = trace.scaled(shield);
-    let build =
-        |capacity| ExpiringCache::new(policy.build_cache(capacity, &trace.weights), &trace.reuse);
-    let mut shield = build(shield);
-    let caches = trace.caches.iter();
-    let mut edges: Vec<_> =
-        caches.map(|traffic| (build(edge), traffic.objects.iter().zip(&traffic.times))).collect();
+    let mut shield = ExpiringCache::new(policy.build_cache(shield, &trace.weights), &trace.reuse);
+    let build_edge = || policy.build_cache(edge, &trace.weights);
+    let mut edges = Vec::new();
+    for stream in &trace.caches {
+        edges.push((RegionCache::new(stream.edges, build_edge, &trace.reuse), stream.iter()));
+    }
     let mut traffic = Traffic::default();
     let mut hits = TierHits::default();
     for index in &trace.order {
         let Some((edge, requests)) = edges.get_mut(usize::from(*index)) else { continue };
-        let Some((object, time)) = requests.next() else { continue };
-        let size = trace.sizes.get(*object as usize).map_or(0.0, |size| *size as f64);
+        let Some((object, time, route)) = requests.next() else { continue };
+        let size = trace.sizes.get(object as usize).map_or(0.0, |size| *size as f64);
         traffic.add(1.0, size);
-        let outcome = edge.request(*object, *time);
+        let outcome = edge.request(object, time, route).outcome;
         let at_edge = Traffic::saved_by(outcome, size);
         hits.edges.add(at_edge.requests, at_edge.bytes);
         if outcome != CacheOutcome::Hit {
-            let at_shield = Traffic::saved_by(shield.request(*object, *time), size).minus(at_edge);
+            let at_shield = Traffic::saved_by(shield.request(object, time), size).minus(at_edge);
             hits.shield.add(at_shield.requests, at_shield.bytes);
-            edge.copy_age(&shield, *object);
+            edge.copy_age(&shield, object, route);
         }
     }
     if trace.sample_shift == 0 {

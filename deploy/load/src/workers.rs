@@ -18,7 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::client::{Client, RequestError, SharedHttp2};
+use crate::cache_status::hash_name;
+use crate::client::{Client, RequestError, ResponseSummary, SharedHttp2};
 use crate::counters::{EdgeCounters, RequestTiming, WindowCounters};
 use crate::error::LoadError;
 use crate::job_queue::JobQueue;
@@ -102,11 +103,39 @@ struct Worker {
     region: usize,
     /// One client per edge.
     clients: Vec<Client>,
+    members: Members,
     /// Timer for scheduled requests and pauses.
     alarm: Option<Alarm>,
     /// Average pause between two requests.
     think_time: Duration,
     random: ChaCha8Rng,
+}
+
+/// The caches whose hits count as those of the client's edge.
+enum Members {
+    /// The hashed names of the members of the region cache.
+    Named(Vec<u64>),
+    /// The cache behind the client's edge, whatever its name: those of external targets are unknown.
+    Any,
+}
+
+impl Members {
+    fn new(options: &Options, region: &RegionTarget) -> Self {
+        if options.is_third_party && region.is_one_cache() {
+            return Self::Any;
+        }
+        let members = region.edges.iter().filter(|edge| edge.is_member);
+        Self::Named(members.map(|edge| hash_name(edge.name.as_str().as_bytes())).collect())
+    }
+
+    /// Replaces the claim of the client's edge by that of the owner, if the response is from there.
+    fn apply_owner_claim(&self, response: ResponseSummary) -> ResponseSummary {
+        let owner = response.upstream.filter(|upstream| match self {
+            Self::Named(names) => names.contains(&upstream.name),
+            Self::Any => true,
+        });
+        ResponseSummary { claim: owner.map_or(response.claim, |owner| owner.claim), ..response }
+    }
 }
 
 impl WorkerPool {
@@ -165,6 +194,7 @@ impl Worker {
         Ok(Self {
             region,
             clients: target.edges.iter().enumerate().map(client).collect::<Result<_, _>>()?,
+            members: Members::new(options, target),
             alarm,
             think_time,
             random: ChaCha8Rng::seed_from_u64(options.seed.wrapping_add(number)),
@@ -186,6 +216,7 @@ impl Worker {
             let Some(client) = self.clients.get_mut(job.edge) else { break };
             let sent_at = if due.is_some() { Instant::now() } else { dequeued_at };
             let outcome = client.get_since(&job.path, sent_at).await;
+            let outcome = outcome.map(|response| self.members.apply_owner_claim(response));
             let from = due.unwrap_or(sent_at);
             let ended = Instant::now();
             let times = RequestTiming {

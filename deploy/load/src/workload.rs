@@ -60,6 +60,7 @@ pub(crate) struct JobSource {
     random: ChaCha8Rng,
     schedule: Schedule,
     remaining: u64,
+    seed: u64,
 }
 
 enum Stream {
@@ -84,11 +85,12 @@ impl JobSource {
     pub(crate) fn new(options: &Options, requests: u64) -> Result<Self, LoadError> {
         let placement = Placement::new(&options.regions, &options.shares)?;
         let mut random = ChaCha8Rng::seed_from_u64(options.seed);
-        let schedule = Schedule::new(options.pacing, options.seed);
+        let seed = options.seed;
+        let schedule = Schedule::new(options.pacing, seed);
         let (objects, alpha, sizes) = match &options.workload {
             Workload::Trace { file } => {
                 let stream = Stream::Trace(Box::new(Reader::open(file)?));
-                return Ok(Self { stream, placement, random, schedule, remaining: requests });
+                return Ok(Self { stream, placement, random, schedule, remaining: requests, seed });
             }
             Workload::Zipf { objects: Objects::Numbered { count, sizes }, alpha } => {
                 (ObjectSet::Numbered(count.get()), alpha, sizes.clone())
@@ -102,11 +104,16 @@ impl JobSource {
         let ranks = build_zipf(objects.count(), alpha.get())?;
         let sampler = MixSampler::new(options.mix, objects.count(), requests);
         let stream = Stream::Generated { ranks, objects, sampler, sizes };
-        Ok(Self { stream, placement, random, schedule, remaining: requests })
+        Ok(Self { stream, placement, random, schedule, remaining: requests, seed })
     }
 
     pub(crate) fn region_count(&self) -> usize {
         self.placement.region_count()
+    }
+
+    /// The index of the edge that owns the job's path in its region.
+    pub(crate) fn find_owner(&self, job: &Job) -> usize {
+        self.placement.find_owner(job.region, job.path.as_str())
     }
 
     /// Restarts the schedule now.
@@ -158,7 +165,7 @@ impl JobSource {
         let Target { path, size, kind } = target;
         let key = hash(path.as_str());
         let due = self.schedule.next_due(time);
-        let edge = self.placement.select_edge(region, key);
+        let edge = self.placement.select_edge(region, path.as_str(), self.seed, remaining);
         Ok(Some(Job { region, edge, path, size, key, due, kind }))
     }
 }
@@ -297,6 +304,7 @@ mod tests {
                 name: format!("{name}-1").parse().unwrap(),
                 url: "http://127.0.0.1:1".parse().unwrap(),
                 admin: None,
+                is_member: false,
             }],
         };
         Options {

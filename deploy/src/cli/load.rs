@@ -1,12 +1,13 @@
 //! Arguments of `meridian load`.
 
-use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
+use std::num::{NonZeroU8, NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use meridian_config::places::parse_region;
 use meridian_config::units::{ByteSize, HumanDuration, Region};
+use meridian_control_wire::peers::MAX_PEERS;
 use meridian_load::endpoint::Endpoint;
 use meridian_load::options::{Alpha, OriginStatsUrl};
 use meridian_load::plan::{MAX_REQUESTS, MemoryList, MemorySize};
@@ -190,6 +191,10 @@ pub(crate) struct ExternalArgs {
     /// nginx's `stub_status`
     #[arg(long, value_name = "URL", requires = "target")]
     pub(crate) origin_stats: Option<OriginStatsUrl>,
+    /// The targets of each region are Meridian edges that act as one cache: send each request to any
+    /// of them, and count a hit at the owner as a hit
+    #[arg(long, requires = "target")]
+    pub(crate) region_cache: bool,
     /// Host header to send [default: the host of the cached URLs or the sitemap, or else the address
     /// of the target]
     #[arg(long, value_name = "HOST")]
@@ -200,7 +205,7 @@ pub(crate) struct ExternalArgs {
     /// Disk cache size to assume in the prediction [default: that of the edges]
     #[arg(long, value_name = "SIZE")]
     pub(crate) disk: Option<ByteSize>,
-    /// Eviction policy to assume in the prediction [default: meridian; lru with --target]
+    /// Eviction policy to assume in the prediction [default: meridian; lru for other caches]
     #[arg(long, value_name = "NAME")]
     pub(crate) policy: Option<Policy>,
 }
@@ -290,6 +295,7 @@ Examples:
   zstd -dc access.log.zst | meridian load plan -
   meridian load plan requests.csv --memory 64MiB,256MiB,1GiB --hit-ratio 95%
   meridian load plan requests.csv --memory 256MiB --disk 1GiB,10GiB,100GiB
+  meridian load plan requests.csv --memory 256MiB --edges 4
   meridian load plan requests.csv --regions fra=2,iad=1 --shield 4GiB --report plan.html")]
 pub(crate) struct LoadPlanArgs {
     /// A trace, or log files in any order, or - for standard input
@@ -318,6 +324,9 @@ pub(crate) struct LoadPlanArgs {
     /// the regions in the trace, or a single cache]
     #[arg(long, value_name = "REGIONS", value_parser = parse_region_shares)]
     pub(crate) regions: Option<RegionShares>,
+    /// Edges in each region, which act as one cache; --memory and --disk are per edge
+    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_edge_count)]
+    pub(crate) edges: NonZeroU8,
     /// Add an origin shield with this much memory
     #[arg(long, value_name = "SIZE")]
     pub(crate) shield: Option<MemorySize>,
@@ -352,6 +361,12 @@ fn parse_ttl(text: &str) -> Result<HumanDuration, String> {
     let ttl: HumanDuration = text.parse()?;
     let is_whole = ttl.get().subsec_nanos() == 0;
     is_whole.then_some(ttl).ok_or_else(|| "max-age is a whole number of seconds".to_owned())
+}
+
+fn parse_edge_count(text: &str) -> Result<NonZeroU8, String> {
+    let count =
+        text.parse::<NonZeroU8>().ok().filter(|count| usize::from(count.get()) <= MAX_PEERS);
+    count.ok_or_else(|| format!("a region cache has 1 to {MAX_PEERS} edges"))
 }
 
 fn default_max_requests() -> NonZeroUsize {

@@ -1,5 +1,6 @@
 //! Derives the cache key, the TTL and the time of each request, and lists the assumptions made.
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use meridian_origin_trace::row::{NO_TIME, Row};
 
 use crate::error::LoadError;
 use crate::expiry::Freshness;
-use crate::hash::hash;
 
 /// The rules of a site. A trait, because this crate does not depend on the edge.
 pub trait SiteRules: Debug + Send + Sync {
@@ -20,7 +20,7 @@ pub trait SiteRules: Debug + Send + Sync {
 /// How a site caches a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caching {
-    /// The cache key.
+    /// The cache key. Its path and query come last, after a space.
     pub key: String,
     /// The TTL; `None` if the response is not cached.
     pub ttl: Option<Duration>,
@@ -42,14 +42,14 @@ impl<'a> TtlSources<'a> {
         Self { ttl, site, requests: 0, with_ttl: 0 }
     }
 
-    /// The hash of the row's cache key, and the cacheability and TTL of its response.
-    pub(super) fn classify_row(&mut self, row: &Row) -> (u64, Freshness) {
+    /// The row's cache key, and the cacheability and TTL of its response.
+    pub(super) fn classify_row<'r>(&mut self, row: &'r Row) -> (Cow<'r, str>, Freshness) {
         self.requests += 1;
         self.with_ttl += u64::from(row.ttl.is_some());
         let max_age = row.ttl.map(Duration::from_secs).or(self.ttl);
         let Some(site) = self.site else {
             let ttl = max_age.map_or(f64::INFINITY, |ttl| ttl.as_secs_f64());
-            return (hash(row.path.as_str()), Freshness { ttl, ..Freshness::FOREVER });
+            return (row.path.as_str().into(), Freshness { ttl, ..Freshness::FOREVER });
         };
         let Caching { key, ttl, stale_while_revalidate } = site.predict(&row.path, max_age);
         let reuse = ttl.map_or(Freshness::NEVER, |ttl| Freshness {
@@ -57,7 +57,7 @@ impl<'a> TtlSources<'a> {
             ttl: ttl.as_secs_f64(),
             stale_while_revalidate: stale_while_revalidate.as_secs_f64(),
         });
-        (hash(key.as_str()), reuse)
+        (key.into(), reuse)
     }
 
     /// Whether any source provides TTLs.

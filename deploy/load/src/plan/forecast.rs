@@ -87,8 +87,8 @@ impl Forecaster<'_> {
         let mut misses = Misses::default();
         for cache in self.simulation.caches {
             let memory = requests.scaled(self.memory);
-            for (outcome, _) in cache.list_outcomes(self.policy, memory, &requests.reuse) {
-                match outcome {
+            for (result, _) in cache.list_outcomes(self.policy, memory, &requests.reuse) {
+                match result.outcome {
                     CacheOutcome::Hit => {}
                     CacheOutcome::Stale => misses.served_stale += share,
                     CacheOutcome::Expired => misses.expired += share,

@@ -6,8 +6,8 @@ use crate::page::scale::{Scale, format_number};
 use crate::page::{escape_html, render_document, render_paragraphs, render_section, render_table};
 use crate::plan::results::{HitRatios, Plan, RequiredMemory, SimulationResult, Unit};
 use crate::plan::text::{
-    DISK_TITLE, describe_forecast, disk_rows, format_required, list_policy_rows, list_ttl_rows,
-    name_ttl_table, shield_rows, shield_title, summarize_plan,
+    DISK_TITLE, describe_forecast, disk_rows, format_required, list_peer_rows, list_policy_rows,
+    list_ttl_rows, name_peer_table, name_ttl_table, shield_rows, shield_title, summarize_plan,
 };
 use crate::policies::Policy;
 use crate::table::format_bytes;
@@ -43,6 +43,12 @@ pub fn render_page(plan: &Plan) -> String {
     );
     if !plan.regions.is_empty() {
         body += &render_regions(plan, &policies);
+    }
+    if let Some(result) = &plan.region_cache {
+        body += &render_section(
+            &format!("Predicted {}", name_peer_table(result)),
+            &render_table(1, &list_peer_rows(plan, result)),
+        );
     }
     if let Some(shield) = &plan.shield {
         let title = shield_title(plan, shield);

@@ -1,7 +1,7 @@
 //! The result of a plan. Its JSON format is stable within a `version`.
 //!
 //! # Invariants
-//! - Memory is per cache; ratios refer to all requests of the row.
+//! - Memory is per edge; ratios refer to all requests of the row.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,9 @@ pub struct Plan {
     pub regions: Vec<RegionResult>,
     /// Results with a shield, if one was requested.
     pub shield: Option<ShieldResult>,
+    /// The traffic between edges, if a region has several. All other results include their hits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region_cache: Option<RegionCacheResult>,
     /// Results by disk tier size, if sizes were requested. The first entry has no disk.
     #[serde(default)]
     pub disk: Vec<DiskResult>,
@@ -182,6 +185,33 @@ pub struct DiskResult {
     pub disk: u64,
     /// Hits of memory and disk together, in ascending order of memory.
     pub points: Vec<Point>,
+}
+
+/// Results for the edges of a region that act as one cache.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RegionCacheResult {
+    /// Number of edges in each region.
+    pub edges: u8,
+    /// The policy of the forecast.
+    pub policy: String,
+    /// In ascending order of memory.
+    pub points: Vec<RegionCachePoint>,
+}
+
+/// Hits and traffic between edges, as shares of all requests or of their bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct RegionCachePoint {
+    /// Memory of each edge.
+    pub memory: u64,
+    /// Hits at the client's edge or at the owner.
+    #[serde(flatten)]
+    pub ratios: HitRatios,
+    /// Hits at the client's edge.
+    pub local_hit_ratio: f64,
+    /// Requests that go to the owner.
+    pub peer_ratio: f64,
+    /// Bytes that come from the owner; absent if sizes are unknown.
+    pub peer_byte_ratio: Option<f64>,
 }
 
 /// Results with a shield between the caches and the origin.

@@ -7,8 +7,8 @@ use std::thread;
 use parking_lot::Mutex;
 
 use crate::plan::results::{
-    Curve, DiskResult, Goal, HitRatios, Point, RequiredMemory, ShieldCurve, ShieldPoint,
-    ShieldResult, SimulationResult,
+    Curve, DiskResult, Goal, HitRatios, Point, RegionCachePoint, RegionCacheResult, RequiredMemory,
+    ShieldCurve, ShieldPoint, ShieldResult, SimulationResult,
 };
 use crate::policies::Policy;
 use crate::requests::{SampledTrace, Traffic};
@@ -131,6 +131,35 @@ impl Simulation<'_> {
             points: points.to_vec(),
         };
         ShieldResult { memory: shield, curves: curves.map(curve).collect() }
+    }
+
+    /// Simulates what the `edges` of each region fetch from each other.
+    pub(crate) fn simulate_peers(
+        &self,
+        hits: &HitTable,
+        policy: Policy,
+        edges: u8,
+    ) -> RegionCacheResult {
+        let total = self.requests.total();
+        let by_strategy = self.strategies.iter().zip(hits);
+        let hits = by_strategy.filter(|(strategy, _)| **strategy == Strategy::Policy(policy));
+        let jobs: Vec<_> = self.memory.iter().zip(hits.flat_map(|(_, hits)| hits)).collect();
+        let points = parallel_map(&jobs, |(memory, hits)| {
+            let ratios = self.ratios(Traffic::sum(hits.iter().copied()), total);
+            let peers = self.caches.iter().map(|cache| cache.count_peer_traffic(policy, **memory));
+            let peers = Vec::from_iter(peers);
+            let fetched = self.ratios(Traffic::sum(peers.iter().map(|peer| peer.fetches)), total);
+            let at_owners: f64 = peers.iter().map(|peer| peer.hits).sum();
+            // A sample may overestimate the traffic.
+            RegionCachePoint {
+                memory: **memory,
+                ratios,
+                local_hit_ratio: (ratios.hit_ratio - at_owners / total.requests).max(0.0),
+                peer_ratio: fetched.hit_ratio.min(1.0),
+                peer_byte_ratio: fetched.byte_hit_ratio.map(|share| share.min(1.0)),
+            }
+        });
+        RegionCacheResult { edges, policy: policy.to_string(), points }
     }
 
     /// Simulates Meridian edges without a disk, and with disks of these sizes.

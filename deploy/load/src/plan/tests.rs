@@ -1,5 +1,6 @@
 //! Tests of plans.
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ fn options(trace: PathBuf) -> Options {
         memory: Vec::new(),
         goal: 0.5,
         shares: RegionShares::default(),
+        edges: NonZeroU8::MIN,
         shield: None,
         disk: Vec::new(),
         size: None,
@@ -36,6 +38,31 @@ fn planned(rows: &str, change: impl FnOnce(&mut Options)) -> Plan {
     let mut options = options(file);
     change(&mut options);
     plan_capacity(&options).unwrap()
+}
+
+#[test]
+fn the_edges_of_a_region_add_up_their_memory() {
+    // A loop over 100 objects, which LRU never hits in less memory.
+    let rows: String = (0..1_000).map(|request| format!("{},10\n", request % 100)).collect();
+    let plan_for = |edges| {
+        planned(&format!("key,size\n{rows}"), |options| {
+            options.edges = NonZeroU8::new(edges).unwrap();
+            options.policies = vec![crate::policies::Policy::Lru];
+            options.memory = vec![MemorySize::Amount(700)];
+            options.shield = Some(MemorySize::Amount(1_000));
+        })
+    };
+    let single = plan_for(1);
+    assert_eq!((single.forecast.ratios.hit_ratio, single.region_cache), (0.0, None));
+    let plan = plan_for(4);
+    let point = plan.region_cache.as_ref().unwrap().points[0];
+    assert_eq!([plan.forecast.ratios.hit_ratio, point.ratios.hit_ratio], [0.9; 2]);
+    assert_eq!(plan.shield.as_ref().unwrap().curves[0].points[0].edges.hit_ratio, 0.9);
+    // Three of four requests reach another edge than the owner, and some of those find a copy.
+    assert!((0.6..0.74).contains(&point.peer_ratio), "{point:?}");
+    assert!((0.24..0.35).contains(&point.local_hit_ratio), "{point:?}");
+    assert!(render_forecast(&plan).contains("of memory at each of 4 edges"));
+    assert!(render_page(&plan).contains("traffic between 4 edges"));
 }
 
 #[test]

@@ -4,8 +4,8 @@
 use meridian_config::units::HumanDuration;
 
 use crate::plan::results::{
-    DiskResult, Goal, HitRatios, Misses, Plan, Point, RequiredMemory, ShieldResult,
-    SimulationResult, TtlPoint, Unit,
+    DiskResult, Goal, HitRatios, Misses, Plan, Point, RegionCacheResult, RequiredMemory,
+    ShieldResult, SimulationResult, TtlPoint, Unit,
 };
 use crate::table::{align_rows, format_bytes, format_ratio, placeholder};
 
@@ -53,13 +53,17 @@ pub(super) fn describe_forecast(plan: &Plan) -> Vec<String> {
     };
     let by_bytes = forecast.ratios.byte_hit_ratio;
     let mut lines = vec![format!(
-        "You will get a hit ratio of {}{}{} with {}{}{}.",
+        "You will get a hit ratio of {}{}{} with {}{}{}{}.",
         if forecast.models_expiry { "" } else { "at most " },
         percent(&forecast.ratios),
         by_bytes
             .map(|share| format!(" ({} of the bytes)", format_ratio(Some(share))))
             .unwrap_or_default(),
         size(forecast.memory),
+        plan.region_cache
+            .as_ref()
+            .map(|result| format!(" at each of {} edges", result.edges))
+            .unwrap_or_default(),
         if plan.regions.is_empty() { "" } else { " in each region" },
         if forecast.models_expiry { "" } else { ", if nothing expires" },
     )];
@@ -143,12 +147,19 @@ pub(super) fn list_ttl_rows(plan: &Plan) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// The goal, regions, shield, disks and notes.
+/// The goal, regions, peers, shield, disks and notes.
 fn render_details(plan: &Plan) -> String {
     let mut text = describe_goal(plan, &plan.goal);
     for region in &plan.regions {
         let title = format!(", region {} ({} requests)", region.region, region.outlook.requests);
         text += &format!("\n{}", render_ratio_tables(plan, &region.outlook, &title));
+    }
+    if let Some(result) = &plan.region_cache {
+        text += &format!(
+            "\n{}\n{}",
+            name_peer_table(result),
+            align_rows(&list_peer_rows(plan, result))
+        );
     }
     if let Some(shield) = &plan.shield {
         text += &format!(
@@ -235,6 +246,25 @@ fn describe_goal(plan: &Plan, goal: &Goal) -> String {
 /// The memory that a policy needs.
 pub(super) fn format_required(unit: Unit, need: &RequiredMemory) -> String {
     need.memory.map_or_else(|| "no size is enough".to_owned(), |size| format_memory(unit, size))
+}
+
+pub(super) fn name_peer_table(result: &RegionCacheResult) -> String {
+    format!("hits and traffic between {} edges ({})", result.edges, result.policy)
+}
+
+/// A row for each cache size.
+pub(super) fn list_peer_rows(plan: &Plan, result: &RegionCacheResult) -> Vec<Vec<String>> {
+    let header = ["memory", "hits", "local hits", "to the owner", "from the owner, bytes"];
+    let rows = result.points.iter().map(|point| {
+        vec![
+            format_memory(plan.unit, point.memory),
+            format_ratio(Some(point.ratios.hit_ratio)),
+            format_ratio(Some(point.local_hit_ratio)),
+            format_ratio(Some(point.peer_ratio)),
+            format_ratio(point.peer_byte_ratio),
+        ]
+    });
+    [header.map(str::to_owned).to_vec()].into_iter().chain(rows).collect()
 }
 
 /// The title of the table for a shield.

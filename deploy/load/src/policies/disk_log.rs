@@ -93,6 +93,10 @@ impl Cache for WithDisk<'_> {
         is_hit
     }
 
+    fn access_copy(&mut self, object: u32) -> bool {
+        self.memory.access(object)
+    }
+
     fn contains(&self, object: u32) -> bool {
         self.memory.contains(object) || self.on_disk[object as usize]
     }

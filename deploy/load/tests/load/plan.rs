@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failing helper of a test fails the test")]
 
+use std::num::NonZeroU8;
 use std::path::PathBuf;
 
 use meridian_load::plan::results::{HitRatios, Plan};
@@ -25,6 +26,7 @@ fn options(trace: PathBuf, policies: &[Policy], memory: &[u64]) -> Options {
         memory: memory.iter().copied().map(MemorySize::Amount).collect(),
         goal: 0.5,
         shares: RegionShares::default(),
+        edges: NonZeroU8::MIN,
         shield: None,
         disk: Vec::new(),
         size: None,

@@ -14,6 +14,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration, Region};
 use meridian_control_node::open_files;
+use meridian_control_wire::Edges;
 use meridian_load::catalogue::{list_origin, read_paths, write_trace, write_trace_objects};
 use meridian_load::compare::{self, compare};
 use meridian_load::endpoint::Endpoint;
@@ -176,7 +177,7 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
     let external = &args.foreign;
     let is_third_party = !external.target.is_empty();
     let (regions, origins, listing, admins) = if is_third_party {
-        let mut regions = external_regions(&external.target)?;
+        let mut regions = external_regions(&external.target, external.region_cache)?;
         let mut origins = external.origin_stats.clone();
         if let Some(ca) = &external.ca {
             let edges = regions.iter_mut().flat_map(|region| &mut region.edges);
@@ -194,7 +195,8 @@ async fn build_options(args: &LoadRunArgs) -> Result<Options, CommandError> {
         let token = target.read_token();
         let edges = target.edges_in(None).await?;
         let admins = edges.iter().map(|edge| target.edge_reader(edge)).collect::<Result<_, _>>()?;
-        let regions = select_regions(edges, args.regions.as_deref(), token.as_deref())?;
+        let mut regions = select_regions(edges, args.regions.as_deref(), token.as_deref())?;
+        mark_members(&target, &mut regions).await;
         let listing = origins.first().cloned();
         (regions, origins.into_iter().map(OriginStatsUrl::for_origin).collect(), listing, admins)
     };
@@ -227,11 +229,12 @@ fn cache_model(args: &ExternalArgs) -> Option<CacheSettings> {
     if !is_foreign && args.store.is_none() && args.policy.is_none() && args.disk.is_none() {
         return None;
     }
-    let default = if is_foreign { Policy::Lru } else { CacheSettings::EDGE_POLICY };
+    let is_other = is_foreign && !args.region_cache;
+    let default = if is_other { Policy::Lru } else { CacheSettings::EDGE_POLICY };
     Some(CacheSettings {
         policy: args.policy.unwrap_or(default),
         memory: args.store.map(ByteSize::get),
-        overhead: if is_foreign { 0 } else { CacheSettings::EDGE_OVERHEAD },
+        overhead: if is_other { 0 } else { CacheSettings::EDGE_OVERHEAD },
         disk: args.disk.map(ByteSize::get),
     })
 }
@@ -254,13 +257,20 @@ fn build_pace(args: &PaceArgs) -> Pacing {
 
 /// Treats external caches as edges, in the regions that their arguments name, or else in a single
 /// region.
-fn external_regions(targets: &[ExternalTarget]) -> Result<Vec<RegionTarget>, CommandError> {
+fn external_regions(
+    targets: &[ExternalTarget],
+    is_member: bool,
+) -> Result<Vec<RegionTarget>, CommandError> {
     let invalid = |rule: String| CommandError::Failed(format!("invalid name of a target: {rule}"));
     let mut regions = Vec::new();
     for (target, number) in targets.iter().zip(1..) {
         let name = format!("target-{number}").parse().map_err(invalid)?;
         let region = target.region.clone().map_or_else(|| "target".parse().map_err(invalid), Ok)?;
-        add_edge(&mut regions, region, EdgeTarget { name, url: target.url.clone(), admin: None });
+        add_edge(
+            &mut regions,
+            region,
+            EdgeTarget { name, url: target.url.clone(), admin: None, is_member },
+        );
     }
     Ok(regions)
 }
@@ -289,6 +299,7 @@ fn select_regions(
             name: edge.name,
             url: parse_endpoint(&edge.url)?,
             admin: Some(parse_endpoint(&edge.admin)?.with_token(token)),
+            is_member: false,
         };
         add_edge(&mut regions, edge.region, target);
     }
@@ -297,6 +308,22 @@ fn select_regions(
     match unknown {
         Some(name) => Err(CommandError::Usage(format!("--regions: no edge in {name:?}"))),
         None => Ok(regions),
+    }
+}
+
+/// Marks the edges that the control plane lists as members of a region cache.
+async fn mark_members(target: &Target, regions: &mut [RegionTarget]) {
+    if regions.iter().all(|region| region.edges.len() == 1) {
+        return;
+    }
+    let registered = match target.control.get_edge_state::<Edges>("/v1/edges").await {
+        Ok(registered) => registered.edges,
+        Err(error) => {
+            return print_notice(&format!("assuming a separate cache at each edge: {error}"));
+        }
+    };
+    for edge in regions.iter_mut().flat_map(|region| &mut region.edges) {
+        edge.is_member = registered.iter().any(|view| view.name == edge.name && view.region_cache);
     }
 }
 
@@ -422,7 +449,7 @@ mod tests {
     fn targets_may_have_a_region() {
         let summary = |texts: &[&str]| {
             let all: Vec<_> = texts.iter().map(|text| text.parse().unwrap()).collect();
-            let regions = external_regions(&all).unwrap();
+            let regions = external_regions(&all, false).unwrap();
             let summary = regions.iter().map(|r| format!("{}:{}", r.name, r.edges.len()));
             summary.collect::<Vec<_>>().join(" ")
         };

@@ -19,7 +19,7 @@ use crate::run::server::Server;
 
 fn edge(server: &Server) -> EdgeTarget {
     let name = server.name.parse().unwrap();
-    EdgeTarget { name, url: server.url(), admin: Some(server.url()) }
+    EdgeTarget { name, url: server.url(), admin: Some(server.url()), is_member: false }
 }
 
 pub(crate) fn region(name: &str, edges: &[&Server]) -> RegionTarget {

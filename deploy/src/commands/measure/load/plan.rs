@@ -30,6 +30,7 @@ pub(super) fn build_plan(args: &LoadPlanArgs) -> Result<Plan, CommandError> {
         memory: join(&args.memory),
         goal: args.hit_ratio,
         shares: args.regions.clone().unwrap_or_default(),
+        edges: args.edges,
         shield: args.shield,
         disk: join(&args.disk),
         size: args.size.map(ByteSize::get),
