@@ -15,6 +15,7 @@ use crate::violation::{KeyPath, Violation, Violations};
 pub fn check_cluster(files: &[(String, AnyRole)]) -> Result<(), Violations> {
     let mut errors = Vec::new();
     let mut first: BTreeMap<&NodeName, &str> = BTreeMap::new();
+    let mut peer_urls: BTreeMap<&str, &str> = BTreeMap::new();
     for (file, role) in files {
         let name = node_name(role);
         if let Some(earlier) = first.get(name) {
@@ -26,6 +27,12 @@ pub fn check_cluster(files: &[(String, AnyRole)]) -> Result<(), Violations> {
         if let AnyRole::Edge(edge) = role {
             check_heartbeat(file, edge, files, &mut errors);
             check_tiers(file, edge, files, &mut errors);
+            if let Some(url) = edge.shield.as_ref().and_then(|shield| shield.peer_url.as_deref())
+                && let Some(earlier) = peer_urls.insert(url.trim_end_matches('/'), file)
+            {
+                let rule = format!("is also that of the edge in {earlier}: each needs its own");
+                errors.push(KeyPath::root(file).key("shield").key("peer_url").invalid(&url, rule));
+            }
         }
     }
     Violations::check_empty(errors)
@@ -50,7 +57,7 @@ fn check_heartbeat(
     }
 }
 
-/// A shield must not have shields itself: there are two tiers.
+/// A shield must not have shields itself: it fetches only from origins.
 fn check_tiers(file: &str, edge: &Edge, files: &[(String, AnyRole)], errors: &mut Vec<Violation>) {
     let nodes = edge.shield.iter().flat_map(|shield| shield.nodes.iter().enumerate());
     for (index, name) in nodes {

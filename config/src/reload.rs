@@ -240,6 +240,12 @@ mod tests {
             ),
             (String::new(), "[disk]\nfolder = 'd'".into(), "", "disk"),
             (
+                "[shield]\nsecret_file = 's'\nannounce = true".into(),
+                "[shield]\nsecret_file = 's'\nregion_cache = true\npeer_url = 'http://e:1'".into(),
+                "",
+                "shield.announce shield.peer_url shield.region_cache",
+            ),
+            (
                 format!("{peers}{follow}"),
                 format!("[peers]\no = 'o:2'\nc = 'c:2'\n{follow}"),
                 "peers.o",

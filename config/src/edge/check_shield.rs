@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use crate::checks::{check_path, check_range, check_timeout, check_unique};
 use crate::edge::Edge;
-use crate::edge::shield::Shield;
+use crate::edge::shield::{Shield, check_peer_url};
 use crate::origin_url::OriginRef;
 use crate::units::{HumanDuration, NodeName};
 use crate::violation::{KeyPath, Violation};
@@ -32,6 +32,7 @@ impl Shield {
             count(10_000_000),
             errors,
         );
+        self.check_listing(edge, at, errors);
         let nodes = here.key("nodes");
         check_unique(&nodes, None, self.nodes.iter().map(NodeName::as_str), errors);
         if self.nodes.len() > MAX_NODES {
@@ -65,6 +66,41 @@ impl Shield {
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
             self.check_not_origin(edge, name, &entry, at, errors);
+        }
+    }
+
+    /// Checks the keys with which the control plane lists this edge for others.
+    fn check_listing(&self, edge: &Edge, at: &KeyPath<'_>, errors: &mut Vec<Violation>) {
+        let here = at.key("shield");
+        for (key, is_set) in [("region_cache", self.region_cache), ("announce", self.announce)] {
+            if is_set && edge.control.is_none() {
+                let rule = "needs [control]: edges learn of each other from the control plane";
+                errors.push(here.key(key).invalid(&true, rule));
+            }
+        }
+        if self.announce && !self.nodes.is_empty() {
+            let rule = "cannot be combined with nodes: a shield has no shields of its own";
+            errors.push(here.key("announce").invalid(&true, rule).with(&here.key("nodes")));
+        }
+        let key = here.key("peer_url");
+        match &self.peer_url {
+            Some(url) if self.is_listed() => {
+                errors.extend(check_peer_url(url).err().map(|rule| key.invalid(url, rule)));
+            }
+            Some(url) => {
+                errors.push(key.invalid(url, "has no effect without region_cache or announce"));
+            }
+            None if self.is_listed() => {
+                let mut listen = edge.listen;
+                listen.set_port(listen.port().max(1)); // port 0 is replaced when the edge starts
+                let default = self.find_peer_url(listen, edge.admin_url.as_deref());
+                if default.is_none_or(|url| check_peer_url(&url).is_err()) {
+                    let rule = "is required: neither listen nor admin_url names a host at which \
+                                other edges reach this one";
+                    errors.push(key.error(rule).with(&at.key("listen")));
+                }
+            }
+            None => {}
         }
     }
 

@@ -1,5 +1,6 @@
 //! `[shield]`: edges that other edges fetch from instead of the origins, and the region cache.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
@@ -28,12 +29,14 @@ pub struct Shield {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub region_cache: bool,
     /// Whether this edge is a shield for the cluster. The control plane announces it to all edges
-    /// that have this table and no `nodes`, so this needs `[control]`.
+    /// that have this table and no `nodes`, so this needs `[control]`. It cannot be combined with
+    /// `nodes`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub announce: bool,
-    /// The URL at which other edges reach `listen`, for `region_cache` and `announce`. It must lead
-    /// to this edge alone, not to a load balancer.
-    /// Default: `http://`, the host of `admin_url` and the port of `listen`.
+    /// The URL at which other edges reach `listen`, for `region_cache` and `announce`:
+    /// `http://host:port`. It must lead to this edge alone, not to a load balancer. Edges with
+    /// `[identity]` use TLS on this port.
+    /// Default: the address of `listen`; if that is a wildcard, with the host of `admin_url`.
     /// Example: `"http://10.0.0.7:8080"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
@@ -57,6 +60,58 @@ pub struct Shield {
     /// Range: 16 to 10000000.
     #[serde(default = "default_max_cursors")]
     pub max_cursors: NonZeroU32,
+}
+
+impl Shield {
+    /// Whether the control plane lists this edge for other edges.
+    pub const fn is_listed(&self) -> bool {
+        self.region_cache || self.announce
+    }
+
+    /// `peer_url`, or its default for an edge with this `listen` and `admin_url`. `None` if neither
+    /// names a host.
+    pub fn find_peer_url(&self, listen: SocketAddr, admin_url: Option<&str>) -> Option<String> {
+        if self.peer_url.is_some() {
+            return self.peer_url.clone();
+        }
+        if !listen.ip().is_unspecified() {
+            return Some(format!("http://{listen}"));
+        }
+        let authority = admin_url?.split('/').nth(2)?;
+        let host = match authority.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => host,
+            _ => authority,
+        };
+        Some(format!("http://{host}:{}", listen.port()))
+    }
+}
+
+/// Checks that other edges can connect to `url`.
+///
+/// # Errors
+/// The rule that it breaks.
+pub fn check_peer_url(url: &str) -> Result<(), &'static str> {
+    const MAX_HOST: usize = 253;
+    if url.starts_with("https://") {
+        return Err("must start with http://: edges use [identity] for TLS, on the port of listen");
+    }
+    let malformed = "must be http://host:port, such as \"http://10.0.0.7:8080\"";
+    let authority = url.strip_prefix("http://").ok_or(malformed)?;
+    let authority = authority.strip_suffix('/').unwrap_or(authority);
+    let (host, port) = authority.rsplit_once(':').ok_or(malformed)?;
+    let has_port = port.bytes().all(|byte| byte.is_ascii_digit())
+        && port.len() <= 5
+        && port.parse::<u16>().is_ok_and(|port| port > 0);
+    let ip = authority.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
+    let is_name = (1..=MAX_HOST).contains(&host.len())
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    if !has_port || !(is_name || ip.is_some()) || host.contains('%') {
+        return Err(malformed);
+    }
+    if ip.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
+        return Err("must be the address of this edge, not a wildcard or multicast address");
+    }
+    Ok(())
 }
 
 fn default_catch_up() -> HumanDuration {

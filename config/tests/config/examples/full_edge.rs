@@ -121,7 +121,7 @@ pub(crate) fn full_edge() -> Edge {
         shield: Some(Shield {
             nodes: vec!["i".parse().unwrap()],
             region_cache: true,
-            announce: false,
+            announce: true,
             peer_url: Some("http://p:1".into()),
             secret_file: "n".into(),
             catch_up: HumanDuration::millis(3),

@@ -1,9 +1,13 @@
 //! Checks of `[shield]`.
 
+use std::path::Path;
+
+use meridian_config::cluster_check::check_cluster;
 use meridian_config::edge::Edge;
+use meridian_config::load::{parse, parse_any};
 
 use crate::violations::edge::EDGE;
-use crate::violations::rows::{check, violations};
+use crate::violations::rows::{check, laid_over, violations};
 
 #[test]
 fn shields_are_other_edges_with_addresses() {
@@ -31,4 +35,61 @@ fn shields_are_other_edges_with_addresses() {
         let found = violations::<Edge>(&base, &settings);
         assert!(found.iter().any(|reported| reported.contains(want)), "{settings}: {found:?}");
     }
+}
+
+const MEMBER: &str = "control = { replicas = ['control-1'], token_file = 't' } & \
+                      shield = { secret_file = 's', region_cache = true }";
+
+#[test]
+fn listed_edges_need_a_control_plane_and_an_address() {
+    let base = laid_over(EDGE, MEMBER);
+    let wildcard = "listen = '0.0.0.0:8081'";
+    let rows = [
+        ("control-", "shield.region_cache = true: needs [control]"),
+        ("shield.announce = true & control-", "shield.announce = true: needs [control]"),
+        ("shield.announce = true & shield.nodes = ['x']", "cannot be combined with nodes"),
+        ("shield.peer_url = 'http://a:1' & shield.region_cache-", "has no effect without"),
+        ("shield.peer_url = 'https://a:1'", "edges use [identity] for TLS"),
+        ("shield.peer_url = 'http://0.0.0.0:1'", "not a wildcard"),
+        ("shield.peer_url = 'http://[::]:1'", "not a wildcard"),
+        (wildcard, "shield.peer_url: is required"),
+        (&format!("{wildcard} & admin_url = 'http://0.0.0.0:1'"), "shield.peer_url: is required"),
+    ];
+    for (settings, want) in rows {
+        let found = violations::<Edge>(&base, settings);
+        assert!(found.iter().any(|reported| reported.contains(want)), "{settings}: {found:?}");
+    }
+    for url in ["a:1", "http://a", "http://a:0", "http://a:1/b", "http://u@a:1", "http://[a]:1"] {
+        let found = violations::<Edge>(&base, &format!("shield.peer_url = '{url}'"));
+        assert!(matches!(&found[..], [one] if one.contains("http://host:port")), "{found:?}");
+    }
+    check::<Edge>(&base, &[("listen = '127.0.0.1:0'", ""), ("shield.announce = true", "")]);
+}
+
+#[test]
+fn the_default_peer_url_leads_to_the_listener() {
+    let rows = [
+        ("admin_url = 'http://other:1'", "http://127.0.0.1:8081"),
+        ("listen = '0.0.0.0:80' & admin_url = 'https://fra-1:9081/'", "http://fra-1:80"),
+        ("listen = '[::]:80' & admin_url = 'http://[fd00::7]'", "http://[fd00::7]:80"),
+        ("listen = '0.0.0.0:80' & shield.peer_url = 'http://[::1]:8'", "http://[::1]:8"),
+    ];
+    for (settings, want) in rows {
+        let text = laid_over(EDGE, &format!("{MEMBER} & {settings}"));
+        let edge = parse::<Edge>(&text, Path::new("f")).unwrap();
+        let url = edge.shield.unwrap().find_peer_url(edge.listen, edge.admin_url.as_deref());
+        assert_eq!(url.as_deref(), Some(want));
+    }
+}
+
+#[test]
+fn two_edges_cannot_share_a_peer_url() {
+    let edge = |name: &str, url: &str| {
+        let text =
+            laid_over(EDGE, &format!("{MEMBER} & name = '{name}' & shield.peer_url = '{url}'"));
+        (name.to_owned(), parse_any(&text, Path::new(name)).unwrap())
+    };
+    assert_eq!(check_cluster(&[edge("a", "http://a:1"), edge("b", "http://b:1")]), Ok(()));
+    let found = check_cluster(&[edge("a", "http://lb:1"), edge("b", "http://lb:1/")]).unwrap_err();
+    assert!(found.to_string().contains("is also that of the edge in a"), "{found}");
 }
