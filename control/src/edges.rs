@@ -2,6 +2,7 @@
 //!
 //! - [`edge_registry`] applies changes to the in-memory [`edge_table`], and holds recent
 //!   [`rejections`]
+//! - [`peer_directory`] the edges that each edge may fetch from
 //! - [`health`] this replica's view of an edge's health · [`verdict`] the majority's
 //! - [`feed`] the streams to edges · [`delivery`] which purges each edge has applied, exchanged by
 //!   [`ack_gossip`] · [`leases`] which unreachable edges have stopped serving
@@ -15,6 +16,7 @@ pub(crate) mod feed;
 mod health;
 mod leases;
 pub(crate) mod limit_relay;
+pub(crate) mod peer_directory;
 pub(crate) mod rejections;
 pub(crate) mod seed_schedule;
 mod verdict;

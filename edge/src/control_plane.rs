@@ -7,13 +7,15 @@
 //! - [`function_updates`] loads function code · [`stored_code`] persists it
 //! - [`site_decryption`] decrypts site secrets · [`rollout_reports`] traffic during staged rollouts
 //! - [`resume`] restores state after a restart · [`purge_relay`] forwards the purges of plugins
-//! - [`limit_exchange`] rate limits shared by the edges of a region
+//! - [`limit_exchange`] rate limits shared by the edges of a region · [`peer_updates`] the members
+//!   of its region cache, and the announced shields
 //! - [`seeder`] fetches URLs before clients request them
 //! - [`replica_rotation`] chooses the replica · [`replica_connection`] connects to it
 
 mod function_updates;
 mod heartbeat;
 mod limit_exchange;
+mod peer_updates;
 mod purge_relay;
 pub(crate) mod purge_stream;
 pub(crate) mod registration;

@@ -160,6 +160,7 @@ async def simulate_edge(cluster, context, number, leader):
     pings = Connection(context, leader)
     url = f"http://edge-{number}.invalid"
     registration = {"name": name, "region": "sin", "city": "", "location": [1, 104], "url": url, "admin": url}
+    registration |= {"peer_url": f"{url}:80", "region_cache": True}
     token = Path("9000/secrets/edge-token").read_text().strip()
     secret = (await pings.send("POST", "/v1/edges", token, registration))["secret"]
 

@@ -1,5 +1,5 @@
-//! `/v1/edges` and `/v1/edge/{id}/...`: registration, heartbeats, pings, change streams and
-//! explanations. `/v1/observations`: the edge states that this replica observes.
+//! `/v1/edges` and `/v1/edge/{id}/...`: registration, heartbeats, pings, peers, change streams
+//! and explanations. `/v1/observations`: the edge states that this replica observes.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use meridian_config::control::consistency::{DataClass, Engine};
+use meridian_config::edge::shield::check_peer_url;
 use meridian_config::hex;
 use meridian_config::shared::Scope;
 use meridian_config::units::{Address, NodeName};
@@ -19,6 +20,7 @@ use meridian_control_replication::ap::store::{WriteAcks, WriteLevel};
 use meridian_control_replication::store::{Barrier, ControlStore as _, LogPosition, ReadLevel};
 use meridian_control_steering::api_error::ApiError;
 use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::base_url::BaseUrl;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::ByeReason;
 use meridian_control_wire::limits::LimitReport;
@@ -112,6 +114,10 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
         }
     };
     let mut registration: Registration = read_json(context, request).await?;
+    check_listing(
+        registration.peer_url.as_ref(),
+        registration.region_cache || registration.shield,
+    )?;
     let secret = new_secret()?;
     let disk = registration.disk.take();
     let stored_disk = disk_histories::load_merged(context, registration.name.as_str()).await;
@@ -139,6 +145,17 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
         status,
         &RegistrationResponse { id, secret, beat_ms: heartbeat_ms(context), disk: stored_disk },
     ))
+}
+
+/// Rejects a `peer_url` that other edges cannot use, or would not use.
+fn check_listing(peer_url: Option<&BaseUrl>, has_role: bool) -> Result<(), ApiError> {
+    let checked = match (peer_url, has_role) {
+        (Some(url), true) => check_peer_url(url.as_str()),
+        (Some(_), false) => Err("needs region_cache or shield"),
+        (None, true) => Err("is required for region_cache and shield"),
+        (None, false) => Ok(()),
+    };
+    checked.map_err(|rule| ApiError::new(ErrorCode::InvalidValue, format!("peer_url {rule}")))
 }
 
 /// Waits until a majority has stored the registration of `edge`, if one is reachable. Needed if
@@ -184,6 +201,9 @@ fn record_signal(
     signal: EdgeSignal,
     ping: Ping,
 ) -> Result<bool, ApiError> {
+    if let Some(listing) = &ping.listing {
+        check_listing(Some(&listing.peer_url), listing.region_cache || listing.shield)?;
+    }
     let recorded = context.registry.table().record_signal(id, secret, signal, ping, sys::now());
     let is_new = recorded.map_err(edge_auth_error)?;
     let counter =
@@ -225,7 +245,33 @@ pub(super) async fn handle_ping(call: Call<'_>) -> Result<ApiResponse, ApiError>
     let cursor = store.cursor(barrier);
     let leader = is_forwarded.then(|| context.config.name.clone());
     let counted = is_new && !is_forwarded;
-    Ok(json(StatusCode::OK, &Pong { cursor, lease, stale_ms, seeds, counted, leader }))
+    let directory = context.registry.load_directory(context.store(DataClass::Config));
+    let peers = context
+        .registry
+        .table()
+        .member(id)
+        .and_then(|member| directory.compute_version(&member.registration));
+    Ok(json(StatusCode::OK, &Pong { cursor, lease, stale_ms, seeds, counted, leader, peers }))
+}
+
+/// `GET /v1/edge/{id}/peers`. It is served by the replica that serves pings, so that its `ETag`
+/// matches theirs even if the replicas disagree on the health of an edge.
+pub(super) async fn get_peers(call: Call<'_>) -> Result<ApiResponse, ApiError> {
+    let Call { context, name: id, request, .. } = call;
+    authenticate(context, id, request.headers()).await?;
+    let edge = context.registry.table().member(id).map(|member| member.registration.clone());
+    let edge = edge.ok_or_else(|| edge_auth_error(EdgeAuthError::UnknownEdge))?;
+    let directory = context.registry.load_directory(context.store(DataClass::Config));
+    let version = directory.compute_version(&edge).unwrap_or_default();
+    let etag =
+        HeaderValue::try_from(format!("\"{version}\"")).expect("digits are valid in a header");
+    let mut response = if request.headers().get(IF_NONE_MATCH) == Some(&etag) {
+        empty(StatusCode::NOT_MODIFIED)
+    } else {
+        json(StatusCode::OK, &directory.list_peers(&edge))
+    };
+    response.headers_mut().insert(ETAG, etag);
+    Ok(response)
 }
 
 /// A Raft leader answers pings from its lease, without a round trip to the other replicas. Like the

@@ -14,12 +14,13 @@ use meridian_control_wire::observation::Observations;
 use meridian_control_wire::openapi;
 use meridian_control_wire::operation::{Ack, Pong};
 use meridian_control_wire::pacelc::ConsistencyCosts;
+use meridian_control_wire::peers::PeerList;
 use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt, PurgeSpec, PurgeView};
 use meridian_control_wire::register::{Conflicts, NewValue, Register, Registers};
 use meridian_control_wire::reload::ReloadReceipt;
 use meridian_control_wire::replica_status::ReplicaStatus;
 use meridian_control_wire::seed::{SeedOrder, SeedReport, SeedView, SeedWork, Seeds};
-use meridian_control_wire::steering::Steering;
+use meridian_control_wire::steering::{QueryPolicies, Steering};
 use meridian_control_wire::upgrade::UpgradeReceipt;
 use meridian_control_wire::{
     Edges, IntentRequest, Ping, RegionView, Regions, Registration, RegistrationResponse,
@@ -31,8 +32,8 @@ use crate::api::exchange::ExchangeKind;
 use crate::api::registers::{rollouts, sites};
 use crate::api::route::{Levels, Route, RouteData, ServedBy};
 use crate::api::{
-    admin, conflicts, consistency_cost, edges, exchange, purges, regions, registers, seeds, status,
-    steer, tls,
+    admin, conflicts, consistency_cost, edges, exchange, purges, query_policies, regions,
+    registers, seeds, status, steer, tls,
 };
 
 /// The metric label of requests for unknown paths.
@@ -189,6 +190,19 @@ pub(super) static ROUTES: &[Route] = &[
         served_by: ServedBy::Any,
         levels: Levels::None, // the handler has its own default level
         handler: |call| Box::pin(steer::get_steering(call)),
+    },
+    Route {
+        endpoint: Endpoint::get(
+            "/v1/query-policies",
+            "Lists the query parameters in the cache keys of each site, as an edge reported them",
+        )
+        .access(FRONT)
+        .returns::<QueryPolicies>(),
+        resource: "query_policies",
+        data: RouteData::Health,
+        served_by: ServedBy::Any,
+        levels: Levels::None,
+        handler: |call| Box::pin(query_policies::get_policies(call)),
     },
     Route {
         endpoint: Endpoint::get("/v1/purges", "Lists purges, the oldest or the newest first")
@@ -390,6 +404,23 @@ pub(super) static ROUTES: &[Route] = &[
         served_by: ServedBy::Leader,
         levels: Levels::None,
         handler: |call| Box::pin(edges::handle_ping(call)),
+    },
+    Route {
+        endpoint: Endpoint::get(
+            "/v1/edge/{id}/peers",
+            "Lists the members of an edge's region cache, and the announced shields",
+        )
+        .access(EDGE)
+        .parameters(&[Parameter::header(
+            "If-None-Match",
+            "An ETag: 304 if the lists still have it",
+        )])
+        .returns::<PeerList>(),
+        resource: "peers",
+        data: RouteData::Purges,
+        served_by: ServedBy::Leader,
+        levels: Levels::None,
+        handler: |call| Box::pin(edges::get_peers(call)),
     },
     Route {
         endpoint: Endpoint::change(

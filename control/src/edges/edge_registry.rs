@@ -7,8 +7,10 @@
 //! - Memory shows only applied changes, except for heartbeats and the states derived from them.
 //! - A change that has begun continues, even if its client disconnects.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
 use meridian_config::control::Control;
 use meridian_config::places::find_place;
@@ -19,6 +21,7 @@ use meridian_control_replication::command::{CommandRejection, EdgeChange, EdgeRe
 use meridian_control_replication::edge_observer::{EdgeEvent, EdgeRow, EdgeWatcher, EdgesSnapshot};
 use meridian_control_replication::store::{ControlStore, OperationError};
 use meridian_control_wire::frame::ByeReason;
+use meridian_control_wire::join::DRAINED_PREFIX;
 use meridian_control_wire::{Intent, RegionView, Registration};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -26,15 +29,21 @@ use tokio::sync::watch;
 use crate::edges::edge_table::{EdgeTable, Member, StateChange};
 use crate::edges::feed::Broadcaster;
 use crate::edges::health::HealthRules;
+use crate::edges::peer_directory::PeerDirectory;
 use crate::edges::rejections::Rejections;
 
 /// Max records per command.
 const MAX_RECORDS: usize = 1_000;
 
+/// How long the lists of peers are reused. Every ping needs them, and building them visits all edges.
+const DIRECTORY_TTL: Duration = Duration::from_millis(100);
+
 /// The state of the edges.
 #[derive(Debug)]
 pub(crate) struct EdgeRegistry {
     table: Mutex<EdgeTable>,
+    /// The lists of peers, and when they expire.
+    directory: Mutex<Option<(Arc<PeerDirectory>, Instant)>>,
     pub(crate) rejections: Mutex<Rejections>,
     /// The replicas that observe the edges.
     pub(crate) replicas: watch::Sender<Vec<NodeName>>,
@@ -55,6 +64,7 @@ impl EdgeRegistry {
         let table = EdgeTable::new(rules, config.health.edge_expiry.get(), max_edges, observers);
         Self {
             table: Mutex::new(table),
+            directory: Mutex::default(),
             rejections: Mutex::default(),
             replicas: watch::Sender::new(config.replicas.clone()),
             position: AtomicU64::new(0),
@@ -85,6 +95,27 @@ impl EdgeRegistry {
     pub(crate) fn table(&self) -> MutexGuard<'_, EdgeTable> {
         // Each change is complete before the lock is released, so a panic leaves it consistent.
         self.table.lock()
+    }
+
+    /// The current lists of peers. `config` is the store that records drained edges.
+    ///
+    /// An edge that is drained by name is about to stop, so it is left out. The drain of a region
+    /// only steers clients away: those that still come need its cache, and others its shields.
+    pub(crate) fn load_directory(&self, config: &dyn ControlStore) -> Arc<PeerDirectory> {
+        let now = sys::now();
+        if let Some((directory, _)) =
+            self.directory.lock().as_ref().filter(|(_, until)| now < *until)
+        {
+            return Arc::clone(directory);
+        }
+        let registers = config.registers(DRAINED_PREFIX);
+        let drained: BTreeSet<&str> =
+            registers.iter().filter_map(|(key, _)| key.strip_prefix(DRAINED_PREFIX)).collect();
+        let directory = Arc::new(PeerDirectory::new(
+            self.table().list_serving(now).filter(|edge| !drained.contains(edge.name.as_str())),
+        ));
+        *self.directory.lock() = Some((Arc::clone(&directory), now + DIRECTORY_TTL));
+        directory
     }
 
     /// Number of durable changes so far.

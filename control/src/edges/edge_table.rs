@@ -21,6 +21,7 @@ use meridian_control_node::sys::millis;
 use meridian_control_node::tokens::Fingerprint;
 use meridian_control_wire::node_problem::NodeProblem;
 use meridian_control_wire::observation::{Observation, Observations, Observers};
+use meridian_control_wire::peers::PeerListing;
 use meridian_control_wire::replica_status::EdgeCount;
 use meridian_control_wire::rollout::RolloutReport;
 use meridian_control_wire::{
@@ -137,6 +138,16 @@ impl Member {
     /// The state that clients are steered by.
     fn state(&self) -> EdgeState {
         self.verdict.filter(|_| !self.is_withheld).unwrap_or(EdgeState::Unhealthy)
+    }
+
+    /// Whether other edges may fetch from it. After a restart of this replica, the stored state
+    /// applies until there is a newer one: a change of members would move URLs to other caches.
+    fn can_serve_peers(&self) -> bool {
+        let is_withheld = match self.liveness {
+            Liveness::Unconfirmed { .. } => self.ping.catching_up,
+            _ => self.is_withheld,
+        };
+        !is_withheld && self.verdict.unwrap_or(self.persisted) == EdgeState::Healthy
     }
 
     /// The edge's cache capacity in bytes, or its pin capacity if `pinned`. `None` if unknown.
@@ -266,6 +277,13 @@ impl EdgeTable {
         self.members.values().map(|member| member.registration.clone()).collect()
     }
 
+    /// The edges that other edges may fetch from, by name.
+    pub(crate) fn list_serving(&mut self, now: Instant) -> impl Iterator<Item = &Registration> {
+        self.advance_to(now);
+        let serving = self.members.values().filter(|member| member.can_serve_peers());
+        serving.map(|member| &member.registration)
+    }
+
     /// Records a message of an edge. `false` for a late duplicate.
     pub(crate) fn record_signal(
         &mut self,
@@ -292,6 +310,11 @@ impl EdgeTable {
         if signal == EdgeSignal::Heartbeat || problems.is_some() {
             member.problems = accept_problems(problems.as_deref());
             member.rollouts = ping.rollouts.take();
+        }
+        if let Some(PeerListing { peer_url, region_cache, shield }) = ping.listing.take() {
+            member.registration.peer_url = Some(peer_url);
+            member.registration.region_cache = region_cache;
+            member.registration.shield = shield;
         }
         member.is_catching_up &= ping.catching_up; // a late message cannot set it again
         member.ping = ping;
@@ -461,7 +484,7 @@ impl EdgeTable {
     }
 
     fn view(&self, member: &Member, now: Instant) -> EdgeView {
-        let Registration { name, region, city, location, url, https, admin, .. } =
+        let Registration { name, region, city, location, url, https, admin, peer_url, .. } =
             member.registration.clone();
         let silent_ms =
             member.verdict.map(|_| millis(self.silent_for(&member.registration.name, member, now)));
@@ -473,6 +496,9 @@ impl EdgeTable {
             url,
             https,
             admin,
+            peer_url,
+            region_cache: member.registration.region_cache,
+            shield: member.registration.shield,
             state: member.state(),
             heard_ms_ago: silent_ms,
             intent: self.intent(&region),

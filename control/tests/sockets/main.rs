@@ -35,6 +35,7 @@ mod mixed;
 mod naming;
 mod observing;
 mod ordering;
+mod peers;
 mod purges;
 mod regions;
 mod registers;

@@ -93,6 +93,7 @@ use crate::base_url::BaseUrl;
 use crate::cursor::Cursor;
 use crate::node_problem::NodeProblem;
 use crate::observation::Observers;
+use crate::peers::PeerListing;
 use crate::replica_status::EdgeCount;
 use crate::secret::Secret;
 
@@ -132,6 +133,24 @@ pub struct Registration {
     /// It is still receiving sites and purges, and gets no clients until a heartbeat reports otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub catching_up: bool,
+    /// The URL at which other edges reach its listener for clients: `http://host:port`. Only with
+    /// `region_cache` or `shield`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_url: Option<BaseUrl>,
+    /// It is a member of its region's cache.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub region_cache: bool,
+    /// It is a shield for the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shield: bool,
+}
+
+impl Registration {
+    /// How the edge is listed for other edges, if it is.
+    pub fn listing(&self) -> Option<PeerListing> {
+        let peer_url = self.peer_url.clone()?;
+        Some(PeerListing { peer_url, region_cache: self.region_cache, shield: self.shield })
+    }
 }
 
 /// What the control plane records about an edge's disk, to detect one that was restored from an
@@ -270,6 +289,10 @@ pub struct Ping {
     /// The running rollouts. Earlier versions omit it from pings, or ignore rollouts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollouts: Option<Vec<rollout::RolloutReport>>,
+    /// These fields of its registration, repeated in every eighth message: a replica that stored
+    /// the registration before its upgrade has dropped them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing: Option<PeerListing>,
 }
 
 /// Whether routes of an edge are `fail_closed`.
@@ -324,6 +347,16 @@ pub struct EdgeView {
     pub https: Option<BaseUrl>,
     /// The URL of its admin listener.
     pub admin: BaseUrl,
+    /// The URL at which other edges reach its listener for clients: `http://host:port`. Only with
+    /// `region_cache` or `shield`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_url: Option<BaseUrl>,
+    /// It is a member of its region's cache.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub region_cache: bool,
+    /// It is a shield for the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shield: bool,
     /// Its state, by its heartbeats.
     pub state: EdgeState,
     /// Milliseconds since its last heartbeat. `null` if this replica has just started and does not

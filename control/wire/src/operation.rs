@@ -62,6 +62,9 @@ pub struct Pong {
     /// The leader, if the ping was forwarded to it. The edge should send the next one there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<NodeName>,
+    /// The `ETag` of `GET /v1/edge/{id}/peers`, without its quotes. Absent if both lists are empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<String>,
 }
 
 /// Whether the number is the default, 0, and can be omitted.

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use meridian_control_node::sys::{self, handover};
 use meridian_control_wire::Ping;
 use meridian_control_wire::limits::{LimitReport, LimitResponse};
+use meridian_control_wire::peers::PeerListing;
 use meridian_edge_proxy::site::counters::SiteCounters;
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::resilience::breaker::BreakerPhase;
@@ -36,6 +37,9 @@ use crate::control_plane::replica_connection::{
 use crate::control_plane::site_updates::SiteRegistry;
 
 const CATCH_UP_POLL: Duration = Duration::from_millis(5);
+
+/// Of this many messages to a replica, one repeats how the edge is listed.
+const LISTING_INTERVAL: u64 = 8;
 
 /// The interval for what cannot wait for a long `heartbeat_interval`.
 pub(crate) const QUICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -64,6 +68,8 @@ pub(crate) struct Heartbeats {
     pub(crate) interval: Duration,
     /// Rate limits shared by all edges of the region.
     pub(crate) limits: Arc<LimitExchange>,
+    /// How the edge is listed for other edges, if it is.
+    pub(crate) listing: Option<PeerListing>,
     /// By the name of the replica.
     pub(crate) contacts: Arc<Mutex<BTreeMap<String, Contact>>>,
 }
@@ -127,13 +133,14 @@ impl Heartbeats {
         std::future::pending().await
     }
 
-    /// What a heartbeat reports.
-    pub(crate) fn build_report(&self, sequence: u64) -> Ping {
+    /// What a heartbeat reports. `count` numbers the messages to its replica.
+    pub(crate) fn build_report(&self, sequence: u64, count: u64) -> Ping {
+        let listing = self.listing.as_ref().filter(|_| count.is_multiple_of(LISTING_INTERVAL));
         let problems = Some(self.edge.counters.problems.summary.lock().clone());
         let rollouts = Some(
             self.registry.reports.lock().collect(&self.edge.sites.load(), self.edge.clock.mono()),
         );
-        Ping { sequence, problems, rollouts, ..collect_load(&self.edge) }
+        Ping { sequence, problems, rollouts, listing: listing.cloned(), ..collect_load(&self.edge) }
     }
 
     pub(crate) fn contact(&self, replica: &Replica) -> Contact {
@@ -151,6 +158,7 @@ impl Heartbeats {
         let mut progress = ExchangeProgress::default();
         let mut due = sys::now();
         let mut was_catching_up = true;
+        let mut count = 0;
         loop {
             let current = self.identity.borrow_and_update().clone();
             let Some(identity) = current else {
@@ -165,7 +173,8 @@ impl Heartbeats {
             if now >= due || (was_catching_up && !is_catching_up(&self.edge)) {
                 was_catching_up = is_catching_up(&self.edge);
                 due = now + interval;
-                let sent = self.send_heartbeat(replica, &identity, &mut connection).await;
+                count += 1;
+                let sent = self.send_heartbeat(replica, &identity, &mut connection, count).await;
                 self.set_contact(
                     replica,
                     Contact { is_reachable: sent.is_ok(), covered_until: None },
@@ -216,8 +225,9 @@ impl Heartbeats {
         replica: &Replica,
         identity: &Identity,
         connection: &mut Option<ReplicaConnection>,
+        count: u64,
     ) -> Result<(), ReplicaError> {
-        let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1);
+        let report = self.build_report(self.sequence.fetch_add(1, Ordering::Relaxed) + 1, count);
         let report = serde_json::to_vec(&report).map_err(invalid_json)?;
         post_report(replica, identity, connection, "beat", report).await.map(drop)
     }

@@ -37,6 +37,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::control_plane::heartbeat::{Contact, Heartbeats, QUICK_INTERVAL, is_catching_up};
 use crate::control_plane::limit_exchange::LimitExchange;
+use crate::control_plane::peer_updates::PeerUpdates;
 use crate::control_plane::purge_relay::build_relay;
 use crate::control_plane::purge_stream::{ChangeStream, ControlAccess};
 use crate::control_plane::replica_connection::{
@@ -81,6 +82,7 @@ struct PingState {
     is_outage_logged: bool,
     /// Whether the disk has been compared with the history that a replica has recorded.
     has_checked_disk: bool,
+    peers: PeerUpdates,
 }
 
 impl Registrar {
@@ -139,6 +141,7 @@ impl Registrar {
             identity: self.identity.subscribe(),
             interval: self.interval,
             limits: Arc::new(LimitExchange::new()),
+            listing: self.registration.listing(),
             contacts: Arc::default(),
         };
         let ring = ReplicaRing::new(heartbeats.replicas.len(), BACKOFF, &mut rand::rng());
@@ -149,6 +152,7 @@ impl Registrar {
             has_succeeded: false,
             is_outage_logged: false,
             has_checked_disk: false,
+            peers: PeerUpdates::default(),
         };
         loop {
             let access = || ControlAccess {
@@ -310,9 +314,12 @@ impl Registrar {
         self.record_success(replica, state);
         *self.edge.counters.control_rejection.lock() = None;
         self.edge.counters.registrations.fetch_add(1, Ordering::Relaxed);
+        // The identity starts the change stream, which makes the edge ready. So the first clients
+        // already use its peers and shields.
+        let fetched = state.peers.fetch_list(&self.edge, connection, &identity).await;
         self.identity.send_replace(Some(Arc::clone(&identity)));
         info!(replica = replica.name, "registered with the control plane");
-        Ok(identity)
+        fetched.map(|()| identity)
     }
 
     /// Records that the control plane rejects this edge, and rereads the token file.
@@ -373,7 +380,7 @@ impl Registrar {
                 cursor: self.stream.cursor(),
                 fail_closed: declaration.fail_closed,
                 lease_by: state.lease_by,
-                ..heartbeats.build_report(state.sequence)
+                ..heartbeats.build_report(state.sequence, state.sequence)
             };
             let ping = serde_json::to_vec(&ping)
                 .map_err(|error| ReplicaError::InvalidResponse(error.to_string()))?;
@@ -398,7 +405,9 @@ impl Registrar {
                     }
                     leader = pong.leader.take();
                     interval = usual.min(self.find_ping_deadline(&pong).max(QUICK_INTERVAL));
+                    let peers = pong.peers.take();
                     self.stream.handle_pong(pong, sent_at, declaration);
+                    state.peers.update_to(peers, &self.edge, connection, identity).await?;
                 }
                 StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => {
                     self.identity.send_replace(None);

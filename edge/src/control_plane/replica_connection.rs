@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{self, ACCEPT, AUTHORIZATION};
-use http::{HeaderName, HeaderValue, Request, StatusCode};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use meridian_config::units::{Address, NodeName};
 use meridian_control_client::client::request::BuilderExt;
@@ -127,6 +127,17 @@ impl ReplicaConnection {
         let Replica { address, certificate, .. } = replica;
         let client = ApiClient::with_identity(address, certificate, NodeRole::Control);
         Ok(Self(client.connect(call_deadline()).await?))
+    }
+
+    /// Sends GET for `path`, and reads the complete response.
+    pub(crate) async fn get(
+        &mut self,
+        path: &str,
+        secret: &HeaderValue,
+    ) -> Result<Response<Bytes>, ReplicaError> {
+        let request = Request::get(path).header(AUTHORIZATION, secret).body(Bytes::new());
+        let request = request.map_err(|_invalid| ReplicaError::InvalidResponse(path.to_owned()))?;
+        Ok(self.0.call(request, MAX_RESPONSE_SIZE, call_deadline()).await?)
     }
 
     /// Sends `body` with POST and reads the complete response.

@@ -41,6 +41,10 @@ pub(super) fn build_registrar(
     let public = url("public_url", &config.public_url, listen)?;
     let has_https = config.tls.is_some() && !public.is_https();
     let https = has_https.then(|| format!("https://{}:{}", public.host(), https_port(config)));
+    let shield = config.shield.as_ref().filter(|shield| shield.is_listed());
+    let peer_url = shield
+        .map(|shield| shield.find_peer_url(listen, config.admin_url.as_deref()))
+        .map(|peer_url| url("shield.peer_url", &peer_url, listen));
     let registration = Registration {
         name: config.name.clone(),
         region: config.region.clone(),
@@ -51,6 +55,9 @@ pub(super) fn build_registrar(
         admin: url("admin_url", &config.admin_url, admin)?,
         disk: None,
         catching_up: false,
+        peer_url: peer_url.transpose()?,
+        region_cache: shield.is_some_and(|shield| shield.region_cache),
+        shield: shield.is_some_and(|shield| shield.announce),
     };
     let addresses = watch::Sender::new(replicas.collect::<Result<_, _>>()?);
     let replicas = ReplicaList { addresses, certificate: edge.certificate.clone() };

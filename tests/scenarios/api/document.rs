@@ -21,6 +21,7 @@ const CONTROL: &str = "\
     POST /v1/admin/transfer-leader, GET /v1/config, DELETE /v1/config/{key}, GET /v1/config/{key}, \
     PUT /v1/config/{key}, GET /v1/conflicts, POST /v1/conflicts/{key}/resolve, \
     POST /v1/edge/{id}/ack, POST /v1/edge/{id}/beat, POST /v1/edge/{id}/limits, \
+    GET /v1/edge/{id}/peers, \
     POST /v1/edge/{id}/ping, POST /v1/edge/{id}/seeds, GET /v1/edge/{id}/stream, GET /v1/edges, \
     POST /v1/edges, DELETE /v1/edges/{id}, GET /v1/edges/{id}/explain, GET /v1/observations, GET /v1/openapi.json, \
     GET /v1/pacelc, GET /v1/purges, POST /v1/purges, GET /v1/purges/{id}, GET /v1/regions, \
@@ -29,17 +30,19 @@ const CONTROL: &str = "\
     GET /v1/sites/{name}/history, GET /v1/sites/{name}/diff, POST /v1/sites/{name}/rollback, \
     GET /v1/sites/{name}/rollout, POST /v1/sites/{name}/rollout, \
     POST /v1/sites/{name}/rollout/promote, POST /v1/sites/{name}/rollout/abort, \
-    GET /v1/tls/hosts";
+    GET /v1/tls/hosts, GET /v1/query-policies";
 
 /// Every endpoint of an edge's admin listener.
 const EDGE: &str = "\
     GET /healthz, GET /metrics, GET /readyz, GET /v1/explain, GET /v1/openapi.json, \
     GET /v1/functions/{name}, GET /v1/functions/{name}/log, \
     GET /v1/origins/{name}/breaker, PUT /v1/origins/{name}/breaker, POST /v1/outage, POST /v1/purges, \
-    POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, \
+    POST /v1/comparisons/{name}, POST /v1/rehearsals, GET /v1/series, GET /v1/query-policies, \
     POST /v1/reload, POST /v1/signatures, GET /v1/sites/{name}, GET /v1/status, GET /v1/store, GET /v1/stored, \
     PUT /v1/stored, POST /v1/sweeps, GET /v1/traffic, GET /v1/traffic/tail, GET /v1/trials/{name}, \
     PUT /v1/trials/{name}, DELETE /v1/trials/{name}, GET /v1/uncounted, POST /v1/upgrade";
+
+const PEERS: &str = "/v1/edge/{id}/peers";
 
 /// Every endpoint of a console.
 const CONSOLE: &str = "\
@@ -113,8 +116,8 @@ impl Node {
     /// Checks all JSON resources that can be read; `values` completes their paths.
     async fn check_reads(&self, values: &[(&str, &str)]) {
         for (method, path) in self.endpoints() {
-            // Only a cluster from `init` offers a backup of its identity.
-            let is_offered = path != "/v1/cluster-backup";
+            // Only a cluster from `init` offers a backup of its identity, and only an edge gets peers.
+            let is_offered = path != "/v1/cluster-backup" && path != PEERS;
             if method != "GET" || !is_offered || self.document.answer("get", &path).is_none() {
                 continue;
             }
@@ -190,6 +193,13 @@ async fn control_replicas_match_their_document() {
         ("/v1/steer", "/v1/steer?from=fra"),
     ];
     replica.check_reads(&values).await;
+
+    let url = "http://127.0.0.1:1";
+    let edge = json!({"name": "syd-1", "region": "syd", "city": "", "location": [-33.9, 151.2],
+        "url": url, "admin": url, "peer_url": url, "region_cache": true});
+    let registered = replica.check(Method::POST, "/v1/edges", "/v1/edges", Some(edge)).await;
+    let bearer = format!("Bearer {}", registered["secret"].as_str().unwrap());
+    Node { bearer, ..replica }.check(Method::GET, PEERS, "/v1/edge/syd-1/peers", None).await;
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ async fn count_requests(cluster: &InitCluster) -> f64 {
     let mut total = 0.0;
     for replica in cluster.nodes.iter().filter(|node| node.role == "control") {
         let metrics = replica.get_admin("/metrics").await;
-        for resource in ["beat", "ping", "ack", "limits", "replicas", "edges"] {
+        for resource in ["beat", "ping", "ack", "limits", "peers", "replicas", "edges"] {
             let series = format!("control_requests_total{{resource=\"{resource}\"}} ");
             let value = metrics.text().lines().find_map(|line| line.strip_prefix(&series));
             total += value.unwrap_or("0").parse::<f64>().unwrap();

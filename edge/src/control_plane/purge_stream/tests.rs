@@ -66,6 +66,7 @@ impl ChangeStream {
             seeds: false,
             counted: false,
             leader: None,
+            peers: None,
         };
         self.handle_pong(pong, self.edge.clock.mono(), RouteDeclaration::default());
     }

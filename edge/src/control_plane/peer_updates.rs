@@ -1,0 +1,79 @@
+//! Follows the members of this edge's region cache, and the announced shields.
+//!
+//! The response to each ping has the version of the lists, and the edge requests them only when
+//! that changes.
+//!
+//! # Invariants
+//! - The lists come from the replica that answers the pings, so replicas that disagree on the
+//!   health of an edge do not make them alternate.
+//! - While no replica answers, the last lists stay. A replica of an earlier version has none.
+
+use http::StatusCode;
+use http::header::ETAG;
+use meridian_control_wire::peers::PeerList;
+use meridian_edge_proxy::state::Edge;
+use tracing::{debug, info};
+
+use crate::control_plane::replica_connection::{
+    Identity, ReplicaConnection, ReplicaError, body_excerpt,
+};
+
+/// The version of the lists that the edge uses.
+#[derive(Debug, Default)]
+pub(crate) struct PeerUpdates {
+    /// `None`: both lists are empty.
+    version: Option<String>,
+}
+
+impl PeerUpdates {
+    /// Updates the lists, unless they have the version `latest`.
+    pub(crate) async fn update_to(
+        &mut self,
+        latest: Option<String>,
+        edge: &Edge,
+        connection: &mut ReplicaConnection,
+        identity: &Identity,
+    ) -> Result<(), ReplicaError> {
+        if latest == self.version {
+            return Ok(());
+        }
+        if latest.is_none() {
+            self.apply_list(edge, &PeerList::default(), None);
+            return Ok(());
+        }
+        self.fetch_list(edge, connection, identity).await
+    }
+
+    /// Requests the lists. Fails only if the connection is unusable: after another error, the next
+    /// ping causes a retry.
+    pub(crate) async fn fetch_list(
+        &mut self,
+        edge: &Edge,
+        connection: &mut ReplicaConnection,
+        identity: &Identity,
+    ) -> Result<(), ReplicaError> {
+        if edge.shield_protocol.is_none() {
+            return Ok(()); // without the secret, it cannot fetch from other edges
+        }
+        let path = format!("/v1/edge/{}/peers", identity.id);
+        let response = connection.get(&path, &identity.secret).await?;
+        let status = response.status();
+        match serde_json::from_slice(response.body()) {
+            Ok(list) if status == StatusCode::OK => {
+                let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
+                let version = etag.map(|etag| etag.trim_matches('"').to_owned());
+                self.apply_list(edge, &list, version.filter(|version| !version.is_empty()));
+            }
+            _ => debug!(%status, body = body_excerpt(response.body()), "cannot get the peers"),
+        }
+        Ok(())
+    }
+
+    fn apply_list(&mut self, edge: &Edge, list: &PeerList, version: Option<String>) {
+        if version != self.version {
+            edge.replace_peers(list);
+            self.version = version;
+            info!(members = list.peers.len(), shields = list.shields.len(), "peers changed");
+        }
+    }
+}
