@@ -4,6 +4,7 @@
 //! - [`tokens`] which credential goes where · [`secrets`] sites with secrets
 //! - [`restore`] a new control plane from a backup · [`removal`] revoked nodes
 //! - [`purges`] an edge that restarts without the control plane
+//! - [`shields`] invited shields, and the members of a region
 //! - [`metrics`] scrape targets and common series · [`idle`] traffic without clients
 
 mod commands;
@@ -13,5 +14,6 @@ mod purges;
 mod removal;
 mod restore;
 mod secrets;
+mod shields;
 mod status;
 mod tokens;

@@ -134,10 +134,11 @@ impl Roster {
         existing: &ExistingNodes,
         now: u64,
     ) -> Result<NodeName, JoinError> {
-        let InviteRequest { role, region, name, uses, valid_seconds } = params.clone();
+        let InviteRequest { role, region, name, uses, valid_seconds, shield } = params.clone();
         let uses = uses.get();
         let valid = u64::from(valid_seconds.get());
         require(valid <= 366 * DAY, "an invitation is valid for at most a year")?;
+        require(!shield || role == JoinRole::Edge, "only an edge can be a shield")?;
         require(
             uses == 1 || (name.is_none() && role != JoinRole::Control),
             "an invitation with a name, or for a replica, has one use",

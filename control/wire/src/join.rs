@@ -16,6 +16,10 @@ use crate::secret::Secret;
 /// stays drained after a restart.
 pub const DRAINED_PREFIX: &str = "drained-edge/";
 
+/// The role in the token of an invitation for a shield. Earlier versions reject such a token, and
+/// so do not create an ordinary edge with it.
+pub const SHIELD_ROLE: &str = "edge-shield";
+
 /// How long `GET /v1/replicas?wait=VERSION` waits for a change.
 pub const MEMBERSHIP_WAIT: Duration = Duration::from_secs(30);
 
@@ -68,6 +72,9 @@ pub struct InviteRequest {
     pub uses: NonZeroU16,
     /// How long the invitation is valid: at most a year.
     pub valid_seconds: NonZeroU32,
+    /// The new edge is a shield for the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shield: bool,
 }
 
 /// A new invitation.
@@ -78,7 +85,8 @@ pub struct InviteResponse {
     pub id: NodeName,
     /// A replica to join at.
     pub url: String,
-    /// `ROLE.SECRET.FINGERPRINT`. The last part is the SHA-256 of `GET /v1/ca`.
+    /// `ROLE.SECRET.FINGERPRINT`. The role of a shield is `edge-shield`. The last part is the
+    /// SHA-256 of `GET /v1/ca`.
     pub token: Secret,
     /// When it expires (RFC 3339).
     pub expires: String,

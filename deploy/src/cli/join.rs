@@ -74,6 +74,7 @@ pub(crate) struct NewNodeArgs {
 #[command(after_help = "\
 Examples:
   meridian invite edge --region fra
+  meridian invite edge --region iad --shield
   meridian invite control --region nrt
   meridian invite edge --region fra --uses 20 --expires 30d --json")]
 pub(crate) struct InviteArgs {
@@ -85,6 +86,9 @@ pub(crate) struct InviteArgs {
     /// Its name [default: the region or the role, and a number]
     #[arg(long)]
     pub(crate) name: Option<NodeName>,
+    /// Make the new edge an origin shield: all other edges fetch from it
+    #[arg(long)]
+    pub(crate) shield: bool,
     /// How many nodes may join with the token
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) uses: NonZeroU16,

@@ -17,7 +17,7 @@ use meridian_control_wire::Intent;
 use meridian_control_wire::endpoint::{Access, Endpoint};
 use meridian_control_wire::join::{
     DRAINED_PREFIX, InviteRequest, InviteResponse, JoinRequest, JoinResponse, JoinRole,
-    NodeCredentials, RenewalResponse,
+    NodeCredentials, RenewalResponse, SHIELD_ROLE,
 };
 use meridian_control_wire::problem::ErrorCode;
 use meridian_control_wire::secret::Secret;
@@ -185,7 +185,7 @@ async fn invite(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     let params: InviteRequest = read_json(context, request).await?;
     let existing = list_existing(context, joins).await?;
     let now = sys::wall().as_secs();
-    let role = params.role.as_str();
+    let role = if params.shield { SHIELD_ROLE } else { params.role.as_str() };
     let address = context.peers.address(&context.config.name);
     let address = address.ok_or_else(|| internal_error("this replica is not in its [peers]"))?;
     let fingerprint = hash_hex(joins.authority.certificate.as_bytes());

@@ -32,7 +32,7 @@ use meridian_control_node::sys;
 use meridian_control_node::tokens::read_secret;
 use meridian_control_tls::authority::new_key;
 use meridian_control_tls::node_role::NodeRole;
-use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole};
+use meridian_control_wire::join::{JoinRequest, JoinResponse, JoinRole, SHIELD_ROLE};
 use serde_json::json;
 
 use crate::cli::join::{InitArgs, JoinArgs, NewNodeArgs};
@@ -215,6 +215,8 @@ fn adopt_cluster(
 struct Token {
     text: String,
     role: JoinRole,
+    /// The invitation is for an edge that is a shield.
+    is_shield: bool,
     fingerprint: String,
 }
 
@@ -228,9 +230,15 @@ fn read_token(file: &Path) -> Result<Token, CommandError> {
     };
     let text = read.map_err(invalid)?.trim().to_owned();
     if let [role, _secret, fingerprint] = text.split('.').collect::<Vec<_>>().as_slice()
-        && let Ok(role) = role.parse()
+        && let is_shield = *role == SHIELD_ROLE
+        && let Ok(role) = if is_shield { Ok(JoinRole::Edge) } else { role.parse() }
     {
-        return Ok(Token { role, fingerprint: (*fingerprint).to_owned(), text: text.clone() });
+        return Ok(Token {
+            role,
+            is_shield,
+            fingerprint: (*fingerprint).to_owned(),
+            text: text.clone(),
+        });
     }
     Err(invalid("must contain only the token from `meridian invite`".to_owned()))
 }
@@ -255,6 +263,10 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
             node.build_address(&local.map_err(to_failure)?.ip().to_string())?
         }
     };
+    if token.is_shield && !listeners.is_reachable(&address) {
+        let reason = "other edges cannot reach a shield on loopback: change --listen";
+        return Err(CommandError::Usage(reason.to_owned()));
+    }
     let directory = &node.directory;
     node.create_directory()?;
     node.write_secret("ca.pem", &authority)?;
@@ -269,7 +281,13 @@ pub(crate) fn join_cluster(args: &JoinArgs) -> Result<(), CommandError> {
     let client = Client::new(&args.url, Some(token.text))?.with_ca(trusted);
     let joined: JoinResponse =
         runtime.block_on(retry_call(async || client.post("/v1/joins", &request).await))?;
-    let config = node_config::render_joined(node.role, &joined, &request.address, &listeners)?;
+    let config = node_config::render_joined(
+        node.role,
+        token.is_shield,
+        &joined,
+        &request.address,
+        &listeners,
+    )?;
     joined.secrets.iter().try_for_each(|(name, text)| node.write_secret(name, text))?;
     write_text(&directory.certificate(), &joined.certificate).map_err(to_failure)?;
     node.finish(joined.name.as_str(), &config)

@@ -66,7 +66,14 @@ pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
         .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
     let region = args.region.clone();
     let name = args.name.clone();
-    let request = InviteRequest { role: args.role, region, name, uses: args.uses, valid_seconds };
+    let request = InviteRequest {
+        role: args.role,
+        region,
+        name,
+        uses: args.uses,
+        valid_seconds,
+        shield: args.shield,
+    };
     let control = Target::find(&args.target)?.control;
     let invited: InviteResponse = runtime(1)?
         .block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;

@@ -53,6 +53,14 @@ impl Listeners {
             public_url: args.public_url.as_ref().map(ToString::to_string),
         })
     }
+
+    /// Whether the nodes that reach this one at `address` also reach its listener for HTTP.
+    pub(super) fn is_reachable(&self, address: &Address) -> bool {
+        let address = address.as_str();
+        let is_local = address.starts_with("localhost:")
+            || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+        is_local || !self.http.ip().is_loopback()
+    }
 }
 
 /// The listen address for `address`. For a host name it is `0.0.0.0`, as the name may resolve to
@@ -144,6 +152,7 @@ pub(super) fn render_first_replica(
 
 pub(super) fn render_joined(
     role: JoinRole,
+    is_shield: bool,
     joined: &JoinResponse,
     address: &Address,
     listeners: &Listeners,
@@ -161,13 +170,20 @@ pub(super) fn render_joined(
                 }
                 None => format!("http://{}", listeners.http),
             };
+            let secret_file = "secrets/node-secret";
+            // A shield is no member: the owner of a URL would fetch it from the shield again.
+            let shield = if is_shield {
+                json!({"secret_file": secret_file, "announce": true})
+            } else {
+                json!({"secret_file": secret_file, "region_cache": listeners.is_reachable(address)})
+            };
             let specific = json!({
                 "region": region,
                 "listen": listeners.http,
                 "public_url": url,
                 "admin_url": format!("https://{address}"),
                 "disk": {"folder": "disk", "capacity": "10GiB"},
-                "shield": {"secret_file": "secrets/node-secret"},
+                "shield": shield,
                 "control": {
                     "replicas": names,
                     "token_file": "secrets/edge-token",
