@@ -64,6 +64,8 @@ edge:
   # Keep the memory limit 512Mi above it, for bodies in flight and compression.
   memoryCache: 256MiB
   diskCacheGiB: 10
+  # The edges of a region act as one cache: they fetch from each other's pods.
+  regionCache: true
   # A persistent volume for each edge, such as 15Gi, so that a rollout keeps the cache. At least diskCacheGiB + 3.
   # If empty, the cache is on the node, and the pod requests diskCacheGiB + 2 of ephemeral-storage.
   storage: ""

@@ -269,6 +269,9 @@ pub(crate) struct UpArgs {
     /// Use the edges of this region as an origin shield for the others
     #[arg(long, value_name = "REGION")]
     pub(crate) shield: Option<String>,
+    /// Let the edges of a region act as one cache [default: as in the last run, or yes]
+    #[arg(long, value_enum, value_name = "yes|no")]
+    pub(crate) region_cache: Option<YesNo>,
     /// Simulate latency between regions
     #[arg(long, value_enum, default_value = "none")]
     pub(crate) rtt: RttArg,
@@ -514,8 +517,9 @@ pub(crate) struct ExplainArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A new region receives traffic once all its edges are ready and have applied every purge. With
---warm, they first fetch what the nearest region has cached. A removed region finishes its requests
-in flight, then stops. `add` and `remove` work only with `meridian up`.
+--warm, they first fetch the most used URLs of the nearest region: at most 5000, in 90% of an edge's
+memory. A removed region finishes its requests in flight, then stops.
+`add` and `remove` work only with `meridian up`.
 
 Examples:
   meridian region fra            show whether it receives traffic
@@ -533,7 +537,7 @@ pub(crate) struct RegionArgs {
     /// With add: the number of edges
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) edges: NonZeroU16,
-    /// With add: first fetch what the nearest region has cached
+    /// With add: first fetch the most used URLs of the nearest region
     #[arg(long)]
     pub(crate) warm: bool,
     #[command(flatten)]

@@ -33,7 +33,7 @@ REJECTED = [
 ALLOWED = """control>control:7080 control>edge-fra:9080 edge-fra>control:8080 front>control:8080 front>edge-fra:8080
     console>control:8080 console>edge-fra:9080 edge-fra>shop/:8000 edge-fra>other/:443 edge-fra>kube-system/:53
     monitoring/>edge-fra:9080 monitoring/>front:9080 monitoring/>control:8080 other/>front:8443 other/>edge-syd:8443
-    meridian/>other/:80"""
+    meridian/>other/:80 edge-fra>edge-fra:8080"""
 DENIED = """edge-fra>control:7080 edge-fra>other/:8000 edge-fra>edge-syd:9080 front>shop/:8000 monitoring/>control:7080
     other/>control:8080 other/>edge-fra:8080 other/>edge-syd:9080 other/>front:9080 meridian/>console:8080"""
 
@@ -81,7 +81,8 @@ def check_merge(objects):
     edge = tomllib.loads(files["edge.toml"].replace("${CORES}", "7"))
     assert (edge["cores"], edge["require_read_token"], edge["region"]) == (7, False, "${REGION}"), edge
     assert edge["cache"] == {"capacity": "256MiB", "max_body": "1MiB", "last_resort": 0}, edge
-    assert edge["shield"] == {"secret_file": "/run/secrets/node-secret", "catch_up": "${CATCH_UP:-50ms}"}, edge
+    shield = {"secret_file": "/run/secrets/node-secret", "region_cache": True, "catch_up": "${CATCH_UP:-50ms}"}
+    assert edge["shield"] == shield, edge
     assert edge["tls"] == {"listen": "0.0.0.0:8443", "public_port": 443, "min_version": "1.3"}, edge
     assert [token["name"] for token in edge["token"]] == ["auditor", "operator", "reader"], edge
     assert tomllib.loads(files["front.toml"])["limits"] == {"lame_duck": "${LAME_DUCK}"}
@@ -174,9 +175,11 @@ print("the chart merges `config`, and renders volumes, pod settings, the Ingress
 
 for flow in ALLOWED.split() + DENIED.split():
     assert is_allowed(application, flow) == is_allowed(extended, flow) == (flow in ALLOWED.split()), flow
-shielded = {"config": '[shield]\nnodes = ["iad"]\n[peers]\niad = "edge-iad:80"'}
+separate = render(APPLICATION | {"edge": {"regionCache": False}})
+assert "region_cache" not in separate["ConfigMap", "meridian"]["data"]["edge.toml"]
+shielded = {"regionCache": False, "config": '[shield]\nnodes = ["iad"]\n[peers]\niad = "edge-iad:80"'}
 objects = render(RELEASED | {"networkPolicy": {"prometheus": []}, "edge": shielded})
-assert is_allowed(objects, "edge-fra>edge-fra:8080") and not is_allowed(released, "edge-fra>edge-fra:8080")
+assert is_allowed(objects, "edge-fra>edge-fra:8080") and not is_allowed(separate, "edge-fra>edge-fra:8080")
 assert is_allowed(objects, "edge-fra>origin:8080") and not is_allowed(objects, "monitoring/>control:8080")
 rules = render({"origin": {"url": "https://192.0.2.7/shop"}})["NetworkPolicy", "edge-fra"]["spec"]["egress"]
 assert {"to": [{"ipBlock": {"cidr": "192.0.2.7/32"}}], "ports": [{"port": 443}]} in rules, rules

@@ -161,6 +161,8 @@ async fn opens(kind: &str) {
         ],
     )
     .await;
+    let edge = fs::read_to_string(cluster.dir().join("nodes/fra-1.toml")).unwrap();
+    assert!(edge.contains("[shield]") && !edge.contains("region_cache"), "{edge}");
     let now = client(cluster.dir(), "contents").await;
     compare(&recorded(&format!("{kind}.txt")), &now, Same::Values);
 }

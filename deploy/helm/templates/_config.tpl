@@ -146,6 +146,10 @@ state = "/data"
 
 [shield]
 secret_file = "/run/secrets/node-secret"
+{{- if .Values.edge.regionCache }}
+{{- /* The default of peer_url has the host of admin_url: the pod. */}}
+region_cache = true
+{{- end }}
 
 [peers]
 {{ include "meridian.peers" 8080 }}

@@ -71,17 +71,17 @@ spec:
     - to: {{ include "meridian.rolePeers" "control edge" }}
       ports: [{port: 8080}]
 
-{{- $hasShields := regexMatch `(?m)^\s*nodes = \["` (include "meridian.config" (dict "root" . "role" "edge")) }}
+{{- $hasPeers := regexMatch `(?m)^\s*(nodes = \["|region_cache = [^f])` (include "meridian.config" (dict "root" . "role" "edge")) }}
 {{- range .Values.regions }}
 {{- include "meridian.policy" (dict "role" "edge" "region" . "prometheus" $prometheus) }}
     - ports: [{port: 8080}, {port: 8443}]
       {{- if not (or .url (hasKey . "service")) }}
-      from: {{ include "meridian.rolePeers" "front console" }}
+      from: {{ include "meridian.rolePeers" (ternary "front console edge" "front console" $hasPeers) }}
       {{- end }}
     - from: {{ include "meridian.rolePeers" "control console" }}
       ports: [{port: 9080}]
   egress:
-    - to: {{ include "meridian.rolePeers" (ternary "control origin edge" "control origin" $hasShields) }}
+    - to: {{ include "meridian.rolePeers" (ternary "control origin edge" "control origin" $hasPeers) }}
       ports: [{port: 8080}]
     {{- range $origins }}
     - {{ toJson . }}

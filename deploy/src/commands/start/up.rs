@@ -102,6 +102,7 @@ pub(crate) fn run_up(args: &UpArgs) -> Result<(), CommandError> {
     let dir = ClusterDir::open(&options.dir, options.start, &options.to_saved())?;
     if let Some(last) = dir.last_options() {
         options.keep_site_address(last);
+        options.region_cache.get_or_insert(last.region_cache);
     }
     let (mut ports, front) = Ports::starting_at(options.port)?;
     if let SiteSource::Server(server) = &options.site

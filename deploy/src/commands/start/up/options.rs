@@ -98,6 +98,8 @@ pub(crate) struct Options {
     pub(crate) ttl: Option<HumanDuration>,
     /// The region whose edges are shields.
     pub(crate) shield: Option<&'static Place>,
+    /// Whether the edges of a region act as one cache, if a flag or the last run decides that.
+    pub(crate) region_cache: Option<bool>,
     /// The output format.
     pub(crate) format: Format,
 }
@@ -175,6 +177,7 @@ impl Options {
             regions,
             ttl: args.lifetime,
             shield,
+            region_cache: args.region_cache.map(|flag| flag == YesNo::Yes),
             edges_per_region: args.edges.get(),
             max_edges: args.max_edges.get(),
             replicas: args.replicas.get(),
@@ -224,11 +227,16 @@ impl Options {
         self.has_fixed_port = last.has_fixed_port || !is_same || !self.preserve_host;
     }
 
+    pub(crate) fn has_region_cache(&self) -> bool {
+        self.region_cache.unwrap_or(true)
+    }
+
     /// The options to save for comparison with the next run in this directory.
     pub(crate) fn to_saved(&self) -> SavedOptions {
         SavedOptions {
             version: SavedOptions::VERSION,
             has_fixed_port: self.has_fixed_port,
+            region_cache: self.has_region_cache(),
             regions: self.regions.iter().map(|place| place.code.to_owned()).collect(),
             edges: self.edges_per_region,
             replicas: self.replicas,

@@ -20,6 +20,9 @@ pub(crate) struct SavedOptions {
     /// Whether the site's main address had the fixed port. Earlier releases had no such port.
     #[serde(default)]
     pub(crate) has_fixed_port: bool,
+    /// Whether the edges of a region acted as one cache. In earlier releases they did not.
+    #[serde(default)]
+    pub(crate) region_cache: bool,
 }
 
 /// The only field that all format versions share. Parsed first, to detect a newer version.
@@ -86,6 +89,7 @@ mod tests {
             "consistency":"cp","profile":"cdn","site":"sample"}"#;
         assert_eq!(SavedOptions::parse(valid).unwrap().replicas, 3);
         assert!(!SavedOptions::parse(valid).unwrap().has_fixed_port);
+        assert!(!SavedOptions::parse(valid).unwrap().region_cache);
         let rows = [
             ("", "is empty"),
             (" \n", "is empty"),

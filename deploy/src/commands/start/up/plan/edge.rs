@@ -101,6 +101,7 @@ impl Planner<'_> {
             .collect(),
             shield: Some(Shield {
                 nodes: shields.clone(),
+                region_cache: self.options.has_region_cache(),
                 secret_file: self.dir.node_secret_file(), // the front door has it, too
                 ..parse_table("secret_file = \"\"")
             }),

@@ -124,7 +124,13 @@ fn edges_reach_shields_over_links() {
     }
     let (plan, dir, _temp) = plan(&[]).unwrap();
     let shield = read::<Edge>(&plan, &dir, "fra-1").shield.unwrap();
-    assert!(shield.nodes.is_empty(), "the secret is for the front door alone");
+    assert!(shield.nodes.is_empty() && shield.region_cache);
+}
+
+#[test]
+fn the_region_cache_can_be_turned_off() {
+    let (plan, dir, _temp) = plan(&["--region-cache", "no"]).unwrap();
+    assert!(!read::<Edge>(&plan, &dir, "fra-1").shield.unwrap().region_cache);
 }
 
 #[test]
