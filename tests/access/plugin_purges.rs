@@ -2,12 +2,14 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::Method;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::ScriptedOrigin;
 use meridian_tests::raw;
+use meridian_tests::raw_origin::{RawOrigin, send_and_close, send_and_keep_open};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::access::fixtures::{OFFICE, PASSWORDS, cacheable, get, rule, site};
@@ -169,6 +171,50 @@ async fn a_sender_need_not_read_the_response() {
         eventually(request, WAIT_TIMEOUT, is_counted).await;
     }
     assert_eq!(list_misses(&edge, "a.example").await.join(" "), ALL);
+}
+
+#[tokio::test]
+async fn a_relayed_purge_outlasts_a_stalled_or_unavailable_replica() {
+    let respond =
+        |status| send_and_close(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n"));
+    let attempts = AtomicUsize::new(0);
+    let replica = RawOrigin::start(move |request| {
+        if request.target() != "/v1/purges" {
+            return respond(503);
+        }
+        match attempts.fetch_add(1, Ordering::Relaxed) {
+            0 => send_and_keep_open(""),
+            1 => send_and_close(""),
+            2 => respond(503),
+            3 => respond(202),
+            _ => respond(400),
+        }
+    })
+    .await;
+    let origin = ScriptedOrigin::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let token = home.path().join("token");
+    std::fs::write(&token, "0123456789abcdef").unwrap();
+    let edge = EdgeProcess::start(&origin, |edge| {
+        site("purge_allow = ['10.0.0.0/24']")(edge);
+        edge.peers.insert("replica".parse().unwrap(), replica.address().parse().unwrap());
+        let control =
+            format!("replicas = ['replica']\nready_after = '100ms'\ntoken_file = {token:?}");
+        edge.control = Some(toml::from_str(&control).unwrap());
+    })
+    .await;
+
+    let request = format_request("PURGE /a", "a.example");
+    TcpStream::connect(edge.address()).unwrap().write_all(request.as_bytes()).unwrap();
+    let accepted = r#"edge_requests_total{site="default",cache="purged"}"#;
+    let is_accepted = async || (edge.metric(accepted).await >= 1.0).then_some(());
+    eventually("the purge is accepted", WAIT_TIMEOUT, is_accepted).await;
+    // A rejection is final.
+    assert_eq!(send(&edge, "PURGE /a", &[OFFICE]).await.status, 503);
+    let relayed = replica.requests_for("/v1/purges");
+    let keys: Vec<_> = relayed.iter().map(|sent| sent.header_values("idempotency-key")).collect();
+    assert_eq!(keys.len(), 5, "{relayed:?}");
+    assert!(keys[..4].iter().all(|key| *key == keys[0]) && keys[4] != keys[0], "{keys:?}");
 }
 
 #[tokio::test]
