@@ -53,6 +53,7 @@ use meridian_edge_proxy::state::password_checks::PasswordChecks;
 use meridian_edge_proxy::state::seed_queue::SeedQueue;
 use meridian_edge_proxy::state::{Core, Edge};
 use meridian_edge_proxy::tls::Tls;
+use meridian_edge_upstream::peers::PeerTable;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -246,6 +247,7 @@ pub(crate) fn build_edge(
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     let traffic = config.traffic.clone().unwrap_or_default();
     Ok(Arc::new(Edge {
+        peers: PeerTable::new(config, &certificate, cores, &clock),
         via: build_via(&name)?,
         cdn_loop: CdnLoop::new(&name, rand::random()),
         name,

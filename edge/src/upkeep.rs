@@ -71,7 +71,7 @@ pub(crate) async fn run_maintenance(
             disk.maintain_writes(&edge.store);
         }
         let upstreams = edge.list_upstreams();
-        for upstream in &upstreams {
+        for upstream in upstreams.iter().chain(&edge.peers.load().others) {
             upstream.close_idle(now);
             upstream.guard.tick(now);
             upstream.bulkhead.offload_slow(now);

@@ -38,6 +38,7 @@ mod purge_delivery;
 mod purging;
 mod recovery;
 mod region;
+mod region_cache;
 mod released;
 mod releases;
 mod replicas;

@@ -38,6 +38,10 @@ pub struct Explanation {
     pub kept_apart: bool,
     /// Why the last response was not cached, if the edge remembers it.
     pub not_stored: Option<NotStored>,
+    /// The edge of the region cache that owns the URL, which may be this one. Absent without a
+    /// region cache.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// Where the edge would fetch it from, the first choice first.
     pub origins: Vec<ExplainedOrigin>,
     /// What the edge knows about purges.

@@ -10,6 +10,8 @@
 //! - A `Flight` always completes: however its task ends, all waiting requests get a result.
 //! - A `Flight` leaves the table only after its response is in the store, so the response is always
 //!   in one of the two. A new leader checks the store again.
+//! - Another edge never follows a `Flight` that goes to a peer. Two edges that take each other for
+//!   the owner of a URL would wait for each other.
 
 pub(crate) mod flight;
 pub(crate) mod inline_fetch;
@@ -28,6 +30,7 @@ use foldhash::fast::RandomState;
 use http::HeaderMap;
 use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Tags};
 use meridian_edge_cache::store::key::CacheKey;
+use meridian_edge_upstream::server::Upstream;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
@@ -90,6 +93,16 @@ pub(crate) enum CollapseRole {
     Follower(WaiterGuard),
     /// Runs a fetch of its own, because earlier responses could not be shared.
     Uncollapsed(LeaderGuard),
+}
+
+/// The place of a request in the region cache.
+#[derive(Debug)]
+pub(crate) enum Hop {
+    /// A fetch that it leads goes to this owner.
+    ToOwner(Arc<Upstream>),
+    /// It came from another edge.
+    FromEdge,
+    Direct,
 }
 
 /// The running fetches, shared by all cores.
@@ -166,6 +179,7 @@ impl Collapser {
         request: &HeaderMap,
         tried: &[u64],
         required: RequiredEpoch,
+        hop: Hop,
         now: Instant,
     ) -> CollapseRole {
         let mut shard = self.shard(key);
@@ -174,6 +188,7 @@ impl Collapser {
         let is_joinable = |flight: &&Arc<Flight>| {
             (!is_uncacheable || flight.failure_expiry().is_some())
                 && !tried.contains(&flight.id())
+                && !(matches!(hop, Hop::FromEdge) && flight.owner().is_some())
                 && self.epochs.may_share(
                     required,
                     flight.stamp(),
@@ -185,11 +200,12 @@ impl Collapser {
         if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(is_joinable)) {
             return CollapseRole::Follower(WaiterGuard::new(flight));
         }
+        let flight = self.new_flight(now);
+        flight.set_hop(hop);
         if is_uncacheable {
             drop(shard);
-            return CollapseRole::Uncollapsed(self.new_leader(key, &self.new_flight(now)));
+            return CollapseRole::Uncollapsed(self.new_leader(key, &flight));
         }
-        let flight = self.new_flight(now);
         shard.flights.entry(key.clone()).or_default().push(Arc::clone(&flight));
         drop(shard);
         CollapseRole::Leader(self.new_leader(key, &flight))
@@ -331,7 +347,7 @@ mod tests {
     fn join(collapse: &Arc<Collapser>, tried: &[u64]) -> CollapseRole {
         let key = CacheKey::from("s http  /k");
         let demand = collapse.epochs.required_epoch();
-        collapse.join(&key, &HeaderMap::new(), tried, demand, now())
+        collapse.join(&key, &HeaderMap::new(), tried, demand, Hop::Direct, now())
     }
 
     fn collapse() -> Arc<Collapser> {
@@ -383,7 +399,7 @@ mod tests {
         let demand = collapse.epochs.required_epoch();
         let began = now();
         let at = |millis| began + Duration::from_millis(millis);
-        let ask = |now| collapse.join(&key, &HeaderMap::new(), &[], demand, now);
+        let ask = |now| collapse.join(&key, &HeaderMap::new(), &[], demand, Hop::Direct, now);
         let refused =
             || FetchResult::ServerError { upstream: "o".into(), status: StatusCode::BAD_GATEWAY };
         let first = lead(ask(began));

@@ -2,7 +2,7 @@
 //!
 //! 1. **join**: a request joins a running fetch, or leads a new one
 //!    ([`crate::collapse::shared_fetch`])
-//! 2. **send**: sends the request to shields and origins ([`task`], [`attempts`])
+//! 2. **send**: sends the request to the URL's [`owner`], shields and origins ([`task`], [`attempts`])
 //! 3. **judge**: decides whether the response may be cached
 //! 4. **apply**: outdates or withdraws older responses ([`apply`])
 //! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its
@@ -17,11 +17,13 @@ pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
 pub(crate) mod disk_read;
+mod edge_headers;
 pub(crate) mod fallback;
 mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
+pub mod owner;
 pub(crate) mod priority;
 mod recheck;
 pub(crate) mod request_head;

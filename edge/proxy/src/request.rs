@@ -15,7 +15,7 @@
 //! - [`revalidate`]: background revalidation
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
-//! - [`side_effects`]: how uncached responses change the cache
+//! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: also at peers
 //! - [`span`]: what traces record
 
 mod check_access;
@@ -27,6 +27,7 @@ mod forward;
 pub mod handler;
 mod hit;
 mod https;
+mod invalidation;
 mod lookup;
 mod markers;
 mod prepare;

@@ -196,6 +196,12 @@ impl RangeRules {
 }
 
 impl Site {
+    /// Whether requests may go to peers and shields. One outside a rollout would apply the old
+    /// rules, origins and cache keys.
+    pub fn may_use_edges(&self) -> bool {
+        self.shielded && self.stage.as_ref().is_none_or(|stage| stage.uses_shields)
+    }
+
     /// The route for requests that match these rules: the route of the last rule with an origin,
     /// unless a later rule cancels it.
     pub(crate) fn find_route(&self, matched: RuleSet) -> Option<&Route> {

@@ -15,12 +15,14 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
-use http::{Response, StatusCode, Uri};
+use http::{HeaderMap, Response, StatusCode, Uri};
 use meridian_config::tls::{CertificateSource, ClearText};
+use meridian_control_client::liveness::{HUNG_EDGE, Liveness};
 use meridian_control_node::identity::Identity;
 use meridian_control_node::sys;
 use meridian_control_tls::shared_secrets::{SharedSecrets, TlsUpdate};
 use meridian_control_wire::edge_admin::EdgePurgeReceipt;
+use meridian_control_wire::peers::PeerList;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::host::{normalize_authority, without_port};
@@ -45,6 +47,7 @@ use meridian_edge_cache::store::memory::MemoryTracker;
 use meridian_edge_cache::store::not_stored::NotStoredLog;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_semantics::time::Now;
+use meridian_edge_upstream::peers::PeerTable;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use parking_lot::{Mutex, MutexGuard};
@@ -98,6 +101,8 @@ pub struct Edge {
     pub settings: SharedSettings,
     /// Set if the edge can be a shield or use one.
     pub shield_protocol: Option<ShieldProtocol>,
+    /// The members of the region cache, and announced shields.
+    pub peers: PeerTable,
     /// The edge's position in the change stream.
     pub cursors: Cursors,
     pub epochs: Arc<Epochs>,
@@ -309,9 +314,28 @@ impl Edge {
         }
     }
 
-    /// The edge's shields and origins, and the origins of its sites.
+    /// The edge's shields and origins, and the origins of its sites. Peers are not among them.
     pub fn list_upstreams(&self) -> Vec<Arc<Upstream>> {
-        [&self.settings().upstreams, self.sites.load().site_upstreams()].concat()
+        let settings = self.settings();
+        let peers = self.peers.load();
+        let announced = if settings.shields.is_empty() { peers.shields.all() } else { &[] };
+        [&settings.upstreams, announced, self.sites.load().site_upstreams()].concat()
+    }
+
+    /// Starts to use the edges that the control plane has announced.
+    pub fn replace_peers(&self, list: &PeerList) {
+        self.peers.replace(&self.name, list);
+    }
+
+    /// Probes the peers and shields that a request from a front door names as hung.
+    pub(crate) fn probe_reported(&self, headers: &HeaderMap) {
+        for name in headers.get_all(HUNG_EDGE) {
+            let settings = self.settings();
+            let peers = self.peers.load();
+            let edges = peers.others.iter().chain(peers.select_shields(&settings.shields).all());
+            let reported = edges.filter(|edge| *name == edge.name);
+            reported.flat_map(|edge| &edge.guard.liveness).for_each(Liveness::record_report);
+        }
     }
 
     /// Whether `peer` is one of `accept.trusted_proxies`.
@@ -329,6 +353,8 @@ pub enum RequestSource {
     Seeding,
     /// The console: omitted from site and origin metrics, which it displays.
     Console,
+    /// A member of the region cache, which counts the request itself: omitted from site metrics.
+    Peer,
     /// A client that rehearses an outage: no origin and no metric sees it.
     Rehearsal,
 }
@@ -336,9 +362,9 @@ pub enum RequestSource {
 /// Which metrics count the requests of a [`RequestSource`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Meters {
-    /// Site metrics.
-    site: Meter,
-    /// Metrics of origins, functions and the cache, and the traffic lists.
+    /// Site metrics and the traffic lists.
+    pub(crate) site: Meter,
+    /// Metrics of origins, functions and the cache.
     pub(crate) edge: Meter,
     /// Metrics of the traffic between edges and their shields.
     pub(crate) shield: Meter,
@@ -349,7 +375,9 @@ impl Meters {
         use Meter::{Off, On};
         match source {
             RequestSource::Client => Self { site: On, edge: On, shield: On },
-            RequestSource::Seeding => Self { site: Off, edge: On, shield: On },
+            RequestSource::Seeding | RequestSource::Peer => {
+                Self { site: Off, edge: On, shield: On }
+            }
             RequestSource::Console => Self { site: Off, edge: Off, shield: On },
             RequestSource::Rehearsal => Self { site: Off, edge: Off, shield: Off },
         }

@@ -27,6 +27,7 @@ use meridian_edge_cache::store::key::{CacheKey, resource};
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_proxy::access_rules::describe::describe_layers;
 use meridian_edge_proxy::access_rules::limits;
+use meridian_edge_proxy::fetch::owner::find_owner;
 use meridian_edge_proxy::respond::can_satisfy;
 use meridian_edge_proxy::respond::from_store::forward_for_missing;
 use meridian_edge_proxy::seeding::error_page::ERROR_PAGE;
@@ -95,6 +96,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
             },
         ),
         kept_apart: edge.collapse.is_uncacheable(&CacheKey::from(key.as_str()), now.mono),
+        owner: name_owner(edge, site, &key),
         origins: list_shields(edge, site, probe, now)
             .iter()
             .chain(site.list_reachable_origins(matched))
@@ -110,6 +112,12 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
         rewritten_to,
         key,
     })
+}
+
+/// The member of the region cache that owns `key`; `None`: the edge uses no peer for `site`.
+fn name_owner(edge: &Edge, site: &Site, key: &str) -> Option<String> {
+    let is_shared = site.may_use_edges() && !edge.peers.load().others.is_empty();
+    is_shared.then(|| find_owner(edge, site, key).map_or(edge.name.clone(), |it| it.name.clone()))
 }
 
 /// The edge's purge state, and its effect on a request.

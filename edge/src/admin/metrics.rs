@@ -100,6 +100,7 @@ impl Collector for EdgeCollector {
         seed_metrics::encode(&self.0.seed_queue.counters, pinned, &mut encoder)?;
         if let Some(nodes) = &self.0.shield_protocol {
             shield_metrics::encode(&nodes.counters, &mut encoder)?;
+            shield_metrics::encode_peers(&self.0, &mut encoder)?;
         }
         self.encode_control_plane(&mut limits.sites, &mut encoder)
     }

@@ -281,5 +281,7 @@ pub(super) fn list_shields(
     }
     let target = Destination::resolve(&probe.target).format_target();
     let settings = edge.settings();
-    settings.shields.rank_for(&site.name, &target, now.mono).into_iter().cloned().collect()
+    let peers = edge.peers.load();
+    let shields = peers.select_shields(&settings.shields);
+    shields.rank_for(&site.name, &target, now.mono).into_iter().cloned().collect()
 }

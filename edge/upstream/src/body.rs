@@ -293,7 +293,12 @@ impl HttpBody for UpstreamBody {
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
-            Poll::Ready(Some(Err(_))) => this.abort(BodyError::Incomplete),
+            Poll::Ready(Some(Err(_))) => {
+                let failure = this.abort(BodyError::Incomplete);
+                let Some(watch) = &mut this.watch else { return failure };
+                watch.abandon();
+                this.poll_remainder(context)
+            }
             Poll::Ready(None) => {
                 this.finish();
                 Poll::Ready(None)

@@ -3,14 +3,13 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue};
 use meridian_config::edge::origin_tls::Scheme;
 use meridian_config::edge::resilience::Health;
 use meridian_config::edge::s3::BucketStyle;
-use meridian_config::edge::shield::Shield;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::origin_url::Transport;
 use meridian_config::units::{Address, NodeName};
@@ -29,6 +28,7 @@ use crate::directory::{Connector, open_directory};
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
+use crate::peers::PeerTable;
 use crate::pinned::PinnedConnections;
 use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
 use crate::resilience::deadline::Deadline;
@@ -42,6 +42,10 @@ pub struct Upstream {
     pub name: String,
     /// Another edge of this CDN, which is used instead of an origin.
     pub is_shield: bool,
+    /// Set if that edge is known from the control plane, not from the configuration.
+    pub discovered: Option<Discovered>,
+    /// The invalidations that this peer has not confirmed in time, and may still lack.
+    pub late_invalidations: AtomicUsize,
     /// `host:port`, or the path of a Unix socket.
     pub address: String,
     pub(crate) is_unix: bool,
@@ -87,6 +91,14 @@ pub struct Upstream {
     pub(crate) clock: SharedClock,
     /// Whether the last exchange failed, so that only changes are logged.
     failing: AtomicBool,
+}
+
+/// The role of an edge that the control plane has announced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Discovered {
+    /// A member of the region cache.
+    Peer,
+    Shield,
 }
 
 impl fmt::Debug for Upstream {
@@ -203,8 +215,9 @@ impl Upstream {
             existing => {
                 let existing = existing.map(|(existing, _)| &**existing);
                 let address = config.peers.get(&origin.name);
-                let liveness = address.and_then(|address| {
-                    watch_shield(config.shield.as_ref(), &origin.name, address, certificate)
+                let table = config.shield.as_ref().filter(|it| it.nodes.contains(&origin.name));
+                let liveness = table.zip(address).map(|(table, address)| {
+                    watch_edge(&origin.name, address, certificate, table.probe_timeout.get())
                 });
                 let shield = liveness.map(|liveness| (liveness, certificate));
                 Self::new(origin.name.as_str(), origin, address, shield, cores, clock, existing)
@@ -234,6 +247,33 @@ impl Upstream {
             has_fixed_host: config.authority.is_some(),
             ..Self::new(&name, config, None, None, cores, clock, existing)?
         }))
+    }
+
+    /// Builds an edge that the control plane has announced.
+    ///
+    /// # Errors
+    /// If `address` is invalid.
+    pub(crate) fn for_edge(
+        table: &PeerTable,
+        config: &UpstreamConfig,
+        address: &str,
+        role: Discovered,
+    ) -> Result<Arc<Self>, RunError> {
+        let PeerTable { identity, probe_timeout, cores, clock, .. } = table;
+        let address: Address = address.parse().map_err(|_invalid| RunError::Config {
+            key: "shield.peer_url".to_owned(),
+            value: address.to_owned(),
+            rule: "must have a host and a port",
+        })?;
+        let edge = Some((watch_edge(&config.name, &address, identity, *probe_timeout), identity));
+        let name = config.name.as_str();
+        let built = Self::new(name, config, Some(&address), edge, *cores, clock, None)?;
+        Ok(Arc::new(Self { discovered: Some(role), ..built }))
+    }
+
+    /// Whether this is a member of the region cache.
+    pub fn is_peer(&self) -> bool {
+        self.discovered == Some(Discovered::Peer)
     }
 
     /// Whether a site defines this origin. Origin names in the edge's config file never contain a
@@ -302,6 +342,8 @@ impl Upstream {
         Ok(Self {
             name: name.to_owned(),
             is_shield,
+            discovered: None,
+            late_invalidations: AtomicUsize::new(0),
             address: address.to_owned(),
             is_unix,
             base_path: if bucket.is_some() { "" } else { base_path }.to_owned(),
@@ -415,21 +457,20 @@ fn format_authority(config: &UpstreamConfig, address: &str) -> String {
         .map_or_else(|| server.to_owned(), |bucket| format!("{bucket}.{server}"))
 }
 
-/// Creates the hang detector for the upstream `name`, if it is a shield.
-fn watch_shield(
-    shields: Option<&Shield>,
+/// Creates the hang detector for another edge.
+fn watch_edge(
     name: &NodeName,
     address: &Address,
     identity: &Identity,
-) -> Option<Liveness> {
-    let shields = shields.filter(|shields| shields.nodes.contains(name))?;
-    Some(Liveness::new(ProbeTarget {
+    probe_timeout: Duration,
+) -> Liveness {
+    Liveness::new(ProbeTarget {
         name: name.to_string(),
         address: address.to_string(),
         identity: identity.clone(),
-        probe_timeout: shields.probe_timeout.get(),
+        probe_timeout,
         is_marked_unhealthy: Box::new(|| false), // edges do not receive the health of other edges
-    }))
+    })
 }
 
 /// The pool for an origin that may use HTTP/2.

@@ -9,13 +9,18 @@
 //! (`Meridian-Fill-Cursor`), and the remaining lifetime there (`Meridian-Lifetime`), so that a
 //! second tier does not double the lifetime.
 //!
+//! The owner of a URL in a region cache is a shield for its peers. Their requests add
+//! `Meridian-Peer` and the client's address (`Meridian-Client`), so that the origin sees no further
+//! hop. The owner reports how it served the request (`Meridian-Outcome`, `Meridian-Cause`).
+//!
 //! A front door that proxies requests sends the same secret, but no site. Its `X-Forwarded-For`,
 //! `-Proto` and `-Host` are treated as if the client had connected directly.
 //!
 //! # Invariants
 //! - The secret is compared by its digest, in constant time, and never goes to a log, an origin or
 //!   a client.
-//! - A request of a child only goes to origins: there is no third tier, and thus no loop.
+//! - A request of a peer goes to shields and origins, and that of any other child only to origins.
+//!   So there are at most three tiers, and no loop.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -54,6 +59,15 @@ pub const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
 pub const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 /// Marks a request as part of an outage rehearsal. Between edges, any value is valid.
 pub const REHEARSAL: HeaderName = HeaderName::from_static(meridian_control_wire::outage::MARK);
+
+/// Marks a request of a member of the region cache: [`FETCH`] or [`INVALIDATE`].
+pub const PEER: HeaderName = HeaderName::from_static("meridian-peer");
+/// A peer requests a response.
+pub const FETCH: HeaderValue = HeaderValue::from_static("fetch");
+/// A peer reports URLs that an unsafe request has changed.
+pub const INVALIDATE: HeaderValue = HeaderValue::from_static("invalidate");
+/// The address of the peer's client.
+pub const PEER_CLIENT: HeaderName = HeaderName::from_static("meridian-client");
 
 /// The child's timeout for the response head, in milliseconds.
 pub(crate) const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("meridian-time");
@@ -148,6 +162,10 @@ pub struct ChildEdge {
     pub timeout: Duration,
     /// The cache key component for headers that a function has set or changed at the child.
     pub function_key: Option<Arc<str>>,
+    /// The child is a member of this edge's region cache.
+    pub is_peer: bool,
+    /// The address of a peer's client.
+    pub client: Option<IpAddr>,
     /// The required cursor as received, to be echoed in the response.
     cursor_header: Option<HeaderValue>,
     /// The name of this edge.
@@ -201,6 +219,8 @@ impl ShieldProtocol {
             required_cursor,
             has_other_version: false,
             function_key: text(FUNCTION_KEY).map(Arc::from),
+            is_peer: headers.contains_key(PEER),
+            client: text(PEER_CLIENT).and_then(|text| text.parse().ok()),
             cursor_header,
             shield: self.name.clone(),
         })
@@ -264,6 +284,12 @@ impl ChildEdge {
                 .function_key
                 .as_ref()
                 .is_some_and(|function_key| function_key.contains(BYPASSES_SHIELD))
+    }
+
+    /// Whether the request may continue to a shield. That needs a cursor to pass on, unless this
+    /// edge has the child's purges and sends its own.
+    pub fn may_use_shields(&self) -> bool {
+        self.is_peer && (!self.bypass || self.required_cursor.is_some())
     }
 
     /// Makes the request bypass the cache.

@@ -71,6 +71,16 @@ impl ShieldFill {
         self.stamp.unwrap_or(0)
     }
 
+    /// Whether the response includes all purges that the request required.
+    pub fn is_current(self) -> bool {
+        self.stamp == Some(u64::MAX)
+    }
+
+    /// The lifetime at the shield.
+    pub fn lifetime(self) -> Option<Duration> {
+        self.lifetime
+    }
+
     /// Whether the response may be stored.
     pub fn may_be_stored(self) -> bool {
         self.stamp.is_some()

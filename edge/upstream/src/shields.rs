@@ -8,8 +8,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::HeaderMap;
-use meridian_control_client::liveness::HUNG_EDGE;
 use meridian_edge_base::error::FetchError;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -25,18 +23,12 @@ impl Shields {
         Self(upstreams.iter().filter(|upstream| upstream.is_shield).cloned().collect())
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    pub fn all(&self) -> &[Arc<Upstream>] {
+        &self.0
     }
 
-    /// Probes the shields that a request from a front door names as hung.
-    pub fn probe_reported(&self, headers: &HeaderMap) {
-        for name in headers.get_all(HUNG_EDGE) {
-            let reported = self.0.iter().find(|shield| *name == shield.name);
-            if let Some(liveness) = reported.and_then(|shield| shield.guard.liveness.as_ref()) {
-                liveness.record_report();
-            }
-        }
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// The healthy shields, in order of preference for this site and target.

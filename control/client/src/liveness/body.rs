@@ -94,7 +94,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
     /// Polls for a hang; call it while the first response has no data. Once the edge hangs, returns
     /// the timeout that applied.
     pub fn poll_abandoned(&mut self, context: &mut Context<'_>) -> Poll<Duration> {
-        let Step::Reading { refetch, silence } = self.step.get_mut() else {
+        let Step::Reading { silence, .. } = self.step.get_mut() else {
             return Poll::Ready(Duration::ZERO);
         };
         let silence = silence.get_or_insert_with(|| {
@@ -103,11 +103,17 @@ impl<B: Body<Data = Bytes> + Unpin> BodyWatch<B> {
             Box::pin(async move { liveness.wait_until_abandoned(|| can_fail_over).await })
         });
         let limit = ready!(silence.as_mut().poll(context));
+        self.abandon();
+        Poll::Ready(limit)
+    }
+
+    /// Gives up the first response, and requests the rest from another node if possible.
+    pub fn abandon(&mut self) {
+        let Step::Reading { refetch, .. } = self.step.get_mut() else { return };
         let range = self.remainder.as_ref().and_then(Remainder::format_range);
         let request = refetch.take().zip(range).map(|(refetch, range)| refetch(range));
         *self.step.get_mut() = request.map_or(Step::Ended, Step::Requesting);
         self.is_abandoned = true;
-        Poll::Ready(limit)
     }
 
     /// The next part of the body after the first response was abandoned.

@@ -130,6 +130,12 @@ const WORDINGS: &[Wording] = &[
         "Edges use another shield or the origin, which gets more requests.",
     ),
     warning(
+        "peer_unhealthy",
+        About::Peer,
+        "Edges of its region cannot fetch from {}",
+        "Other edges take over its URLs. The origin gets more requests.",
+    ),
+    warning(
         "shield_breaker_open",
         About::Peer,
         "The circuit breaker of shield {} is open",

@@ -164,6 +164,13 @@ pub(crate) fn format_explanation(explanation: &Explanation) -> String {
             "  note    recently uncacheable, so concurrent requests each go to the origin".into(),
         );
     }
+    lines.extend(explanation.owner.as_ref().map(|owner| {
+        if *owner == explanation.edge {
+            format!("  owner   {owner}, this edge: the others of its region fetch the URL from it")
+        } else {
+            format!("  owner   {owner}: a miss goes to that edge first")
+        }
+    }));
     for origin in &explanation.origins {
         lines.push(format!(
             "  {}  {} at {}: {} requests in flight, {} queued{}",

@@ -130,6 +130,10 @@ impl<S: Clone> Pins<S> {
         }
     }
 
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        !self.is_empty() && self.read().pins.contains_key(key)
+    }
+
     /// The entry for `key`, if it was moved here from the store.
     pub(crate) fn get(&self, key: &str) -> Option<S> {
         if self.is_empty() {

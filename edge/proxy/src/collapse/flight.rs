@@ -6,7 +6,7 @@
 //!   So a body is never abandoned just before a request reads it.
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -22,9 +22,11 @@ use meridian_edge_semantics::partial::ContentRange;
 use meridian_edge_semantics::vary::Vary;
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::collapse::Hop;
 use crate::collapse::shared_body::SharedBody;
 
 /// A storable response whose body is still arriving.
@@ -101,6 +103,10 @@ pub(crate) struct Flight {
     ticket: OnceLock<Ticket>,
     /// Headers of a shared response that only the leader gets.
     personal_headers: OnceLock<Box<HeaderMap>>,
+    /// The peer that is tried first.
+    owner: OnceLock<Arc<Upstream>>,
+    /// The response goes to the waiting requests, but not into the cache: its owner has it.
+    is_transient: AtomicBool,
 }
 
 impl Flight {
@@ -121,6 +127,8 @@ impl Flight {
             leader_vary: OnceLock::new(),
             ticket: OnceLock::new(),
             personal_headers: OnceLock::new(),
+            owner: OnceLock::new(),
+            is_transient: AtomicBool::new(false),
         })
     }
 
@@ -168,6 +176,31 @@ impl Flight {
 
     pub(crate) fn ticket(&self) -> &Ticket {
         self.ticket.get().unwrap_or(&NO_TICKET)
+    }
+
+    /// The ticket for storing the body.
+    pub(crate) fn store_ticket(&self) -> &Ticket {
+        if self.is_transient() { &NO_TICKET } else { self.ticket() }
+    }
+
+    /// Call it before another request can find this `Flight`.
+    pub(crate) fn set_hop(&self, hop: Hop) {
+        if let Hop::ToOwner(owner) = hop {
+            drop(self.owner.set(owner));
+        }
+    }
+
+    pub(crate) fn owner(&self) -> Option<&Arc<Upstream>> {
+        self.owner.get()
+    }
+
+    /// Keeps the body out of the cache. Call it before `complete`.
+    pub(crate) fn set_transient(&self) {
+        self.is_transient.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_transient.load(Ordering::Relaxed)
     }
 
     /// Sets the headers that only the leader gets. Call it before `complete`.

@@ -124,7 +124,8 @@ mod tests {
         fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
             let key = CacheKey::from("s http  /k");
             let demand = self.collapse.epochs.required_epoch();
-            Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, Instant::now()))
+            let hop = crate::collapse::Hop::Direct;
+            Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, hop, Instant::now()))
         }
 
         fn lookup_again(&mut self) -> LookupResult<()> {

@@ -33,6 +33,7 @@ use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
 use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
+use crate::site::outcome::Outcome;
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::traffic::findings::MissDetail;
 use crate::site::traffic::shadow::Shadow;
@@ -83,6 +84,8 @@ pub(crate) struct ClientRequest {
     pub(crate) login: Option<Login>,
     /// The cause of the miss, if the fetch has found a more specific one than the outcome.
     pub(crate) miss: Mutex<Option<MissDetail>>,
+    /// The outcome at the URL's owner, if that has answered the latest fetch.
+    pub(crate) owner_outcome: Mutex<Option<Outcome>>,
     /// Set during a trial of its site.
     pub(crate) shadow: Option<Arc<Shadow>>,
     /// The client's identity, computed lazily when a cache decision needs it.
@@ -127,6 +130,7 @@ impl ClientRequest {
             subrequest: state.subrequest.clone(),
             login,
             miss: Mutex::default(),
+            owner_outcome: Mutex::default(),
             shadow: extensions.remove(),
             identity: OnceLock::new(),
             ticket: OnceLock::new(),
@@ -160,6 +164,7 @@ impl ClientRequest {
             subrequest: None,
             login: None,
             miss: Mutex::default(),
+            owner_outcome: Mutex::default(),
             shadow: None,
             identity: OnceLock::new(),
             ticket: OnceLock::new(),
@@ -287,6 +292,16 @@ impl ClientRequest {
     /// The `X-Real-IP` of a trusted proxy.
     pub(crate) fn real_ip(&self) -> Option<&HeaderValue> {
         self.trusted.then(|| find_real_ip(&self.headers)).flatten()
+    }
+
+    /// The client-facing URLs if the request was rewritten, and otherwise `target`.
+    pub(crate) fn all_targets(&self) -> &str {
+        self.client_targets.as_ref().map_or(&self.target, |targets| targets.as_str())
+    }
+
+    /// Whether another member of the region cache sent the request.
+    pub(crate) fn is_from_peer(&self) -> bool {
+        self.child.as_ref().is_some_and(|child| child.is_peer)
     }
 
     /// The query, with the parameters that are not in the cache key.

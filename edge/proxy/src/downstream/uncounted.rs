@@ -10,6 +10,9 @@ use subtle::ConstantTimeEq;
 pub(crate) const UNCOUNTED: HeaderName =
     HeaderName::from_static(meridian_control_wire::uncounted::UNCOUNTED);
 
+/// The marker of a request that a peer counts. It is valid only with the secret of the edges.
+pub(crate) const COUNTED_BY_PEER: HeaderValue = HeaderValue::from_static("peer");
+
 /// A random value, new at each start.
 #[derive(Debug)]
 pub struct UncountedMarker(String);

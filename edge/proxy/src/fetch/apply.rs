@@ -51,7 +51,10 @@ impl Fetch {
         }
         match verdict.new {
             Ok(mut head) => {
-                fill.inspect(|fill| fill.limit_lifetime(&mut head));
+                if let Some(fill) = fill {
+                    fill.limit_lifetime(&mut head);
+                    self.decide_copy(&mut head);
+                }
                 Ok(head)
             }
             Err(reason) => {

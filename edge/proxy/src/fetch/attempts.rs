@@ -41,9 +41,7 @@ use meridian_edge_upstream::resilience::slow_call::CallTimer;
 use meridian_edge_upstream::s3::fetch::fetch_object;
 use meridian_edge_upstream::s3::filter_request_headers;
 use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::shield_protocol::{
-    REHEARSAL, ShieldCounters, VISITOR, is_from_shield, remove_internal,
-};
+use meridian_edge_upstream::shield_protocol::{ShieldCounters, is_from_shield, remove_internal};
 use meridian_edge_upstream::shield_response::ShieldFill;
 use meridian_edge_upstream::shields::wait_until_abandoned;
 use tokio::select;
@@ -52,18 +50,17 @@ use tracing::debug;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, is_upgrade_to};
-use crate::downstream::uncounted::UNCOUNTED;
 use crate::fetch::affinity::offer_cookie;
 use crate::fetch::origin_path::{OriginPath, reject_for_bucket};
 use crate::fetch::priority::{Priority, Urgency};
 use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
-use crate::fetch::span;
 use crate::fetch::upstream_order::{
     UpstreamOrder, explain_empty_order, order_upstreams, pin_key, select_fallback_origin,
 };
+use crate::fetch::{edge_headers, owner, span};
 use crate::site::{Site, evaluate};
+use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::state::{Core, RequestSource};
 
 /// A response head with its unread body.
 pub(crate) struct UpstreamResponse {
@@ -119,7 +116,10 @@ pub(super) async fn try_upstreams(
     let mut body = buffer_body(core, site, body).await?;
     let is_timed = !body.is_streaming();
     let settings = core.edge.settings.load_full();
-    let order = order_upstreams(core, &settings.shields, site, client, withheld, purpose);
+    let peers = core.edge.peers.load_full();
+    let shields = peers.select_shields(&settings.shields);
+    let order = order_upstreams(core, priority.owner, shields, site, client, withheld, purpose);
+    *client.owner_outcome.lock() = None; // of an earlier fetch
     let mut attempts =
         Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
     attempts.skip_disagreeing_shields();
@@ -192,8 +192,10 @@ impl<'a> Attempts<'a> {
         let first =
             self.order.first().ok_or_else(|| explain_empty_order(self.site, self.client))?;
         let now = core.mono();
-        let limit =
-            first.limits.total.min(self.site.resilience.total_timeout).min(self.priority.timeout);
+        // An announced edge has no configured timeout of its own.
+        let configured = self.order.iter().find(|upstream| upstream.discovered.is_none());
+        let total = configured.unwrap_or(first).limits.total;
+        let limit = total.min(self.site.resilience.total_timeout).min(self.priority.timeout);
         let deadline = Deadline::after(since, limit);
         if deadline.remaining(now).is_zero() {
             return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });
@@ -403,6 +405,9 @@ impl<'a> Attempts<'a> {
                 upstream.silence.record_response(now);
                 if let Some(liveness) = &upstream.guard.liveness {
                     liveness.record_response();
+                    // Waits for this edge count as silence of the origins behind it.
+                    let origins = self.site.origins_for(self.client.matched);
+                    origins.iter().for_each(|origin| origin.silence.record_response(now));
                     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
                         transfer.watch_shield(liveness, can_fail_over);
                     }
@@ -423,6 +428,9 @@ impl<'a> Attempts<'a> {
                 let error = &failed.error;
                 debug!(upstream = upstream.name, %error, "no usable response");
                 self.core.meters.edge.record(|| upstream.record_failure(error));
+                if upstream.is_peer() {
+                    self.core.meters.edge.increment(&self.core.edge.peers.counters.failures);
+                }
                 call.report_error(error, self.core.mono());
                 if let FetchError::HttpResponseTimeout { limit, .. } = error {
                     adapt_limit(upstream, *limit); // the origin takes at least that long
@@ -452,7 +460,7 @@ impl<'a> Attempts<'a> {
             (Urgency::Client | Urgency::HasFallback, false) => Some(RequestKind::Upload),
         };
         // Read the cursor after all purge stamps that the response may get have been taken.
-        let need = if upstream.is_shield { core.edge.cursors.required_cursor() } else { None };
+        let need = if upstream.is_shield { self.find_required_cursor() } else { None };
         let mut request = self.build_request(upstream, body, need.as_ref())?;
         span::add_trace_headers(&mut request.headers, self.client, span, self.purpose.is_shared());
         let permit = match self.acquire_permit(upstream, rank, since, deadline).await {
@@ -494,6 +502,15 @@ impl<'a> Attempts<'a> {
         Ok((response, (is_timed && !core.is_rehearsal()).then_some(latency), now))
     }
 
+    /// The last purge that another edge must have applied: this edge's own, or that of the peer
+    /// whose purges it lacks.
+    fn find_required_cursor(&self) -> Option<Cursor> {
+        match self.client.child.as_ref().filter(|child| child.bypass) {
+            Some(child) => child.required_cursor.clone(),
+            None => self.core.edge.cursors.required_cursor(),
+        }
+    }
+
     /// Converts an upstream response to the edge's own HTTP version, and cleans its headers.
     fn process_response(
         &self,
@@ -505,6 +522,9 @@ impl<'a> Attempts<'a> {
     ) -> Result<Response<UpstreamBody>, FetchError> {
         let core = self.core;
         let fill = self.read_shield_fill(upstream, response.headers(), need)?;
+        if upstream.is_peer() {
+            owner::record_report(core, self.client, response.headers());
+        }
         let (mut head, ()) = response.into_parts();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             return match self.purpose {
@@ -620,12 +640,8 @@ impl<'a> Attempts<'a> {
         let mut request =
             build_request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
         // Deltas are made from unencoded bodies.
-        let targets = client
-            .client_targets
-            .as_ref()
-            .map_or(&*client.target, |client_targets| client_targets.as_str());
         if self.purpose.is_shared()
-            && site.rules.find_delta_pattern(targets).is_some()
+            && site.rules.find_delta_pattern(client.all_targets()).is_some()
             && !client.is_signed()
         {
             request.headers.set(&header::ACCEPT_ENCODING, &HeaderValue::from_static("identity"));
@@ -640,30 +656,11 @@ impl<'a> Attempts<'a> {
         if upstream.bucket.is_some() {
             filter_request_headers(&mut request.headers);
         }
-        match edge.shield_protocol.as_ref().filter(|_| upstream.is_shield) {
-            Some(protocol) => {
-                let client_targets = client.client_targets.as_deref();
-                let function_key = client.function_key.as_deref();
-                protocol.add_shield_headers(
-                    &mut request.headers,
-                    &site.name,
-                    need,
-                    client_targets,
-                    function_key,
-                );
-                request.headers.extend(site.stage.as_ref().map(|stage| stage.to_header()));
-                let visitor = client.visitor.format().and_then(|text| text.try_into().ok());
-                request.headers.extend(visitor.map(|visitor| (VISITOR, visitor)));
-                if matches!(self.core.source, RequestSource::Console | RequestSource::Rehearsal) {
-                    let mark = if self.core.is_rehearsal() { REHEARSAL } else { UNCOUNTED };
-                    request.headers.set(&mark, &HeaderValue::from_static("yes"));
-                }
-            }
-            None => site.rules.edit_upstream_headers(
-                client.matched,
-                &mut request.headers,
-                &client.variable_values(),
-            ),
+        if upstream.is_shield {
+            edge_headers::add_all(&mut request.headers, self.core, site, client, upstream, need);
+        } else {
+            let values = client.variable_values();
+            site.rules.edit_upstream_headers(client.matched, &mut request.headers, &values);
         }
         // Credentials that a rule sets are the site's: the client must not inherit their login.
         let own =

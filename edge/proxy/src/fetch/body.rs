@@ -4,6 +4,7 @@
 //! [`SharedBody`] while it arrives.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header;
@@ -38,6 +39,9 @@ use crate::state::request_context::RequestContext;
 /// Readers of a body up to this size get a copy: sharing its buffer would cost the cached response 32 bytes.
 const MAX_COPIED_LEN: u64 = 4096;
 
+/// How often, at least, an idle stream checks whether it still has a client.
+const MAX_IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 impl Fetch {
     /// Publishes the result to the waiting requests, and caches the response when it is complete.
     pub(crate) async fn store_body(
@@ -63,6 +67,9 @@ impl Fetch {
 
     fn insert_complete(&self, entry: NewEntry) -> CacheObject {
         let RequestContext { core, site, client, .. } = &self.context;
+        if self.leader.flight.is_transient() {
+            return CacheObject::clone(&entry);
+        }
         // Before the commit, so that the disk write waits for the compressed copy.
         negotiate::precompress(core, site, &client.headers, Some(&entry));
         core.record_for_estimate(self.key.as_str(), || entry.weight());
@@ -224,7 +231,8 @@ async fn next_frame(
         return body.frame().await.transpose();
     }
     loop {
-        if let Ok(frame) = timeout(upstream.limits.between_bytes, body.frame()).await {
+        let interval = upstream.limits.between_bytes.min(MAX_IDLE_CHECK_INTERVAL);
+        if let Ok(frame) = timeout(interval, body.frame()).await {
             return frame.transpose();
         }
         if !leader.flight.has_waiters() && shared.reader_count() == 0 && shared.abandon() {

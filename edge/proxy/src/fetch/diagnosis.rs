@@ -19,6 +19,7 @@ use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
+use crate::site::outcome::Outcome;
 use crate::site::traffic::findings::MissDetail;
 use crate::site::traffic::inputs::{RequestInputs, filter_name};
 use crate::site::traffic::recent_paths::RecentFetch;
@@ -70,7 +71,7 @@ pub(super) fn record_unchanged(context: &RequestContext, reason: Fwd) {
 pub(crate) fn record_not_stored(context: &RequestContext, reason: NotStoredReason) {
     let RequestContext { site, client, .. } = context;
     *client.miss.lock() = Some(MissDetail::new(Cause::NotStored, reason.0));
-    if reason.0 == NotStorable::Cookie.token() {
+    if reason.0 == NotStorable::Cookie.token() && !client.is_from_peer() {
         let cookies = list_cookies(&client.headers);
         let names = cookies.filter_map(|cookie| cookie.value.and(filter_name(cookie.name)));
         let personal = names.filter(|name| !site.config.is_harmless_cookie(name));
@@ -185,6 +186,10 @@ fn record_fetch(
 ) -> Option<(RecentFetch, Option<RecentFetch>)> {
     let RequestContext { core, client, .. } = context;
     let paths = &core.edge.traffic.recent_paths;
+    // Only the client's own edge compares, and only what cost an origin request.
+    if client.is_from_peer() || client.owner_outcome.lock().is_some_and(Outcome::is_hit) {
+        return None;
+    }
     // Responses for a signed-in user do not show what all clients could share.
     if paths.is_off() || client.has_credentials() || context.identity().has_auth_user() {
         return None;

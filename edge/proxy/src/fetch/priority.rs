@@ -7,6 +7,7 @@
 //!   a request with a waiting client, and never waits for a permit itself.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_edge_upstream::server::Upstream;
@@ -32,6 +33,8 @@ pub(crate) struct Priority<'a> {
     pub(crate) since: Instant,
     /// The max wait of the clients. A shared fetch outlives the deadline of its first client.
     pub(crate) timeout: Duration,
+    /// The peer that is tried first.
+    pub(crate) owner: Option<&'a Arc<Upstream>>,
     /// The fetch's leader, set if the fetch may be preempted once no client waits for it.
     leader: Option<&'a LeaderGuard>,
 }
@@ -40,7 +43,8 @@ impl<'a> Priority<'a> {
     /// The priority of a single client's request, which ends when the client disconnects.
     pub(crate) fn for_client(client: &ClientRequest, has_fallback: bool) -> Self {
         let urgency = if has_fallback { Urgency::HasFallback } else { Urgency::Client };
-        Self { urgency, since: client.received_at, timeout: client.child_timeout(), leader: None }
+        let timeout = client.child_timeout();
+        Self { urgency, since: client.received_at, timeout, owner: None, leader: None }
     }
 
     /// The priority of a shared fetch, on behalf of all requests that wait for it.
@@ -55,6 +59,7 @@ impl<'a> Priority<'a> {
             urgency,
             since: leader.flight.started_at(),
             timeout: Duration::MAX,
+            owner: leader.flight.owner(),
             leader: cancellable,
         }
     }

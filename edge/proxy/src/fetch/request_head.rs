@@ -138,7 +138,7 @@ pub(crate) fn build_request_head<'a>(
         }
     }
     let scheme = upstream.client_scheme.unwrap_or(client.scheme);
-    add_forwarding_headers(&mut headers, client, proxy, scheme);
+    add_forwarding_headers(&mut headers, client, upstream, proxy, scheme);
     // The default port is not in the cache key, and is wrong for another scheme.
     headers.extend(client.public_url.to_headers(!is_shared && scheme == client.scheme));
     add_hop_headers(&mut headers, client, upstream, purpose)?;
@@ -218,6 +218,7 @@ fn restore_origin_etags(headers: &mut RequestHeaderLines, method: &Method, clien
 fn add_forwarding_headers(
     headers: &mut RequestHeaderLines,
     client: &ClientRequest,
+    upstream: &Upstream,
     proxy: &ProxyIdentity<'_>,
     scheme: &'static str,
 ) {
@@ -225,12 +226,21 @@ fn add_forwarding_headers(
     let hop = Hop { address: client.address, proto: scheme, host };
     // A host from an earlier `Forwarded` replaces this edge's own.
     let forwarded = trusted_values(client, FORWARDED).filter(|_| proxy.forwards_host);
-    headers
-        .push_with("forwarded", |into| write_list(into, forwarded, |into| hop.write_element(into)));
     let addresses = trusted_values(client, X_FORWARDED_FOR);
-    headers.push_with("x-forwarded-for", |into| {
-        write_list(into, addresses, |into| hop.write_address(into))
-    });
+    if upstream.is_peer() {
+        // The owner adds the client's hop, so that the origin gets the same lists from every edge.
+        let forwarded = forwarded.map(|line| ("forwarded", line));
+        for (name, line) in forwarded.chain(addresses.map(|line| ("x-forwarded-for", line))) {
+            headers.push_with(name, |into| into.extend(line));
+        }
+    } else {
+        headers.push_with("forwarded", |into| {
+            write_list(into, forwarded, |into| hop.write_element(into))
+        });
+        headers.push_with("x-forwarded-for", |into| {
+            write_list(into, addresses, |into| hop.write_address(into))
+        });
+    }
     if let Some(address) = client.real_ip() {
         headers.push(&X_REAL_IP, address);
     }

@@ -1,5 +1,5 @@
-//! Resumes a response from the next shield or an origin, if its shield hangs in the middle of the
-//! body.
+//! Resumes a response from the next shield or an origin, if another edge hangs or fails in the
+//! middle of the body.
 //!
 //! The remainder has the same strong validator, so the response keeps its headers and its purge
 //! stamp.

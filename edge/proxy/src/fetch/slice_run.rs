@@ -239,6 +239,6 @@ impl RunTask {
             // A file that arrives faster than the disk writes would be evicted before a retry.
             disk.wait_for_writer(|| disk.has_short_queue()).await;
         }
-        core.edge.store.commit(self.run.flight.ticket(), slice, &client.headers);
+        core.edge.store.commit(self.run.flight.store_ticket(), slice, &client.headers);
     }
 }

@@ -1,4 +1,4 @@
-//! The order in which a request tries shields and origins.
+//! The order in which a request tries the owner of its URL, shields and origins.
 
 use std::io;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ use crate::state::Core;
 /// allocation.
 pub(super) type UpstreamOrder<'a> = SmallVec<[&'a Arc<Upstream>; 2]>;
 
-/// Shields and origins in the order of the attempts.
+/// The owner, shields and origins in the order of the attempts.
 pub(super) fn order_upstreams<'a>(
     core: &Core,
+    owner: Option<&'a Arc<Upstream>>,
     shields: &'a Shields,
     site: &'a Site,
     client: &ClientRequest,
@@ -52,16 +53,19 @@ pub(super) fn order_upstreams<'a>(
             return origins; // a shield's response would change the cache
         }
     }
-    // A request from another edge only goes to origins; tunnels and logins do not use shields.
-    let is_direct =
-        !excluded.is_empty() || client.login.is_some() || matches!(purpose, Purpose::Upgrade(_));
-    // A shield outside the rollout would apply the old rules, origins and cache keys.
-    let is_in_rollout = site.stage.as_ref().is_some_and(|stage| !stage.uses_shields);
-    if shields.is_empty() || !site.shielded || is_in_rollout || client.child.is_some() || is_direct
-    {
+    if owner.is_none() && shields.is_empty() {
         return origins;
     }
-    shields.rank_for(&site.name, &client.target, core.mono()).into_iter().chain(origins).collect()
+    // Tunnels and logins do not use other edges.
+    let is_direct = !excluded.is_empty()
+        || client.login.is_some()
+        || matches!(purpose, Purpose::Upgrade(_))
+        || client.child.as_ref().is_some_and(|child| !child.may_use_shields());
+    if is_direct || !site.may_use_edges() {
+        return origins;
+    }
+    let shields = shields.rank_for(&site.name, &client.target, core.mono());
+    owner.into_iter().chain(shields).chain(origins).collect()
 }
 
 fn list_excluded(purpose: Purpose<'_>) -> &[String] {

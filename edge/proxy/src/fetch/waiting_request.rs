@@ -301,7 +301,7 @@ impl Waiter<'_> {
                 None => arriving.head.status,
             }),
             ttl: Some(arriving.head.ttl(now)),
-            stored: true, // also for followers: they got this response
+            stored: !flight.is_transient(), // also for followers: they got this response
             ..self.cache_status()
         };
         let age = arriving.head.current_age(now);
@@ -317,12 +317,9 @@ impl Waiter<'_> {
             None => respond::from_arriving(&request, arriving, reader, age, &status),
         };
         if let Some(child) = &client.child {
-            shield_headers::add_for_fetched(
-                child,
-                &arriving.head,
-                &arriving.surrogate,
-                &mut response,
-            );
+            let ArrivingResponse { head, surrogate, .. } = arriving;
+            let core = &self.context.core;
+            shield_headers::add_for_fetched(core, child, flight, head, surrogate, &mut response);
         }
         Some(self.finish_response(response))
     }
@@ -340,11 +337,16 @@ impl Waiter<'_> {
         }
         let age = head.current_age(core.now());
         let ttl = Some(head.ttl_at(age));
-        let status =
-            CacheStatus { fwd_status: Some(head.status), ttl, stored: true, ..self.cache_status() };
+        let status = CacheStatus {
+            fwd_status: Some(head.status),
+            ttl,
+            stored: !flight.is_transient(),
+            ..self.cache_status()
+        };
         let mut response = respond::from_complete(client, stored, age, &status);
         if let Some(child) = &client.child {
-            shield_headers::add_for_fetched(child, head, &stored.surrogate(), &mut response);
+            let surrogate = stored.surrogate();
+            shield_headers::add_for_fetched(core, child, flight, head, &surrogate, &mut response);
         }
         Some(self.finish_response(response))
     }
@@ -468,6 +470,7 @@ impl Waiter<'_> {
     fn finish_fallback(&self, response: Response<Body>) -> Response<Body> {
         let RequestContext { core, site, client, .. } = self.context;
         core.count_stale(site);
+        *client.owner_outcome.lock() = None; // its response is not used
         *client.miss.lock() = Some(MissDetail::new(Cause::Failed, SERVED_STALE));
         let mut response = self.finish_response(response);
         if let Some(record) = &mut response.body_mut().record {

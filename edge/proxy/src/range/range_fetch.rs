@@ -251,7 +251,7 @@ impl RangeFetch {
                     self.combine(old, &new, headers, content_range, content, times)
                         .unwrap_or(MergeAction::Replace)
                 };
-                edge.store.commit_with(leader.flight.ticket(), entry, &client.headers, merge);
+                edge.store.commit_with(leader.flight.store_ticket(), entry, &client.headers, merge);
             }
             (Ok(()), _, _) => {}
             (Err(error), _, _) => debug!(%error, %key, "part incomplete"),

@@ -302,6 +302,7 @@ impl SliceSource {
         let RequestContext { core, client, .. } = &self.context;
         let tags = run.object.mark().tags();
         !core.is_rehearsal()
+            && (client.child.is_none() || run.flight.owner().is_none()) // see `crate::collapse`
             && (run.slice_size, run.object.body().len()) == (self.size, self.object.body().len())
             && self.has_same_version(&run.object)
             && run.object.head().vary.matches(&client.headers)
@@ -316,14 +317,13 @@ impl SliceSource {
     /// Becomes the leader of a slice fetch, unless one has failed within `failure_ttl`. The
     /// `Collapser` only shares such failures here; slices are shared through `SliceRuns`.
     fn lead_fetch(&self, index: u64) -> Result<LeaderGuard, SliceError> {
-        let core = &self.context.core;
         let key = self.key.for_slice(self.size, index);
         match self.context.join_fetch(&key, &[], self.required) {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => Ok(leader),
             CollapseRole::Follower(guard) => {
                 match guard.failure_expiry().and_then(|_| guard.error()) {
                     Some(error) => Err(SliceError::Failed(error)),
-                    None => Ok(core.edge.collapse.lead_uncollapsed(&key, core.mono())),
+                    None => Ok(self.context.lead_alone(&key)),
                 }
             }
         }

@@ -33,7 +33,7 @@ pub(super) fn check_miss(session: &mut Session<'_, '_>, plan: FetchPlan) -> Step
     if is_miss && state.miss_auth.is_some() {
         return Step::Wait(Wait::MissAuth(plan));
     }
-    if let Some(rejection) = reject_unforwardable(&core.edge, request) {
+    if let Some(rejection) = reject_unforwardable(&core.edge, request, state.child.is_some()) {
         return session.reject(rejection);
     }
     if !is_miss {
@@ -47,8 +47,13 @@ pub(super) fn check_miss(session: &mut Session<'_, '_>, plan: FetchPlan) -> Step
 
 /// Rejects a request that has passed this edge before (RFC 8586), or whose expectation cannot be
 /// met.
-fn reject_unforwardable(edge: &Edge, request: &Request<ClientBody>) -> Option<Response<Body>> {
-    if edge.cdn_loop.detects_loop(request.headers()) {
+fn reject_unforwardable(
+    edge: &Edge,
+    request: &Request<ClientBody>,
+    is_from_edge: bool,
+) -> Option<Response<Body>> {
+    // A shield gets its own client's request back from the URL's owner. The tiers limit that.
+    if !is_from_edge && edge.cdn_loop.detects_loop(request.headers()) {
         let detail = "request loop detected: the address of an origin points back to this edge";
         let error = "proxy_loop_detected";
         let status = StatusCode::LOOP_DETECTED;

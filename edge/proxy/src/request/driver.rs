@@ -17,6 +17,7 @@ use crate::access_rules::progress::AccessContext;
 use crate::downstream::request_state::RequestState;
 use crate::request::check_access::check_access;
 use crate::request::check_miss::{check_miss, intercept_purge};
+use crate::request::invalidation;
 use crate::request::lookup::{look_up, look_up_after_disk};
 use crate::request::prepare::{prepare_request, prepare_subrequest};
 use crate::request::reject::validate_request;
@@ -56,7 +57,7 @@ pub(super) fn handle_request(
     hit_format: HitFormat,
 ) -> Handled {
     if let Some(response) = validate_request(&core.edge, settings, request, &state.peer) {
-        return Handled::Response(ResponseFuture::ready(response));
+        return Handled::Response(invalidation::apply_if_requested(core, request, state, response));
     }
     let sites = core.edge.sites.load();
     let (site, wait) = match route_request(core, settings, &sites, request, state) {

@@ -20,10 +20,11 @@ use parking_lot::Mutex;
 use crate::collapse::flight::WaiterGuard;
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, LeaderGuard};
+use crate::collapse::{CollapseRole, Hop, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::fallback::{find_fallback, has_stale_fallback};
+use crate::fetch::owner;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -77,7 +78,11 @@ pub(super) async fn forward_request(
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
     let snapshot = SendSnapshot::take(context, stale.map(|waiter| waiter.key));
-    let priority = Priority::for_client(client, fallback.is_some());
+    let mut priority = Priority::for_client(client, fallback.is_some());
+    let hop = stale.map(|waiter| owner::choose_hop(context, waiter.key));
+    if let Some(Hop::ToOwner(owner)) = &hop {
+        priority.owner = Some(owner);
+    }
     let mut sending = pin!(send_upstream(context, body, purpose, priority));
     let reply = match fallback {
         None => sending.await,
@@ -99,7 +104,7 @@ pub(super) async fn forward_request(
     let mut response = match reply {
         Ok(reply) => {
             status.fwd_status = Some(reply.response.status());
-            let cacheable = side_effects::apply(context, snapshot, &reply);
+            let cacheable = side_effects::apply(context, snapshot, &reply).await;
             if invalidates(&client.method, reply.response.status()) {
                 core.edge.journal.sync_local_purge().await;
             }
@@ -147,7 +152,7 @@ pub(super) async fn serve_miss(
     }
 }
 
-/// Serves a rehearsal from what this edge and its shield have cached. It shares no fetch.
+/// Serves a rehearsal from what this edge, the owner and the shield have cached. It shares no fetch.
 pub(super) async fn rehearse_miss(
     context: &RequestContext,
     key: &CacheKey,

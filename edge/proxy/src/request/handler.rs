@@ -32,7 +32,7 @@ use crate::request::response_future::ResponseFuture;
 use crate::request::session::HitFormat;
 use crate::request::{fast_path, markers, span};
 use crate::site::settings::EdgeSettings;
-use crate::state::Core;
+use crate::state::{Core, RequestSource};
 
 /// Serves clients on one core.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl ClientHandler {
         };
         peer.connection.is_from_node.store(true, Ordering::Relaxed);
         remove_untrusted_real_ip(request.headers_mut());
-        edge.settings().shields.probe_reported(request.headers());
+        edge.probe_reported(request.headers());
         if client.is_dedicated {
             peer.connection.logins.mark_dedicated();
         }
@@ -61,7 +61,7 @@ impl ClientHandler {
         peer.https_port = client.https_port;
     }
 
-    /// The `Core` to use for a console or rehearsal request, which is excluded from metrics.
+    /// The `Core` to use for a console, peer or rehearsal request, which is excluded from metrics.
     fn core_for_marked(&self, request: &mut Request<ClientBody>) -> Option<Arc<Core>> {
         markers::take_marker(&self.0.edge, request).map(|source| self.0.with_source(source))
     }
@@ -120,8 +120,11 @@ impl ClientHandler {
         if logged.is_none() && sample.is_none() {
             return None;
         }
+        if core.source == RequestSource::Peer {
+            return None; // the peer logs it
+        }
         let mut targets = logged.unwrap_or_default();
-        targets.sample = sample.and_then(|sample| core.meters.edge.select(sample));
+        targets.sample = sample.and_then(|sample| core.meters.site.select(sample));
         // The driver checks trust too, but only for valid requests.
         state.peer.check_trust(settings);
         let client_info = ClientInfo {

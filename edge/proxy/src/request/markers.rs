@@ -1,4 +1,4 @@
-//! Recognizes requests of the console and of outage rehearsals by their markers.
+//! Recognizes requests of the console, of peers and of outage rehearsals by their markers.
 //!
 //! # Invariants
 //! - A rehearsal marker, valid or not, is removed before rules, the cache key and the origin see
@@ -14,7 +14,7 @@ use meridian_edge_base::message::host;
 use meridian_edge_upstream::shield_protocol::REHEARSAL;
 
 use crate::downstream::body::Body;
-use crate::downstream::uncounted::UNCOUNTED;
+use crate::downstream::uncounted::{COUNTED_BY_PEER, UNCOUNTED};
 use crate::respond::{forbid_caching, problem};
 use crate::site::Site;
 use crate::state::{Edge, RequestSource};
@@ -53,6 +53,9 @@ fn verify_markers<B>(edge: &Edge, request: &mut Request<B>) -> Option<RequestSou
         return Some(RequestSource::Rehearsal);
     }
     let marker = headers.get(UNCOUNTED)?;
+    if is_from_edge && marker == COUNTED_BY_PEER {
+        return Some(RequestSource::Peer);
+    }
     (is_from_edge || edge.counters.uncounted.matches(marker)).then_some(RequestSource::Console)
 }
 

@@ -16,6 +16,7 @@ use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::progress::AccessProgress;
 use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::body::Body;
+use crate::fetch::owner;
 use crate::request::https;
 use crate::request::response_future::ResponseFuture;
 use crate::respond;
@@ -146,6 +147,9 @@ impl ResponseEdits {
             child.mark_response(response.headers_mut());
             if let Some(record) = &mut response.body_mut().record {
                 record.is_for_edge = true;
+                if let Some(outcome) = record.outcome.filter(|_| child.is_peer) {
+                    owner::write_outcome(response.headers_mut(), outcome);
+                }
             }
         }
         if self.hides_dictionary_id {

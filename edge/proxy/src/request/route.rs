@@ -1,5 +1,6 @@
 //! Finds the site of a request: by its host, or by name if another edge uses this one as its shield.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -60,7 +61,7 @@ fn route_edge_request<'s>(
     child: ChildEdge,
 ) -> Route<'s> {
     let method = request.method();
-    if !core.edge.settings().shields.is_empty() {
+    if !child.is_peer && !core.edge.settings().shields.is_empty() {
         let detail = "this edge uses shields itself, so it cannot be one";
         let error = "proxy_loop_detected";
         let status = StatusCode::LOOP_DETECTED;
@@ -96,6 +97,9 @@ pub(super) fn accept_edge<'s>(
     let outsider = child.check_rollout(headers, stage.map(|stage| stage.id));
     let base = stage.filter(|_| outsider.is_some()).and_then(|stage| stage.base.as_ref());
     let child = outsider.unwrap_or(child);
+    if let Some(client) = child.client {
+        state.peer.address = SocketAddr::new(client, 0);
+    }
     state.peer.trusted = true;
     state.is_plain = false;
     state.client_targets = child.client_targets.clone();

@@ -4,7 +4,7 @@
 //!
 //! # Invariants
 //! - After the response to an unsafe method, no older fetch is used, even if it is still running:
-//!   these invalidations are purges of this edge alone.
+//!   these invalidations are purges of this edge and of the owners of the URLs.
 //! - Other clients never see data that an origin received from one client, above all its host.
 
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
@@ -12,13 +12,11 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState, Stamp};
-use meridian_edge_cache::purge::selector::{Group, PurgeStrength, Selector};
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::coding::has_keyed_codings;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
-use meridian_edge_semantics::groups::{CACHE_GROUP_INVALIDATION, parse_groups};
 use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates, is_cacheable_as_get};
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
@@ -32,6 +30,7 @@ use crate::fetch::apply::apply_uncached;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
+use crate::request::invalidation::{Invalidation, invalidate_at_owners};
 use crate::request::unchanged_request::has_unkeyed_input;
 use crate::respond::from_store::forward_for_missing;
 use crate::site::Site;
@@ -67,7 +66,7 @@ impl<'a> SendSnapshot<'a> {
 }
 
 /// Applies the effects of a response before its client gets it. `None`: the response is not stored.
-pub(crate) fn apply(
+pub(crate) async fn apply(
     context: &RequestContext,
     snapshot: SendSnapshot<'_>,
     reply: &UpstreamResponse,
@@ -82,12 +81,17 @@ pub(crate) fn apply(
     }
     let targets = list_targets(site, client, reply);
     let times = reply.times(snapshot.sent, core.now());
+    let change = list_changes(context, &targets, reply.response.headers());
+    // First, or another request could fetch the old response from there meanwhile.
+    if !core.edge.peers.load().others.is_empty() {
+        Box::pin(invalidate_at_owners(context, &change)).await;
+    }
     let entry =
         snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
     let last_epoch = core.edge.epochs.current();
     // Checked before the invalidation, which would count as a purge itself.
     let entry = entry.filter(|entry| entry.is_unpurged(core));
-    let epoch = invalidate(context, &targets, reply.response.headers());
+    let epoch = change.apply(&core.edge, &site.name);
     let PostEntry { key, head, .. } = entry.filter(|_| epoch == last_epoch + 1)?;
     let leader = core.edge.collapse.lead_uncollapsed(&key, core.mono());
     leader.flight.set_ticket(|| client.ticket().clone());
@@ -155,10 +159,12 @@ fn own_key(context: &RequestContext) -> (CacheKey, RuleSet) {
     build_get_key(context, &client.to_uri().unwrap_or_default(), client.client_targets.as_deref())
 }
 
-/// Invalidates the URLs and groups that an unsafe request has changed, and returns the epoch of
-/// that purge.
-fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) -> u64 {
-    let RequestContext { core, site, .. } = context;
+/// The URLs and groups that an unsafe request has changed.
+fn list_changes<'a>(
+    context: &RequestContext,
+    targets: &[Uri],
+    headers: &'a HeaderMap,
+) -> Invalidation<'a> {
     let mut keys = vec![own_key(context).0];
     for uri in targets.iter().flat_map(|target| invalidated_uris(target, headers)) {
         let (key, _) = build_get_key(context, &uri, None);
@@ -166,18 +172,10 @@ fn invalidate(context: &RequestContext, targets: &[Uri], headers: &HeaderMap) ->
             keys.push(key);
         }
     }
-    if site.function.is_some() {
+    if context.site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }
-    let groups = parse_groups(headers, &CACHE_GROUP_INVALIDATION);
-    let host = keys.first().map_or("", |key| key.resource().host);
-    let groups = groups.iter().map(|name| Selector::Group(Group { site: &site.name, host, name }));
-    let urls = keys.iter().flat_map(|key| key.resource().split_targets()).map(Selector::Url);
-    let epoch = core.edge.epochs.apply(urls.chain(groups), PurgeStrength::Hard);
-    for key in &keys {
-        core.edge.store.invalidate(key.as_str()); // frees the memory immediately
-    }
-    epoch
+    Invalidation { keys, headers }
 }
 
 /// The response to a POST, stored for later GETs.

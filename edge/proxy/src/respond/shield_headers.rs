@@ -4,7 +4,8 @@
 //! The shield has checked a served response against every purge that the child requires: the
 //! request has waited for these purges, or has bypassed the cache. So a current response is as good
 //! as a new fetch. Only a response that a soft purge has outdated keeps its own, older stamp.
-//! One that the shield could not confirm after its restart has no known stamp.
+//! One that the shield could not confirm after its restart has no known stamp. An owner between a
+//! peer and a shield confirms no more than that shield has confirmed.
 //!
 //! # Invariants
 //! - Only other edges of this CDN get these headers.
@@ -15,18 +16,31 @@ use meridian_edge_cache::purge::epochs::PurgeState;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, unpack_head};
 use meridian_edge_semantics::stored::StoredHead;
-use meridian_edge_upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LIFETIME};
+use meridian_edge_upstream::shield_protocol::{ChildEdge, FILL_CURSOR, LAST_RESORT, LIFETIME};
+use meridian_edge_upstream::shield_response::ShieldFill;
 
+use crate::collapse::flight::Flight;
 use crate::respond::is_range_error;
 use crate::state::Core;
 
 /// A cursor that no edge knows, so the child neither caches the response nor renews the stamp of its own.
 const UNKNOWN_CURSOR: HeaderValue = HeaderValue::from_static("unconfirmed");
 
-/// Adds the shield headers to a response that is forwarded from an origin.
+/// Adds the shield headers to a response that is forwarded from an origin, or from a shield.
 pub(crate) fn add_for_origin<B>(child: Option<&ChildEdge>, response: &mut Response<B>) {
-    if let Some(child) = child {
-        child.confirm_cursor(response.headers_mut());
+    let Some(child) = child else { return };
+    let fill = ShieldFill::from_response(response);
+    let headers = response.headers_mut();
+    if fill.is_none_or(ShieldFill::is_current) {
+        child.confirm_cursor(headers);
+    } else {
+        headers.insert(FILL_CURSOR, UNKNOWN_CURSOR);
+    }
+    if fill.is_some_and(|fill| fill.is_last_resort) {
+        headers.insert(LAST_RESORT, HeaderValue::from_static("yes"));
+    }
+    if let Some(lifetime) = fill.and_then(ShieldFill::lifetime) {
+        headers.insert(LIFETIME, HeaderValue::from(lifetime.as_secs()));
     }
 }
 
@@ -54,7 +68,9 @@ pub(crate) fn add_for_cached<B>(
 
 /// Adds the shield headers to the response of a shared fetch.
 pub(crate) fn add_for_fetched<B>(
+    core: &Core,
     child: &ChildEdge,
+    flight: &Flight,
     head: &StoredHead<impl HeaderFormat>,
     surrogate: &HeaderMap,
     response: &mut Response<B>,
@@ -63,7 +79,11 @@ pub(crate) fn add_for_fetched<B>(
     let headers = response.headers_mut();
     // A request only shares a running fetch that started after every purge which matches the
     // request and was known at its arrival.
-    child.confirm_cursor(headers);
+    if flight.fill_stamp() == flight.stamp() {
+        child.confirm_cursor(headers);
+    } else {
+        add_older_stamp(core, flight.fill_stamp(), headers);
+    }
     add_lifetime(head, status, headers);
     add_tags(surrogate, headers);
 }

@@ -30,12 +30,12 @@ use sha2::Digest as _;
 use tokio::time::{sleep, timeout};
 
 use crate::collapse::flight::FetchResult;
-use crate::collapse::{CollapseRole, FetchPurpose};
+use crate::collapse::{CollapseRole, FetchPurpose, Hop};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
-use crate::fetch;
 use crate::fetch::task::Fetch;
+use crate::fetch::{self, owner};
 use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
@@ -321,7 +321,10 @@ impl Prefetcher<'_> {
         let core = self.core;
         let demand = core.edge.epochs.required_epoch();
         let now = core.mono();
-        let role = core.edge.collapse.join(key, &client.headers, &[], demand, now);
+        let context = self.build_context(client);
+        // An owner would answer a forced fetch from its cache.
+        let hop = if self.force { Hop::Direct } else { owner::choose_hop(&context, key) };
+        let role = core.edge.collapse.join(key, &client.headers, &[], demand, hop, now);
         let mut leader = match role {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,
             CollapseRole::Follower(guard) => {
@@ -336,7 +339,6 @@ impl Prefetcher<'_> {
         }
         leader.purpose = FetchPurpose::Background;
         let guard = leader.add_waiter();
-        let context = self.build_context(client);
         fetch::run(Fetch { context, key: key.clone(), forward, leader }).await;
         match guard.wait_for_result().await {
             FetchResult::Shared(_)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use meridian_control_wire::traffic::{Cause, SERVER_ERROR, TopList};
+use meridian_control_wire::traffic::{Cause, SERVED_STALE, SERVER_ERROR, TopList};
 use meridian_edge_base::message::host::without_port;
 use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
 use meridian_edge_semantics::decide::Fwd;
@@ -26,6 +26,9 @@ pub(super) fn count_miss(
     let miss = choose_cause(site, client, reason, status);
     let micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
     counters.count_miss(miss.cause, micros);
+    if miss.detail == SERVED_STALE && client.owner_outcome.lock().is_some() {
+        core.count_stale(site); // the owner has served it, and does not count
+    }
     if !miss.detail.is_empty() {
         site.traffic.findings.lock().add_miss(&miss, strip_query(&client.target));
     }
@@ -59,7 +62,7 @@ pub fn strip_query(target: &str) -> &str {
 
 /// Precedence: why the request bypassed the cache, then a failure, then why its response was not
 /// cached, then why an earlier response is gone.
-fn choose_cause(
+pub(super) fn choose_cause(
     site: &Site,
     client: &ClientRequest,
     reason: Fwd,

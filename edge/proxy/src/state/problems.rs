@@ -222,6 +222,11 @@ fn check_upstreams(
             problems.add("file_rejected", name, format_args!("[origin.tls]: {error}"));
         }
     }
+    for peer in edge.peers.load().others.iter().filter(|peer| !peer.guard.is_up(now)) {
+        let message =
+            format_args!("requests to this member of the region at {} fail", peer.address);
+        problems.add("peer_unhealthy", &peer.name, message);
+    }
 }
 
 fn check_memory(edge: &Edge, problems: &mut Problems) {

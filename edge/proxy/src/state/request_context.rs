@@ -13,9 +13,10 @@ use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 
-use crate::collapse::CollapseRole;
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::owner;
 use crate::site::identity::identify;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
 use crate::site::outcome::Outcome;
@@ -23,7 +24,7 @@ use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
-use crate::state::miss_count::count_miss;
+use crate::state::miss_count::{choose_cause, count_miss};
 
 /// Cheap to clone: a fetch holds one, and may outlive its client.
 #[derive(Clone)]
@@ -95,9 +96,18 @@ impl RequestContext {
         response: Response<Body>,
     ) -> Response<Body> {
         let Self { core, site, client, .. } = self;
+        let outcome = match outcome {
+            Outcome::Forwarded(_) => client.owner_outcome.lock().unwrap_or(outcome),
+            _ => outcome,
+        };
         let mut response = core.count_response(site, outcome, response);
         let waited = core.mono().saturating_duration_since(client.received_at);
         let cause = match outcome {
+            Outcome::Forwarded(reason) if client.is_from_peer() => {
+                let miss = choose_cause(site, client, reason, response.status());
+                owner::write_cause(response.headers_mut(), &miss);
+                None
+            }
             Outcome::Forwarded(reason) => {
                 count_miss(core, site, client, reason, response.status(), waited)
             }
@@ -119,19 +129,27 @@ impl RequestContext {
         let collapse = &self.core.edge.collapse;
         let now = self.core.mono();
         if self.core.is_rehearsal() {
-            return CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now));
+            return CollapseRole::Uncollapsed(self.lead_alone(key));
         }
-        match collapse.join(key, &self.client.headers, tried, required, now) {
+        let hop = owner::choose_hop(self, key);
+        match collapse.join(key, &self.client.headers, tried, required, hop, now) {
             // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
             CollapseRole::Follower(guard)
                 if guard.failure_expiry().is_some()
                     && collapse.is_uncacheable(key, now)
                     && !self.identity().is_anonymous() =>
             {
-                CollapseRole::Uncollapsed(collapse.lead_uncollapsed(key, now))
+                CollapseRole::Uncollapsed(self.lead_alone(key))
             }
             role => role,
         }
+    }
+
+    /// Leads a fetch for `key` that no other request may follow.
+    pub(crate) fn lead_alone(&self, key: &CacheKey) -> LeaderGuard {
+        let leader = self.core.edge.collapse.lead_uncollapsed(key, self.core.mono());
+        leader.flight.set_hop(owner::choose_hop(self, key));
+        leader
     }
 
     /// The rules that would match the client's request if it were a GET for `target`.

@@ -1,0 +1,99 @@
+//! Fetches from the owner of a URL in the region cache: which requests go there, what the owner
+//! reports, and which of its responses are copied.
+//!
+//! # Invariants
+//! - The owner gets every GET and HEAD that misses the cache, even if earlier responses were
+//!   uncacheable. So it sees when the origin withdraws a page, and can serve one in an outage.
+//! - The edge that a client contacts counts its request, with the owner's outcome. The owner does not.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use meridian_control_wire::traffic::Cause;
+use meridian_edge_cache::store::key::{CacheKey, resource};
+use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_semantics::verdict::Draft;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+
+use crate::collapse::Hop;
+use crate::downstream::client_request::ClientRequest;
+use crate::fetch::task::Fetch;
+use crate::site::Site;
+use crate::site::outcome::Outcome;
+use crate::site::traffic::findings::MissDetail;
+use crate::state::request_context::RequestContext;
+use crate::state::{Core, Edge, RequestSource};
+
+/// How the owner served a peer's request.
+const OUTCOME: HeaderName = HeaderName::from_static("meridian-outcome");
+/// Why the owner missed: the cause, a space and its detail.
+const CAUSE: HeaderName = HeaderName::from_static("meridian-cause");
+
+/// The peer from which `edge` fetches `key`; `None`: it owns the key, or uses no peer for `site`.
+pub fn find_owner(edge: &Edge, site: &Site, key: &str) -> Option<Arc<Upstream>> {
+    let peers = edge.peers.load();
+    if peers.others.is_empty() || !site.may_use_edges() {
+        return None;
+    }
+    peers.find_owner(resource(key), edge.clock.mono()).cloned()
+}
+
+/// The place in the region cache of a request that needs `key` from upstream.
+pub(crate) fn choose_hop(context: &RequestContext, key: &CacheKey) -> Hop {
+    let RequestContext { core, site, client, .. } = context;
+    if client.child.is_some() {
+        return Hop::FromEdge;
+    }
+    if client.function_key.as_ref().is_some_and(|part| part.contains(BYPASSES_SHIELD)) {
+        return Hop::Direct; // the owner would not use its cache
+    }
+    find_owner(&core.edge, site, key.as_str()).map_or(Hop::Direct, Hop::ToOwner)
+}
+
+/// Reports to a peer how its request was served.
+pub(crate) fn write_outcome(headers: &mut HeaderMap, outcome: Outcome) {
+    headers.insert(OUTCOME, HeaderValue::from_static(outcome.as_str()));
+}
+
+/// Reports to a peer why its request went upstream.
+pub(crate) fn write_cause(headers: &mut HeaderMap, miss: &MissDetail) {
+    let text = format!("{} {}", miss.cause.name(), miss.detail);
+    headers.extend(HeaderValue::from_str(text.trim_end()).ok().map(|value| (CAUSE, value)));
+}
+
+/// Records the report in the owner's response, by which the request of `client` is counted.
+pub(super) fn record_report(core: &Core, client: &ClientRequest, headers: &HeaderMap) {
+    let read = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.as_str() == read(OUTCOME));
+    let outcome = outcome.unwrap_or(Outcome::Forwarded(Fwd::Miss));
+    let counters = &core.edge.peers.counters;
+    core.meters.edge.increment(if outcome.is_hit() { &counters.hits } else { &counters.misses });
+    *client.owner_outcome.lock() = Some(outcome);
+    let (name, detail) = read(CAUSE).split_once(' ').unwrap_or((read(CAUSE), ""));
+    // This edge may know more than `First`: it also sees the other queries of a path.
+    let cause = Cause::ALL.into_iter().find(|cause| cause.name() == name && *cause != Cause::First);
+    *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));
+}
+
+impl Fetch {
+    /// Decides whether this edge keeps a cacheable response, if that came from its owner.
+    pub(super) fn decide_copy(&self, head: &mut Draft) {
+        let Self { context: RequestContext { core, site, client, .. }, key, forward, leader } =
+            self;
+        let Some(outcome) = *client.owner_outcome.lock() else { return };
+        let edge = &core.edge;
+        if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
+            return;
+        }
+        head.memory_only = true;
+        let has_copy = forward.validate.is_some()
+            || forward.stale.is_some()
+            || matches!(forward.reason, Fwd::Stale | Fwd::Request);
+        // Deltas are made at the client's edge, from the versions that it has cached.
+        let needs_copy = || site.rules.find_delta_pattern(client.all_targets()).is_some();
+        if !(has_copy || needs_copy() || outcome.is_hit() && edge.peers.admit_copy()) {
+            leader.flight.set_transient();
+        }
+    }
+}

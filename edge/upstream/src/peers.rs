@@ -1,0 +1,205 @@
+//! The edges that the control plane announces: the members of the region cache, and shields.
+//!
+//! Each URL has one owner among the members. The others fetch it from there as from a shield.
+//!
+//! # Invariants
+//! - Edges with the same list and the same view of its health choose the same owner.
+//! - When a member is added or removed, only its own URLs change their owner.
+
+use std::cmp::Reverse;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::{ArcSwap, Guard};
+use meridian_config::edge::resilience::FirstByte;
+use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
+use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_node::identity::Identity;
+use meridian_control_wire::peers::{MAX_PEERS, Peer, PeerList, rendezvous_score};
+use meridian_edge_base::sys::clock::SharedClock;
+use meridian_edge_base::sys::open_files;
+use meridian_edge_cache::purge::selector::Resource;
+use tracing::warn;
+
+use crate::server::{Discovered, Upstream};
+use crate::shields::Shields;
+
+/// An edge stores one in this many hits of owners. So a popular URL is soon at every edge, while
+/// rare ones take up memory only at their owner.
+const HITS_PER_COPY: u64 = 10;
+
+/// The current lists, and what is needed to connect to their edges.
+pub struct PeerTable {
+    current: ArcSwap<Peers>,
+    has_region_cache: bool,
+    uses_announced_shields: bool,
+    pub(crate) identity: Identity,
+    pub(crate) probe_timeout: Duration,
+    pub(crate) cores: usize,
+    pub(crate) clock: SharedClock,
+    /// Responses that were candidates for a copy.
+    candidates: AtomicU64,
+    pub counters: PeerCounters,
+}
+
+/// Counters of this edge's requests to owners.
+#[derive(Debug, Default)]
+pub struct PeerCounters {
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
+    /// Fetches without a response, which went on to a shield or an origin.
+    pub failures: AtomicU64,
+    pub invalidations_confirmed: AtomicU64,
+    /// Invalidations that were not confirmed in time.
+    pub invalidations_unconfirmed: AtomicU64,
+}
+
+/// One version of the lists.
+#[derive(Debug, Default)]
+pub struct Peers {
+    /// The name of this edge, unless it owns no URL.
+    own_name: Option<String>,
+    /// The other members of the region cache.
+    pub others: Vec<Arc<Upstream>>,
+    /// The announced shields.
+    pub shields: Shields,
+}
+
+impl PeerTable {
+    /// Creates a table without any edge.
+    pub fn new(
+        config: &EdgeConfig,
+        identity: &Identity,
+        cores: usize,
+        clock: &SharedClock,
+    ) -> Self {
+        let shield = config.shield.as_ref();
+        Self {
+            current: ArcSwap::default(),
+            has_region_cache: shield.is_some_and(|shield| shield.region_cache),
+            uses_announced_shields: shield.is_some_and(|shield| !shield.announce),
+            identity: identity.clone(),
+            probe_timeout: shield.map_or(Duration::ZERO, |shield| shield.probe_timeout.get()),
+            cores,
+            clock: Arc::clone(clock),
+            candidates: AtomicU64::new(0),
+            counters: PeerCounters::default(),
+        }
+    }
+
+    pub fn load(&self) -> Guard<Arc<Peers>> {
+        self.current.load()
+    }
+
+    /// Like `load`, for use across an `await`.
+    pub fn load_full(&self) -> Arc<Peers> {
+        self.current.load_full()
+    }
+
+    /// Replaces the lists of the edge `own_name`. An unchanged edge keeps its connections and its
+    /// health state.
+    pub fn replace(&self, own_name: &str, list: &PeerList) {
+        let old = self.load_full();
+        let members = if self.has_region_cache { &list.peers[..] } else { &[] };
+        let shields = if self.uses_announced_shields { &list.shields[..] } else { &[] };
+        let connect = |edges: &[Peer], role, existing: &[Arc<Upstream>]| -> Vec<_> {
+            let others = edges.iter().take(MAX_PEERS).filter(|edge| edge.name.as_str() != own_name);
+            others.filter_map(|edge| self.find_or_build(edge, role, existing)).collect()
+        };
+        let is_member = members.iter().any(|member| member.name.as_str() == own_name);
+        let shields = connect(shields, Discovered::Shield, old.shields.all());
+        self.current.store(Arc::new(Peers {
+            own_name: is_member.then(|| own_name.to_owned()),
+            others: connect(members, Discovered::Peer, &old.others),
+            shields: Shields::from_upstreams(&shields),
+        }));
+    }
+
+    fn find_or_build(
+        &self,
+        edge: &Peer,
+        role: Discovered,
+        existing: &[Arc<Upstream>],
+    ) -> Option<Arc<Upstream>> {
+        let default_port = if edge.url.is_https() { 443 } else { 80 };
+        let address = format!("{}:{}", edge.url.host(), edge.url.port().unwrap_or(default_port));
+        let is_same =
+            |old: &&Arc<Upstream>| old.name == edge.name.as_str() && old.address == address;
+        if let Some(old) = existing.iter().find(is_same) {
+            return Some(Arc::clone(old));
+        }
+        Upstream::for_edge(self, &build_config(edge), &address, role)
+            .inspect_err(|error| warn!(edge = %edge.name, %error, "cannot use an announced edge"))
+            .ok()
+    }
+
+    /// Whether to store this hit of an owner.
+    pub fn admit_copy(&self) -> bool {
+        (self.candidates.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(HITS_PER_COPY)
+    }
+}
+
+/// The limits for an announced edge. They are wide, because that edge applies those of the origin,
+/// which no limit here may undercut. Probes detect an edge that hangs.
+fn build_config(edge: &Peer) -> UpstreamConfig {
+    let hour = HumanDuration::secs(3_600);
+    let count = |count| NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN);
+    // Within the open file limit, which would otherwise warn of a key that nobody has set.
+    let max_requests =
+        count(u32::try_from(open_files::for_origins() / 2).unwrap_or(u32::MAX).min(4_096));
+    UpstreamConfig {
+        first_byte_timeout: Some(FirstByte::Fixed(hour)),
+        between_bytes_timeout: hour,
+        min_rate: ByteSize::bytes(0),
+        max_requests,
+        max_slow_requests: Some(max_requests),
+        max_idle: count(256),
+        max_header_size: ByteSize::kib(256),
+        max_headers: NonZeroU16::new(1_024).unwrap_or(NonZeroU16::MIN),
+        ..UpstreamConfig::from_name(edge.name.as_str())
+    }
+}
+
+impl Peers {
+    /// The number of members, with this edge.
+    pub fn count_members(&self) -> usize {
+        self.others.len() + usize::from(self.own_name.is_some())
+    }
+
+    /// The shields to use: those of the configuration, or else the announced ones.
+    pub fn select_shields<'a>(&'a self, configured: &'a Shields) -> &'a Shields {
+        if configured.is_empty() { &self.shields } else { configured }
+    }
+
+    /// The owner of `resource`; `None`: this edge, or one that may have missed an invalidation.
+    pub fn find_owner(&self, resource: Resource<'_>, now: Instant) -> Option<&Arc<Upstream>> {
+        // The client's own target, which a front door hashes too, comes after any rewritten one.
+        let target = resource.split_targets().last()?.target;
+        let owner = self.rank_for(target).into_iter().find(|member| member.guard.is_up(now));
+        owner.filter(|owner| owner.late_invalidations.load(Ordering::Relaxed) == 0)
+    }
+
+    /// The other edges that may have `target` as its owner: the current one, and those that are
+    /// down and will take it back.
+    pub fn list_owners(&self, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
+        let mut ranked = self.rank_for(target);
+        if let Some(current) = ranked.iter().position(|member| member.guard.is_up(now)) {
+            ranked.truncate(current + 1);
+        }
+        ranked
+    }
+
+    /// The members that come before this edge in the order of preference for `target`.
+    fn rank_for(&self, target: &str) -> Vec<&Arc<Upstream>> {
+        let own = self.own_name.as_deref().map(|name| (rendezvous_score(name, target), name));
+        let scored = self
+            .others
+            .iter()
+            .map(|member| ((rendezvous_score(&member.name, target), member.name.as_str()), member));
+        let mut better: Vec<_> = scored.filter(|(score, _)| Some(*score) > own).collect();
+        better.sort_unstable_by_key(|(score, _)| Reverse(*score));
+        better.into_iter().map(|(_, member)| member).collect()
+    }
+}
