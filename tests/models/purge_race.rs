@@ -7,7 +7,7 @@
 //!
 //! Absent on purpose: soft purges, which allow stale answers; several selectors, which only select
 //! purges; time; and lost messages. A failed fetch answers no request, except with a last-resort
-//! copy ([`copies`]).
+//! copy ([`copies`]). [`owner`] adds the region cache and soft purges, and [`unsafe_method`] a POST.
 
 #![expect(
     clippy::indexing_slicing,
@@ -15,6 +15,8 @@
 )]
 
 mod copies;
+mod owner;
+mod unsafe_method;
 
 use stateright::{Checker, Model, Property};
 
