@@ -1,6 +1,6 @@
 //! A request means the same over every HTTP version and through every hop.
 //!
-//! Each row of one table runs in every cell: client protocol, route and origin protocol. What the
+//! Each row of one table runs in every [cell](list_cells): client protocol, route and origin protocol. What the
 //! origin receives and what the client gets must equal what the row expects, and so be equal in all
 //! cells. [`compare`] has the justified differences. `MERIDIAN_FUZZ_SEED` repeats generated rows.
 //!
@@ -38,7 +38,7 @@ use tokio::time::timeout;
 use crate::matrix::client::{Client, PROTOCOLS, Received};
 use crate::matrix::compare::{Cell, Difference, compare_exchange, format_report};
 use crate::matrix::exchange::{Exchange, Failure, Row};
-use crate::matrix::nodes::{Nodes, ROUTES};
+use crate::matrix::nodes::{Nodes, ROUTES, Route};
 use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
 
 /// A cell gives up after this many timeouts, so that a dead route does not cost one for each row.
@@ -73,6 +73,20 @@ async fn lost_headers_are_caught() {
     }
 }
 
+/// Every combination. But on a route with several nodes, none sees both the client's protocol and
+/// the origin's, so the client protocols take turns at the origins.
+fn list_cells(origins: &[OriginProtocol]) -> Vec<Cell> {
+    let mut cells = Vec::new();
+    for (route_index, route) in ROUTES.into_iter().enumerate() {
+        let count = if route == Route::Edge { origins.len() } else { 1 };
+        for (client_index, client) in PROTOCOLS.into_iter().enumerate() {
+            let turns = origins.iter().cycle().skip(route_index + client_index).take(count);
+            cells.extend(turns.map(|&origin| Cell { client, route, origin }));
+        }
+    }
+    cells
+}
+
 /// Runs all cells at once. See [`Nodes::start`] for `extra_rules`.
 async fn run_matrix(
     origins: &[OriginProtocol],
@@ -94,15 +108,10 @@ async fn run_matrix(
             .for_each(|header| header.1 = header.1.replace("$MARK", &mark));
     }
     let (rows, mut cells) = (Arc::new(rows), JoinSet::new());
-    for (origin, nodes, _) in &running {
-        for route in ROUTES {
-            for protocol in PROTOCOLS {
-                let cell = Cell { client: protocol, route, origin: *origin };
-                let client = Client::new(protocol, nodes.find_url(route, protocol.has_tls()));
-                let number = cells.len();
-                cells.spawn(run_cell(cell, number, client, Arc::clone(&rows), scripts.clone()));
-            }
-        }
+    for (number, cell) in list_cells(origins).into_iter().enumerate() {
+        let (_, nodes, _) = running.iter().find(|(origin, ..)| *origin == cell.origin).unwrap();
+        let client = Client::new(cell.client, nodes.find_url(cell.route, cell.client.has_tls()));
+        cells.spawn(run_cell(cell, number, client, Arc::clone(&rows), scripts.clone()));
     }
     let differences: Vec<_> = cells.join_all().await.into_iter().flatten().collect();
     for (_, nodes, _) in running.iter().filter(|_| differences.is_empty()) {
@@ -142,6 +151,7 @@ async fn run_cell(
         let id = format!("id-{number:02}{index:03}");
         for (step, exchange) in row.exchanges.iter().enumerate() {
             let exchange = exchange.with_id(&id);
+            let exchange = if cell.route.has_peer() { exchange.at_peer() } else { exchange };
             scripts.set_script(&id, &exchange);
             let mut received = Received::default();
             let result = timeout(

@@ -4,7 +4,7 @@
 //! - [`binary`] finds the program; [`process`] a child process; [`ports`] reserved ports
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
-//! - [`init_cluster`] a cluster from `meridian init` and `join`
+//! - [`init_cluster`] a cluster from `meridian init` and `join`; [`replica`] a single control replica
 //! - [`many_sites`] run-time sites in bulk, and a new edge for them
 //! - [`origin`] a scripted origin that records requests · [`tls_relay`] TLS before any server
 //! - [`variant`] runs in which single edges use TLS to clients or origins
@@ -46,6 +46,7 @@ pub mod edge;
 pub mod init_cluster;
 pub mod many_sites;
 pub mod origin;
+pub mod replica;
 pub mod tls_relay;
 pub mod variant;
 pub mod writers;

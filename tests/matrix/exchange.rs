@@ -135,6 +135,8 @@ pub(super) struct Exchange {
     pub(super) client_gets: Message,
     /// A node writes the response, so only its status is compared.
     pub(super) is_refused: bool,
+    /// The status with which an edge refuses the request if only the owner of its URL has the response.
+    pub(super) refusal_at_peer: Option<&'static str>,
 }
 
 impl Exchange {
@@ -148,6 +150,7 @@ impl Exchange {
             origin_gets: None,
             client_gets: response,
             is_refused: false,
+            refusal_at_peer: None,
         };
         exchange.origin_gets(request)
     }
@@ -184,6 +187,11 @@ impl Exchange {
 
     pub(super) fn client_gets(self, response: Message) -> Self {
         Self { client_gets: response, ..self }
+    }
+
+    pub(super) fn at_peer(&self) -> Self {
+        let refuse = |status| Self::refuse(self.request.clone(), status);
+        self.refusal_at_peer.map_or_else(|| self.clone(), refuse)
     }
 
     pub(super) fn with_id(&self, id: &str) -> Self {

@@ -1,4 +1,4 @@
-//! The four routes to an origin: two edges, and a front door for each.
+//! The six routes to an origin: two edges, and for each a front door and a peer in its region.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use meridian_tests::cluster::address;
 use meridian_tests::edge::{EdgeProcess, bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Process;
+use meridian_tests::replica::{Replica, wait_for_members};
 use meridian_tests::tls;
 use meridian_tests::traffic::{check_causes, read_trial, start_trial};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
@@ -33,6 +34,9 @@ between_bytes_timeout = '5m'
 queue_timeout = '1m'
 breaker = { enabled = false }
 ";
+
+/// A stall must not make an edge skip the owner, where a row expects a hit.
+const REGION_CACHE: &str = "region_cache = true\ncatch_up = '10s'";
 
 const SITE: &str = "
 name = 'default'
@@ -128,10 +132,13 @@ pub(super) enum Route {
     Front,
     Shield,
     FrontShield,
+    /// An edge, and the owner of the URL.
+    Peer,
+    PeerShield,
 }
 
-pub(super) const ROUTES: [Route; 4] =
-    [Route::Edge, Route::Front, Route::Shield, Route::FrontShield];
+pub(super) const ROUTES: [Route; 6] =
+    [Route::Edge, Route::Front, Route::Shield, Route::FrontShield, Route::Peer, Route::PeerShield];
 
 impl Route {
     pub(super) const fn has_front_door(self) -> bool {
@@ -139,7 +146,11 @@ impl Route {
     }
 
     pub(super) const fn has_shield(self) -> bool {
-        matches!(self, Self::Shield | Self::FrontShield)
+        matches!(self, Self::Shield | Self::FrontShield | Self::PeerShield)
+    }
+
+    pub(super) const fn has_peer(self) -> bool {
+        matches!(self, Self::Peer | Self::PeerShield)
     }
 }
 
@@ -149,13 +160,16 @@ pub(super) struct Nodes {
     fronts: [FrontDoor; 2],
     /// The edge at the origin, and one that uses it as its shield.
     edges: [EdgeProcess; 2],
+    /// In the order of `edges`. They are drained, so the other edge of their region owns all URLs.
+    peers: [EdgeProcess; 2],
+    _replica: Replica,
     _auth: ScriptedOrigin,
     _closed: Socket,
     _home: TempDir,
 }
 
 impl Nodes {
-    /// `extra_rules` are site rules in TOML for each of the two edges.
+    /// `extra_rules` are site rules in TOML for each of the two regions.
     pub(super) async fn start(origin: &Origin, extra_rules: [&str; 2]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let secret = home.path().join("secret");
@@ -172,35 +186,49 @@ impl Nodes {
         });
         let sites =
             extra_rules.map(|rules| format!("{SITE}{rules}").replace("AUTH_URL", &auth.url()));
-        let shield = EdgeProcess::with_http3(&origin.address, &[&[HOST]], |edge| {
-            configure_edge(edge, origin.protocol, &function, &sites[0]);
-            edge.name = "iad-1".parse().unwrap();
-            edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
-        })
-        .await;
-        // It has no way around the shield, which would hide a failure: its origin refuses connections.
+        let replica = Replica::start().await;
+        // Behind a shield there is no way around it, which would hide a failure: the origin refuses connections.
         let closed = reserve_port();
-        let child =
-            EdgeProcess::with_http3(&bound_address(&closed).to_string(), &[&[HOST]], |edge| {
-                configure_edge(edge, origin.protocol, &function, &sites[1]);
-                edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
-                edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
-                let table = format!("nodes = ['iad-1']\nsecret_file = {secret:?}");
-                edge.shield = Some(toml::from_str(&table).unwrap());
-            })
-            .await;
+        let closed_address = bound_address(&closed).to_string();
+        let start_edge = async |name: &str, shield: Option<&EdgeProcess>| {
+            let upstream = if shield.is_some() { &closed_address } else { &origin.address };
+            let site = &sites[usize::from(shield.is_some())];
+            let configure = |edge: &mut Edge| {
+                configure_edge(edge, origin.protocol, &function, site);
+                join_region(edge, name, &replica, &secret, shield);
+            };
+            EdgeProcess::with_http3(upstream, &[&[HOST]], configure).await
+        };
+        let shield = start_edge("iad-1", None).await;
+        let child = start_edge("fra-1", Some(&shield)).await;
+        let peers = [start_edge("iad-2", None).await, start_edge("fra-2", Some(&shield)).await];
+        for edge in [&shield, &child].into_iter().chain(&peers) {
+            wait_for_members(edge.admin(), 2).await; // else one member could be the wrong one
+        }
+        replica.drain_edge("iad-2").await;
+        replica.drain_edge("fra-2").await;
+        for edge in [&shield, &child].into_iter().chain(&peers) {
+            wait_for_members(edge.admin(), 1).await;
+        }
         // A trial must not change any exchange. Only one edge has it, so both ways are compared.
         let proposed = json!({ "default": true, "origins": ["origin-1"], "default_ttl": "1h" });
         start_trial(child.admin(), "default", &proposed).await;
         let fronts =
             [FrontDoor::start(&shield, &secret).await, FrontDoor::start(&child, &secret).await];
-        Self { fronts, edges: [shield, child], _auth: auth, _closed: closed, _home: home }
+        let edges = [shield, child];
+        Self { fronts, edges, peers, _replica: replica, _auth: auth, _closed: closed, _home: home }
     }
 
     /// Checks that the edges have found one cause for each request that they forwarded.
     pub(super) async fn check_traffic(&self) {
         for edge in &self.edges {
             assert!(check_causes(edge.admin()).await > 0);
+        }
+        for peer in &self.peers {
+            assert!(check_causes(peer.admin()).await > 0);
+            // A failure of the owner would be hidden by the next tier.
+            assert!(peer.metric("edge_peer_fetches_total").await > 0.0);
+            assert_eq!(peer.metric(r#"edge_peer_fetches_total{result="failed"}"#).await, 0.0);
         }
         let trial = read_trial(self.edges[1].admin(), "default").await;
         assert!(trial["requests"].as_u64() > Some(0), "{trial}");
@@ -219,9 +247,10 @@ impl Nodes {
 
     pub(super) fn find_url(&self, route: Route, has_tls: bool) -> &str {
         let index = usize::from(route.has_shield());
+        let edge = if route.has_peer() { &self.peers[index] } else { &self.edges[index] };
         match (route.has_front_door(), has_tls) {
-            (false, false) => self.edges[index].url(),
-            (false, true) => self.edges[index].https(),
+            (false, false) => edge.url(),
+            (false, true) => edge.https(),
             (true, false) => &self.fronts[index].site,
             (true, true) => &self.fronts[index].https,
         }
@@ -242,6 +271,27 @@ fn configure_edge(edge: &mut Edge, origin: OriginProtocol, function: &Path, site
     edge.functions.allow_unsandboxed = true;
     edge.accept = toml::from_str(ACCEPT).unwrap();
     edge.tls.as_mut().unwrap().handshake_timeout = Duration::from_secs(300).into();
+}
+
+/// Makes `edge` a member of the region with which `name` starts.
+fn join_region(
+    edge: &mut Edge,
+    name: &str,
+    replica: &Replica,
+    secret: &Path,
+    shield: Option<&EdgeProcess>,
+) {
+    edge.name = name.parse().unwrap();
+    edge.region = name.split_once('-').unwrap().0.parse().unwrap();
+    edge.peers.insert("control-1".parse().unwrap(), replica.address().to_string().parse().unwrap());
+    edge.control = Some(toml::from_str(&replica.format_table()).unwrap());
+    let mut table = format!("{REGION_CACHE}\nsecret_file = {secret:?}");
+    if let Some(shield) = shield {
+        edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
+        edge.origin.push(toml::from_str(&format!("name = 'iad-1'{UPSTREAM}")).unwrap());
+        table += "\nnodes = ['iad-1']";
+    }
+    edge.shield = Some(toml::from_str(&table).unwrap());
 }
 
 /// A front door with one edge. Its control plane is scripted, so the edge stays healthy during stalls.

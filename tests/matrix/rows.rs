@@ -211,7 +211,8 @@ fn list_applications() -> Vec<Row> {
     let on_misses = [
         Exchange::refuse(anonymous("guarded"), "401"),
         Exchange::forward(visit("guarded", "anna"), page()),
-        Exchange::hit(anonymous("guarded"), page()),
+        // The owner's hit is a miss at the edge that applies the rules.
+        Exchange { refusal_at_peer: Some("401"), ..Exchange::hit(anonymous("guarded"), page()) },
     ];
     let tagged = page().header("xkey", "a").header("cache-tags", "b");
     vec![

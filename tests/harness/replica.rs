@@ -1,0 +1,84 @@
+//! A single control replica, for edges that a test starts itself.
+
+use std::net::SocketAddr;
+
+use http::Method;
+use socket2::Socket;
+use tempfile::TempDir;
+
+use crate::client::{Client, metric};
+use crate::control::Control;
+use crate::ports::{bound_address, reserve_port};
+use crate::process::Process;
+use crate::wait::{WAIT_TIMEOUT, eventually};
+
+const TOKEN: &str = "a-token-for-everything";
+
+/// Edges stay healthy during stalls, so only a test changes the members of a region.
+const SETTINGS: &str = "
+name = 'control-1'
+region = 'fra'
+data = 'data'
+health = { heartbeat_timeout = '1h', edge_recovery = '0s', lease = '1h' }
+token = [{ name = 'all', scopes = ['purge', 'config', 'operate', 'edge'], file = 'token' }]
+";
+
+/// The replica `control-1`.
+#[derive(Debug)]
+pub struct Replica {
+    _process: Process,
+    port: Socket,
+    home: TempDir,
+}
+
+impl Replica {
+    /// Starts it, and waits until it is ready.
+    pub async fn start() -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let port = reserve_port();
+        let address = bound_address(&port);
+        let file = home.path().join("control.toml");
+        std::fs::write(home.path().join("token"), TOKEN).unwrap();
+        std::fs::write(&file, format!("listen = '{address}'{SETTINGS}")).unwrap();
+        let mut process =
+            Process::start(home.path(), &["control", "--config", file.to_str().unwrap()]);
+        let ready = format!("http://{address}/readyz");
+        eventually("the replica is ready", WAIT_TIMEOUT, async || {
+            assert!(process.is_running(), "the replica has ended:\n{}", process.stderr());
+            Client::try_get(&ready).await.ok().filter(|reply| reply.status == 200)
+        })
+        .await;
+        Self { _process: process, port, home }
+    }
+
+    /// The value of `peers.control-1` for its edges.
+    pub fn address(&self) -> SocketAddr {
+        bound_address(&self.port)
+    }
+
+    /// The keys of `[control]` for its edges.
+    pub fn format_table(&self) -> String {
+        let token = self.home.path().join("token");
+        format!(
+            "replicas = ['control-1']\ntoken_file = {token:?}\n\
+             heartbeat_interval = '1s'\nready_after = '5m'\n"
+        )
+    }
+
+    /// Drains the edge `name`. It still uses its region cache, but owns no URL.
+    pub async fn drain_edge(&self, name: &str) {
+        let control = Control::for_url(&format!("http://{}", self.address()), TOKEN);
+        let target = format!("/v1/edges/{name}/intent");
+        let headers = [("content-type", "application/json")];
+        let reply = control.call(Method::PUT, &target, &headers, r#"{"state":"drained"}"#).await;
+        assert_eq!(reply.status, 204, "{}", reply.text());
+    }
+}
+
+/// Waits until the edge with this admin listener uses `count` members, itself included if it is one.
+pub async fn wait_for_members(admin: &str, count: u32) {
+    eventually(format!("{admin} has {count} members"), WAIT_TIMEOUT, async || {
+        (metric(admin, "edge_peers").await == f64::from(count)).then_some(())
+    })
+    .await;
+}
