@@ -16,8 +16,9 @@
 //! A refusal, a 5xx or a timeout is never a leak, so the speed of the machine does not matter.
 //! Instead, a run fails unless every feature and every outcome in [`report`] has occurred.
 //!
-//! Many sites share an edge, a shield and a front door. The edge then restarts, and the cases of
-//! some sites go on against its disk. Those of some others go on while the shield is frozen.
+//! Many sites share a front door, an edge and the [`site::Tiers`] behind it: a shield, a peer in its
+//! region, or both. The edges then restart, and the cases of some sites go on against their disks.
+//! Those of some others go on while the peer is dead, or else the shield is frozen.
 //!
 //! | variable | meaning |
 //! | --- | --- |

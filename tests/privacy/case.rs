@@ -8,7 +8,7 @@ use crate::privacy::world::HeldPart;
 pub(super) struct Case {
     pub(super) number: u64,
     pub(super) steps: Vec<Step>,
-    /// Follows after a restart of the edge, or while the shield is frozen.
+    /// Follows after a restart of the edge, or after the loss of the tier behind it.
     pub(super) epilogue: Vec<Step>,
 }
 

@@ -48,7 +48,8 @@ pub(super) enum Phase {
     Normal,
     /// The edge has only what was on its disk.
     Restarted,
-    ShieldFrozen,
+    /// The peer is dead, or else the shield is frozen.
+    TierLost,
 }
 
 impl History {

@@ -1,4 +1,4 @@
-//! The servers of a run: an edge with a disk, its shield, a front door, and the origins.
+//! The servers of a run: an edge with a disk, its peer or its shield or both, a front door, and the origins.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use meridian_tests::client::{Client, metric};
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{FrozenProcess, Process, Signal, freeze};
+use meridian_tests::replica::{Replica, wait_for_members};
 use meridian_tests::traffic::{check_causes, read_traffic};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::privacy::origin::Origin;
 use crate::privacy::request::Entrance;
-use crate::privacy::site::{AUTH_URL, NEIGHBOR, Site};
+use crate::privacy::site::{AUTH_URL, NEIGHBOR, Site, Tiers};
 use crate::privacy::world::World;
 
 /// The origins that answer. There is also `down`, which refuses connections.
@@ -44,11 +45,12 @@ queue_timeout = "30s"
 
 const BUCKET: &str = "s3 = { bucket = 'media', index = 'index.html', key = 'ID:SECRET' }\n";
 
-const EDGE: &str = r#"
-shield = { nodes = ["shield"], secret_file = "secret" }
+const DISK: &str = r#"
 disk = { folder = "disk", capacity = "1GiB", keep_free = "0B", min_uses = 1, write_rate = "0B" }
 "#;
-const SHIELD: &str = "shield = { secret_file = \"secret\" }\n";
+
+/// A stall must not make an edge skip the owner, which would then miss a withdrawal.
+const REGION_CACHE: &str = "region_cache = true\nprobe_timeout = '5m'\ncatch_up = '10s'\n";
 
 /// The front door only proxies, so a stall must not make it give up on its one edge.
 const FRONT_DOOR: &str = r#"
@@ -67,19 +69,28 @@ const RECHECKS_RUNNING: &str = "edge_rechecks_running";
 /// Where clients connect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Addresses {
-    edge: SocketAddr,
+    edge: Listeners,
     front_door: SocketAddr,
-    /// `None` while it is frozen.
-    shield: Option<SocketAddr>,
-    edge_admin: SocketAddr,
-    shield_admin: SocketAddr,
+    /// `None` if there is none, or it is lost.
+    peer: Option<Listeners>,
+    shield: Option<Listeners>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Listeners {
+    clients: SocketAddr,
+    admin: SocketAddr,
 }
 
 pub(super) struct Nodes {
     frozen: Option<FrozenProcess>,
+    /// Keeps other tests from the port of the dead peer.
+    dead_port: Option<Socket>,
     front_door: Node,
-    edge: Node,
-    shield: Node,
+    /// The edge, and its peer if it has one.
+    edges: Vec<Node>,
+    shield: Option<Node>,
+    _replica: Option<Replica>,
     _origins: Vec<Origin>,
     _control: ScriptedOrigin,
     _ports: [Socket; 2],
@@ -93,31 +104,35 @@ struct Node {
 }
 
 impl Addresses {
-    /// Clients of a frozen shield use the edge.
+    /// Clients of a node that is missing use the edge.
     pub(super) fn select_entrance(&self, wanted: Entrance) -> Entrance {
-        if wanted == Entrance::Shield && self.shield.is_none() { Entrance::Edge } else { wanted }
+        if self.find(wanted).is_some() { wanted } else { Entrance::Edge }
     }
 
-    pub(super) fn find(&self, entrance: Entrance) -> SocketAddr {
+    pub(super) fn find(&self, entrance: Entrance) -> Option<SocketAddr> {
         match entrance {
-            Entrance::Edge => self.edge,
-            Entrance::FrontDoor => self.front_door,
-            Entrance::Shield => self.shield.unwrap(),
+            Entrance::Edge => Some(self.edge.clients),
+            Entrance::FrontDoor => Some(self.front_door),
+            Entrance::Shield => self.shield.map(|shield| shield.clients),
+            Entrance::Peer => self.peer.map(|peer| peer.clients),
         }
     }
 
     pub(super) async fn create_rehearsal_mark(&self, host: &str) -> String {
-        let url = format!("http://{}/v1/rehearsals", self.edge_admin);
+        let url = format!("http://{}/v1/rehearsals", self.edge.admin);
         let order = json!({ "url": format!("http://{host}/") }).to_string();
         let headers = [("content-type", "application/json")];
         let reply = Client::request(Method::POST, &url, &headers, order.into()).await;
         reply.json()["mark"].as_str().unwrap().to_owned()
     }
 
-    /// The edge is first, because its rechecks pass the shield.
+    /// A recheck may start another one at the next tier, and either edge may be the owner.
     pub(super) async fn wait_for_rechecks(&self, is_shielded: bool) {
-        for admin in [self.edge_admin].into_iter().chain(is_shielded.then_some(self.shield_admin)) {
-            let url = format!("http://{admin}");
+        let tiers = [self.peer, self.peer.and(Some(self.edge)), self.shield];
+        for node in
+            [self.edge].into_iter().chain(tiers.into_iter().flatten().filter(|_| is_shielded))
+        {
+            let url = format!("http://{}", node.admin);
             eventually("the rechecks have ended", WAIT_TIMEOUT, async || {
                 (metric(&url, RECHECKS_RUNNING).await == 0.0).then_some(())
             })
@@ -127,32 +142,49 @@ impl Addresses {
 }
 
 impl Nodes {
-    pub(super) async fn start(sites: &[Site], world: &World) -> Self {
+    /// All `sites` have the same tiers. `at_peer` is the peer's version of them.
+    pub(super) async fn start(sites: &[Site], at_peer: &[Site], world: &World) -> Self {
         let (down, redirects, mut origins) = (reserve_port(), reserve_port(), Vec::new());
-        let mut peers = vec![("down", bound_address(&down))];
+        let mut upstreams = vec![("down", bound_address(&down))];
         for name in ORIGINS {
             let origin = Origin::start(name, world.clone()).await;
-            peers.push((name, origin.address));
+            upstreams.push((name, origin.address));
             origins.push(origin);
         }
         let auth = Origin::start("auth", world.clone()).await;
         let auth_url = format!("http://{}", auth.address);
-        let format_sites = |is_wanted: fn(&&Site) -> bool| {
-            let sites: String = sites.iter().filter(is_wanted).map(Site::to_toml).collect();
-            sites.replace(AUTH_URL, &auth_url)
-                + &format!(
-                    "[[site]]\nname = 'neighbor'\nhosts = [{NEIGHBOR:?}]\norigin = 'neighbor'\n"
-                )
-        };
         origins.push(auth);
-        let mut shield =
-            Node::start_edge("shield", SHIELD, &peers, &format_sites(|site| site.shielded));
-        // Before the edge, which fetches error pages through it.
-        shield.wait_until_ready().await;
-        peers.push(("shield", bound_address(&shield.listen)));
-        let mut edge = Node::start_edge("edge", EDGE, &peers, &format_sites(|_| true));
-        edge.wait_until_ready().await;
-        let control = start_control_plane(&edge).await;
+        let tiers = sites[0].tiers;
+        let replica = if tiers.has_peer() { Some(Replica::start().await) } else { None };
+        let control = replica.as_ref().map_or_else(String::new, |replica| {
+            format!(
+                "peers.control-1 = '{}'\n[control]\n{}",
+                replica.address(),
+                replica.format_table()
+            )
+        });
+        // The other tiers only get the sites that use them.
+        let shielded = |all: &[Site]| {
+            let used = all.iter().zip(sites).filter(|(_, site)| site.shielded);
+            format_sites(used.map(|(site, _)| site), &auth_url)
+        };
+        let mut shield = tiers.has_shield().then(|| {
+            let tables = format!("{control}[shield]\nsecret_file = 'secret'\n");
+            Node::start_edge("shield", &upstreams, &tables, &shielded(sites))
+        });
+        // Before the edges, which fetch error pages through it.
+        if let Some(shield) = &mut shield {
+            shield.wait_until_ready().await;
+            upstreams.push(("shield", bound_address(&shield.listen)));
+        }
+        let tables = format!("{DISK}{control}{}", format_shield_table(tiers));
+        let all = format_sites(sites.iter(), &auth_url);
+        let mut edges = vec![Node::start_edge("edge", &upstreams, &tables, &all)];
+        if tiers.has_peer() {
+            edges.push(Node::start_edge("peer", &upstreams, &tables, &shielded(at_peer)));
+        }
+        wait_for_edges(&mut edges).await;
+        let control = start_control_plane(&edges[0]).await;
         let mut front_door = Node::start("front", |site, admin| {
             format!(
                 "name = 'front'\nlisten = '{}'\nsite = '{site}'\nadmin = '{admin}'\n\
@@ -161,64 +193,102 @@ impl Nodes {
                 control.address()
             )
         });
-        edge.wait_for_disk().await;
         front_door.wait_until_ready().await;
-        let _ports = [down, redirects];
         Self {
             frozen: None,
+            dead_port: None,
             front_door,
-            edge,
+            edges,
             shield,
+            _replica: replica,
             _origins: origins,
             _control: control,
-            _ports,
+            _ports: [down, redirects],
         }
     }
 
     pub(super) fn addresses(&self) -> Addresses {
         Addresses {
-            edge: bound_address(&self.edge.listen),
+            edge: self.edges[0].listeners(),
             front_door: bound_address(&self.front_door.listen),
-            shield: self.frozen.is_none().then(|| bound_address(&self.shield.listen)),
-            edge_admin: bound_address(&self.edge.admin),
-            shield_admin: bound_address(&self.shield.admin),
+            peer: self.edges.get(1).map(Node::listeners),
+            shield: self.shield.as_ref().filter(|_| self.frozen.is_none()).map(Node::listeners),
         }
     }
 
-    /// Makes the edge move its requests to the origins.
-    pub(super) fn freeze_shield(&mut self) {
-        self.frozen = Some(freeze(self.shield.process.pid()));
+    /// Kills the peer, or else freezes the shield. The edge must move its requests to the next tier.
+    pub(super) async fn lose_tier(&mut self) {
+        if self.edges.len() > 1 {
+            let mut peer = self.edges.remove(1);
+            peer.check_running();
+            peer.process.signal(Signal::KILL);
+            peer.process.wait().await;
+            self.dead_port = Some(peer.listen);
+        } else {
+            self.frozen = self.shield.as_ref().map(|shield| freeze(shield.process.pid()));
+        }
     }
 
-    /// Leaves the edge with only what is on its disk, and returns the contents of those files.
-    pub(super) async fn restart_edge(&mut self) -> Vec<Vec<u8>> {
-        self.edge.check_traffic().await;
-        self.shield.check_traffic().await;
-        self.edge.process.signal(Signal::TERM);
-        let ended = self.edge.process.wait().await;
-        assert!(ended.status.success() && !ended.stderr.contains("panicked"), "{ended:?}");
-        let files = std::fs::read_dir(self.edge.home.path().join("disk")).unwrap();
-        let files = files.map(|file| std::fs::read(file.unwrap().path()).unwrap()).collect();
-        self.edge.process = start_process("edge", &self.edge.home);
-        self.edge.wait_until_ready().await;
-        self.edge.wait_for_disk().await;
-        files
+    /// Leaves the edge and its peer with only what is on their disks, and returns the contents of
+    /// those files.
+    pub(super) async fn restart_edges(&mut self) -> Vec<Vec<u8>> {
+        for node in self.edges.iter().chain(&self.shield) {
+            node.check_traffic().await;
+        }
+        self.edges.iter().for_each(|edge| edge.process.signal(Signal::TERM));
+        let mut contents = Vec::new();
+        for edge in &mut self.edges {
+            let ended = edge.process.wait().await;
+            assert!(ended.status.success() && !ended.stderr.contains("panicked"), "{ended:?}");
+            let files = std::fs::read_dir(edge.home.path().join("disk")).unwrap();
+            contents.extend(files.map(|file| std::fs::read(file.unwrap().path()).unwrap()));
+            edge.process = start_process("edge", &edge.home);
+        }
+        wait_for_edges(&mut self.edges).await;
+        contents
     }
 
     /// Stops the nodes, and returns the outcomes that only they know.
     pub(super) async fn finish(mut self) -> Vec<&'static str> {
         let mut outcomes = Vec::new();
-        if metric(&self.edge.admin_url(), "edge_disk_recalls_total").await > 0.0 {
+        let admin = self.edges[0].admin_url();
+        if metric(&admin, "edge_disk_recalls_total").await > 0.0 {
             outcomes.push("edge that read from its disk");
         }
-        if self.edge.process.stderr().contains("edge does not respond") {
+        if self.edges[0].process.stderr().contains("edge does not respond") {
             outcomes.push("edge that left its frozen shield");
         }
-        for node in [&mut self.edge, &mut self.shield, &mut self.front_door] {
-            let log = node.process.stderr();
-            assert!(node.process.is_running() && !log.contains("panicked"), "{log}");
+        if metric(&admin, r#"edge_peer_fetches_total{result="failed"}"#).await > 0.0 {
+            outcomes.push("edge that left its dead peer");
         }
+        let nodes = self.edges.iter_mut().chain(&mut self.shield).chain([&mut self.front_door]);
+        nodes.for_each(Node::check_running);
         outcomes
+    }
+}
+
+fn format_sites<'s>(sites: impl Iterator<Item = &'s Site>, auth_url: &str) -> String {
+    let sites: String = sites.map(Site::to_toml).collect();
+    sites.replace(AUTH_URL, auth_url)
+        + &format!("[[site]]\nname = 'neighbor'\nhosts = [{NEIGHBOR:?}]\norigin = 'neighbor'\n")
+}
+
+/// `[shield]` of the edge and its peer.
+fn format_shield_table(tiers: Tiers) -> String {
+    let nodes = if tiers.has_shield() { "nodes = ['shield']\n" } else { "" };
+    let region_cache = if tiers.has_peer() { REGION_CACHE } else { "" };
+    format!("[shield]\nsecret_file = 'secret'\n{nodes}{region_cache}")
+}
+
+/// Waits until they are ready, have read their disks, and use each other.
+async fn wait_for_edges(edges: &mut [Node]) {
+    let has_peer = edges.len() > 1;
+    for edge in edges {
+        edge.wait_until_ready().await;
+        edge.wait_for_disk().await;
+        if has_peer {
+            wait_for_members(&edge.admin_url(), 2).await;
+        }
     }
 }
 
@@ -258,19 +328,30 @@ impl Node {
         Self { process: start_process(role, &home), listen, admin, home }
     }
 
-    fn start_edge(name: &str, tier: &str, peers: &[(&str, SocketAddr)], sites: &str) -> Self {
+    /// `tables` may start with keys of the top level.
+    fn start_edge(name: &str, upstreams: &[(&str, SocketAddr)], tables: &str, sites: &str) -> Self {
         Self::start("edge", |listen, admin| {
             let mut config =
-                format!("name = {name:?}\nlisten = '{listen}'\nadmin = '{admin}'{SETTINGS}{tier}");
+                format!("name = {name:?}\nlisten = '{listen}'\nadmin = '{admin}'{SETTINGS}");
             config.extend(
-                peers.iter().map(|(peer, address)| format!("peers.{peer} = '{address}'\n")),
+                upstreams.iter().map(|(name, address)| format!("peers.{name} = '{address}'\n")),
             );
-            for (peer, _) in peers {
-                let bucket = if *peer == "bucket" { BUCKET } else { "" };
-                config += &format!("[[origin]]\nname = {peer:?}{ORIGIN_SETTINGS}{bucket}");
+            config += tables;
+            for (name, _) in upstreams {
+                let bucket = if *name == "bucket" { BUCKET } else { "" };
+                config += &format!("[[origin]]\nname = {name:?}{ORIGIN_SETTINGS}{bucket}");
             }
             config + sites
         })
+    }
+
+    fn listeners(&self) -> Listeners {
+        Listeners { clients: bound_address(&self.listen), admin: bound_address(&self.admin) }
+    }
+
+    fn check_running(&mut self) {
+        let log = self.process.stderr();
+        assert!(self.process.is_running() && !log.contains("panicked"), "{log}");
     }
 
     fn admin_url(&self) -> String {

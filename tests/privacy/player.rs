@@ -130,7 +130,7 @@ impl<'s> Player<'s> {
                 self.with_state(|state| state.gate = Some(Gate { request: id, ..gate }));
             }
             let (connections, address) =
-                (Arc::clone(&self.connections), self.addresses.find(request.entrance));
+                (Arc::clone(&self.connections), self.addresses.find(request.entrance).unwrap());
             pending.spawn(async move {
                 let response = connections.send(address, &request).await;
                 (request, step, response)

@@ -65,6 +65,9 @@ const OUTCOMES: &[&str] = &[
     "address of the client",
     "hit at the edge",
     "hit at the shield",
+    "hit at the owner",
+    "hit at the owner through the function",
+    "hit at the shield through the owner",
     "hit through the front door",
     "hit through the function",
     "hit with a custom key",
@@ -79,6 +82,7 @@ const OUTCOMES: &[&str] = &[
     "delta",
     "edge that read from its disk",
     "edge that left its frozen shield",
+    "edge that left its dead peer",
 ];
 
 /// Kinds of violations that are printed with a transcript, unless all are listed.
@@ -116,7 +120,7 @@ impl Report {
     /// Cases must be added in the order of their numbers.
     pub(super) fn add_case(&mut self, site: &Site, history: &History, verdict: Verdict) {
         if self.cases == 0 {
-            self.first_transcript = format!("{}{history}", site.to_toml());
+            self.first_transcript = format_transcript(site, history);
         }
         self.cases += 1;
         self.requests += history.exchanges.len();
@@ -132,7 +136,7 @@ impl Report {
         for Violation { property, kind, request } in verdict.violations {
             let finding = self.findings.entry((property, kind)).or_insert_with(|| Finding {
                 cases: Vec::new(),
-                transcript: format!("request {request}\n{}{history}", site.to_toml()),
+                transcript: format!("request {request}\n{}", format_transcript(site, history)),
             });
             if finding.cases.last() != Some(&history.case) {
                 finding.cases.push(history.case);
@@ -156,14 +160,24 @@ impl Report {
     }
 }
 
+fn format_transcript(site: &Site, history: &History) -> String {
+    format!("tiers: {:?}\n{}{history}", site.tiers, site.to_toml())
+}
+
 /// The outcomes that show in the headers of a response.
 fn list_outcomes(site: &Site, exchange: &Exchange) -> impl Iterator<Item = &'static str> {
     let Exchange { request, response, first_step, last_step, .. } = exchange;
     let (is_hit, has_function) = (response.reports("; hit"), response.function.is_some());
     let has_key = site.function.as_ref().is_some_and(|function| function.caching == "key");
+    let passes_owner = response.reports("edge; ") && response.reports("peer; ");
+    let is_owner_hit =
+        passes_owner && (response.reports("edge; hit") || response.reports("peer; hit"));
     let outcomes = [
         ("hit at the edge", response.reports("edge; hit")),
         ("hit at the shield", response.reports("shield; hit") && response.reports("edge; fwd")),
+        ("hit at the owner", is_owner_hit),
+        ("hit at the owner through the function", is_owner_hit && has_function),
+        ("hit at the shield through the owner", passes_owner && response.reports("shield; hit")),
         ("hit through the front door", is_hit && request.entrance == Entrance::FrontDoor),
         ("hit through the function", is_hit && has_function),
         ("hit with a custom key", is_hit && has_function && has_key),

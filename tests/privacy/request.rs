@@ -59,6 +59,8 @@ pub(super) enum Entrance {
     FrontDoor,
     /// The client uses the shield as its edge.
     Shield,
+    /// The other edge of the region.
+    Peer,
 }
 
 #[derive(Debug, Clone)]
@@ -176,7 +178,11 @@ impl Request {
 
     /// The name of the first cache on its way.
     pub(super) fn node(&self) -> &'static str {
-        if self.entrance == Entrance::Shield { "shield" } else { "edge" }
+        match self.entrance {
+            Entrance::Edge | Entrance::FrontDoor => "edge",
+            Entrance::Shield => "shield",
+            Entrance::Peer => "peer",
+        }
     }
 
     /// The request in HTTP/1.1.

@@ -36,15 +36,20 @@ const MAX_EXTRA_BATCHES: u64 = 30;
 #[derive(Clone, Copy)]
 pub(super) struct Sabotage {
     pub(super) change_site: fn(&mut Site),
+    /// Applies to the peer alone, after `change_site`.
+    pub(super) change_peer: fn(&mut Site),
     pub(super) layer: Layer,
 }
 
 impl Sabotage {
-    pub(super) const NONE: Self = Self { change_site: |_| {}, layer: |_, _, _| {} };
+    pub(super) const NONE: Self =
+        Self { change_site: |_| {}, change_peer: |_| {}, layer: |_, _, _| {} };
 }
 
 struct Scenario {
     site: Site,
+    /// `site` as the nodes get it.
+    deployed: Site,
     cases: Vec<Case>,
 }
 
@@ -96,12 +101,20 @@ pub(super) async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mu
     let seed = report.seed;
     let find_site = |case: u64| (0..).find(|site| list_cases(*site).contains(&case)).unwrap();
     let sites: Vec<u64> = (find_site(cases.start)..=find_site(cases.end - 1)).collect();
+    let deploy_site = |site: &Site| {
+        let mut deployed = site.clone();
+        (sabotage.change_site)(&mut deployed);
+        deployed
+    };
     let generate_scenario = |number: &u64| {
         let site = generate_site(seed, *number, list_cases(*number));
         let own = site.cases.clone().filter(|case| cases.contains(case));
-        Scenario { cases: own.map(|case| generate_case(seed, &site, case)).collect(), site }
+        let cases = own.map(|case| generate_case(seed, &site, case)).collect();
+        Scenario { deployed: deploy_site(&site), site, cases }
     };
-    let batches = stream::iter(sites.chunks(SITES_PER_EDGE))
+    let find_tiers = |site: &u64| deploy_site(&generate_site(seed, *site, list_cases(*site))).tiers;
+    let groups = sites.chunk_by(|one, next| find_tiers(one) == find_tiers(next));
+    let batches = stream::iter(groups.flat_map(|group| group.chunks(SITES_PER_EDGE)))
         .map(|batch| play_batch(batch.iter().map(generate_scenario).collect(), sabotage));
     let mut batches = batches.buffered(CONCURRENT_BATCHES);
     while let Some(batch) = batches.next().await {
@@ -110,34 +123,33 @@ pub(super) async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mu
 }
 
 async fn play_batch(scenarios: Vec<Scenario>, sabotage: Sabotage) -> Batch {
-    let mut deployed: Vec<Site> = scenarios.iter().map(|one| one.site.clone()).collect();
-    deployed.iter_mut().for_each(sabotage.change_site);
+    let deployed: Vec<Site> = scenarios.iter().map(|one| one.deployed.clone()).collect();
+    let mut at_peer = deployed.clone();
+    at_peer.iter_mut().for_each(sabotage.change_peer);
     let world = World::default();
-    let mut nodes = Nodes::start(&deployed, &world).await;
+    let mut nodes = Nodes::start(&deployed, &at_peer, &world).await;
     let play_phase = async |addresses, phase, is_wanted: fn(&Site) -> bool| {
-        let play_scenario = async |Scenario { site, cases }: &Scenario| {
+        let play_scenario = async |Scenario { site, cases, .. }: &Scenario| {
             let mut player = Player::new(world.clone(), addresses, phase, sabotage.layer, site);
             for case in cases {
                 let steps = if phase == Phase::Normal { &case.steps } else { &case.epilogue };
                 player.play_steps(case.number, steps).await;
             }
         };
-        let wanted = scenarios.iter().zip(&deployed).filter(|(_, site)| is_wanted(site));
-        stream::iter(wanted)
-            .for_each_concurrent(CONCURRENT_SITES, |(one, _)| play_scenario(one))
-            .await;
+        let wanted = scenarios.iter().filter(|one| is_wanted(&one.deployed));
+        stream::iter(wanted).for_each_concurrent(CONCURRENT_SITES, &play_scenario).await;
     };
     play_phase(nodes.addresses(), Phase::Normal, |_| true).await;
-    let traces = disk::scan_files(&nodes.restart_edge().await);
+    let traces = disk::scan_files(&nodes.restart_edges().await);
     play_phase(nodes.addresses(), Phase::Restarted, |site| site.disk).await;
-    nodes.freeze_shield();
-    play_phase(nodes.addresses(), Phase::ShieldFrozen, |site| site.shielded && !site.disk).await;
+    nodes.lose_tier().await;
+    play_phase(nodes.addresses(), Phase::TierLost, |site| site.shielded && !site.disk).await;
     Batch { outcomes: nodes.finish().await, scenarios, world, traces }
 }
 
 fn judge_batch(batch: Batch, report: &mut Report) {
     batch.outcomes.into_iter().for_each(|outcome| report.count(outcome));
-    for Scenario { site, cases } in &batch.scenarios {
+    for Scenario { site, cases, .. } in &batch.scenarios {
         for Case { number, .. } in cases {
             let history =
                 batch.world.with_case(*number, |state| std::mem::take(&mut state.history));

@@ -25,7 +25,11 @@ pub(super) struct Site {
     /// The cookie that does not keep `default_ttl` from storing a response.
     pub(super) harmless_cookie: Option<&'static str>,
     pub(super) preset: Option<&'static str>,
+    pub(super) tiers: Tiers,
+    /// It uses `tiers`.
     pub(super) shielded: bool,
+    /// Some clients use the shield as their edge, if there is one.
+    pub(super) has_shield_clients: bool,
     pub(super) disk: bool,
     pub(super) preserve_host: bool,
     /// Its second host is written as a wildcard, which implies `preserve_host`.
@@ -38,6 +42,25 @@ pub(super) struct Site {
     pub(super) settings: Vec<&'static str>,
     pub(super) rules: Vec<Rule>,
     pub(super) function: Option<Function>,
+}
+
+/// The other edges between an edge and the origins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tiers {
+    Shield,
+    /// Another member of its region cache. Each of the two owns half of the URLs.
+    Peer,
+    PeerAndShield,
+}
+
+impl Tiers {
+    pub(super) fn has_shield(self) -> bool {
+        self != Self::Peer
+    }
+
+    pub(super) fn has_peer(self) -> bool {
+        self != Self::Shield
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -252,6 +275,10 @@ impl Site {
     /// With such a rule, the operator declares pages public although they set a cookie.
     pub(super) fn strips_cookies(&self) -> bool {
         self.has_action(|action| action == Action::SetCookie("strip"))
+    }
+
+    pub(super) fn uses_shield(&self) -> bool {
+        self.shielded && self.tiers.has_shield()
     }
 
     /// The site as a part of an edge's file.

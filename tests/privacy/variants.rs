@@ -3,10 +3,10 @@
 use crate::privacy::history::{Exchange, History};
 use crate::privacy::oracle::verdict::Property;
 use crate::privacy::report::Report;
-use crate::privacy::request::Request;
+use crate::privacy::request::{Entrance, Request};
 use crate::privacy::response::Response;
 use crate::privacy::run::{Sabotage, run_until};
-use crate::privacy::site::{Action, Condition, Rule, Site};
+use crate::privacy::site::{Action, Condition, Rule, Site, Tiers};
 
 const MIN_CASES: u64 = 100;
 
@@ -22,6 +22,7 @@ async fn assert_caught(sabotage: Sabotage, wanted: &[(Property, &str)]) {
 /// Leaves out the epilogues, which take most of the time of a short run.
 fn simplify_site(site: &mut Site) {
     (site.disk, site.shielded) = (false, false);
+    site.tiers = Tiers::Shield;
 }
 
 /// Replaces the rules that have one of these actions.
@@ -67,6 +68,33 @@ async fn catches_private_pages_in_memory_and_on_disk() {
         (Property::Disk, "private"),
     ];
     assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+}
+
+/// The first edge is right, and the peer's own clients are not judged.
+#[tokio::test]
+async fn catches_owners_that_share_private_pages() {
+    let change_site = |site: &mut Site| {
+        site.tiers = Tiers::Peer;
+        site.shielded = true;
+        site.disk = false;
+    };
+    let change_peer = |site: &mut Site| {
+        let is_removed = |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_));
+        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
+        site.preset = None;
+        site.disk = true;
+    };
+    let layer = |_: &History, request: &Request, response: &mut Response| {
+        if request.entrance == Entrance::Peer {
+            *response = Response::default();
+        }
+    };
+    let wanted = [
+        (Property::Provenance, "that is private"),
+        (Property::Provenance, "for another user"),
+        (Property::Disk, "private"),
+    ];
+    assert_caught(Sabotage { change_site, change_peer, layer }, &wanted).await;
 }
 
 #[tokio::test]
@@ -119,7 +147,7 @@ async fn catches_verdicts_that_are_reused_for_a_session() {
         }
     };
     let wanted = [(Property::Access, "forward_auth with a revoked badge")];
-    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
 }
 
 #[tokio::test]
@@ -130,7 +158,7 @@ async fn catches_withdrawn_pages_that_replace_errors() {
         }
     };
     let wanted = [(Property::Withdrawal, "in an outage")];
-    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
 }
 
 #[tokio::test]
@@ -160,5 +188,5 @@ async fn catches_cached_rehearsals() {
         replay_response(history, request, response, |one| one.request.is_rehearsal);
     };
     let wanted = [(Property::Rehearsals, "response of"), (Property::Rehearsals, "fallback page")];
-    assert_caught(Sabotage { change_site: simplify_site, layer }, &wanted).await;
+    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
 }

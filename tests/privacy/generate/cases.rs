@@ -11,7 +11,7 @@ use crate::privacy::generate::pages::{change_page, generate_outage, generate_pag
 use crate::privacy::generate::sites::has_site_login;
 use crate::privacy::generate::urls::{generate_path, generate_target};
 use crate::privacy::page::Page;
-use crate::privacy::request::{OFFICE_ADDRESS, Request, SECRET_SUFFIX};
+use crate::privacy::request::{Entrance, OFFICE_ADDRESS, Request, SECRET_SUFFIX};
 use crate::privacy::site::{NEIGHBOR, Site};
 use crate::privacy::url::PAGE_PREFIX;
 use crate::privacy::world::HeldPart;
@@ -91,5 +91,20 @@ pub(crate) fn generate_case(seed: u64, site: &Site, number: u64) -> Case {
     }
     let outages = [dice.chance(0.6).then(|| generate_outage(dice)), None];
     let epilogue = outages.map(|outage| audience.generate_step(dice, Page { outage, ..page }));
-    Case { number, steps, epilogue: epilogue.into() }
+    let mut case = Case { number, steps, epilogue: epilogue.into() };
+    if site.shielded && site.tiers.has_peer() {
+        spread_clients(&mut Dice::new(seed, 2, number), &mut case);
+    }
+    case
+}
+
+/// In half of the cases, sends some clients of the edge to its peer.
+fn spread_clients(dice: &mut Dice, case: &mut Case) {
+    let share = dice.pick(&[0.0, 0.4]);
+    let steps = case.steps.iter_mut().chain(&mut case.epilogue);
+    for request in steps.flat_map(|step| &mut step.requests) {
+        if request.entrance == Entrance::Edge && dice.chance(share) {
+            request.entrance = Entrance::Peer;
+        }
+    }
 }

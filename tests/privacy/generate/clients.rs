@@ -193,7 +193,7 @@ pub(super) fn add_options(
     request.is_returning = dice.chance(factor * 0.12);
     request.is_rehearsal = dice.chance(mix.rehearsal_share);
     request.http2 = dice.chance(0.15) && request.headers.get("connection").is_none();
-    if site.shielded && site.function.is_none() && dice.chance(0.15) {
+    if site.has_shield_clients && site.function.is_none() && dice.chance(0.15) {
         request.entrance = Entrance::Shield;
     } else if dice.chance(0.1) {
         request.entrance = Entrance::FrontDoor;

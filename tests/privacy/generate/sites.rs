@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::privacy::generate::dice::Dice;
 use crate::privacy::generate::features::{AREAS, Feature, RULES, SITE_RULES};
-use crate::privacy::site::{Action, Condition, Credential, Function, Rule, Site};
+use crate::privacy::site::{Action, Condition, Credential, Function, Rule, Site, Tiers};
 
 const SETTINGS: [&str; 7] = [
     "default_ttl = \"1h\"",
@@ -16,6 +16,17 @@ const SETTINGS: [&str; 7] = [
     "honour_client_directives = true",
     "negative = {}",
 ];
+
+/// Sites in a row with the same tiers, so that a default run has each kind once.
+const SITES_PER_TIERS: u64 = 17;
+
+fn choose_tiers(number: u64) -> Tiers {
+    match number / SITES_PER_TIERS % 3 {
+        0 => Tiers::Shield,
+        1 => Tiers::Peer,
+        _ => Tiers::PeerAndShield,
+    }
+}
 
 fn add_rules(dice: &mut Dice, features: &[Feature], density: f64, rules: &mut Vec<Rule>) {
     for Feature { name, share, paths, conditions, actions } in features {
@@ -102,14 +113,20 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
     let origin = dice.maybe(fails, &["down", "failing"]).unwrap_or("main");
     let has_keyed_session = rules.iter().any(|rule| rule.feature == "key-session");
     let preserve_host = dice.chance(0.3) && !is_bucket;
+    let harmless_cookie = dice.maybe(0.3, &["theme"]);
+    let preset = dice.maybe(0.25, &["wordpress", "drupal", "django", "nextjs", "spa"]);
+    let has_shield_clients = splits_tiers || dice.chance(0.3);
+    let tiers = choose_tiers(number);
     Site {
         number,
         cases,
         origin: if is_bucket { "bucket" } else { origin },
         backup,
-        harmless_cookie: dice.maybe(0.3, &["theme"]),
-        preset: dice.maybe(0.25, &["wordpress", "drupal", "django", "nextjs", "spa"]),
-        shielded: splits_tiers || dice.chance(0.3),
+        harmless_cookie,
+        preset,
+        tiers,
+        shielded: has_shield_clients || tiers.has_peer() && !number.is_multiple_of(4),
+        has_shield_clients,
         disk: dice.chance(if has_keyed_session { 0.6 } else { 0.22 }),
         preserve_host,
         has_wildcard: preserve_host && dice.chance(0.5),

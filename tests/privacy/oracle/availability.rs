@@ -192,11 +192,11 @@ fn find_copy<'a>(visit: &Visit<'a>, other: &Visit<'a>) -> Option<&'a Fetch> {
     headers.set("user-agent", None);
     let overlaps =
         |one: &Fetch| (other.exchange.first_step..=other.exchange.last_step).contains(&one.step);
-    // A shield may compress a page, which then varies by encoding at the edge.
+    // An owner or a shield may compress a page, which then varies by encoding at the edge.
     let codings = [visit, other].map(|one| one.request.headers.get("accept-encoding"));
     let has_same_coding = codings[0] == codings[1] && !visit.effective.has(Action::Delta);
     let is_copy = fetch.status == 200
-&& (has_same_coding || !visit.site.shielded)
+        && (has_same_coding || !visit.site.shielded)
         && other.response.status == 200
         && other.request.headers.is_anonymous(None)
         && fetch.headers.is_anonymous(None)

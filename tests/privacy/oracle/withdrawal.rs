@@ -34,7 +34,7 @@ pub(super) fn check(visit: &Visit<'_>, visits: &[Visit<'_>], verdict: &mut Verdi
     }
 }
 
-/// Behind a shield, an edge learns of a closure only when it chooses to refresh again.
+/// Behind an owner or a shield, an edge learns of a closure only when it chooses to refresh again.
 fn is_settled(visit: &Visit<'_>, closure: &Fetch, visits: &[Visit<'_>]) -> bool {
     let later = visits.iter().filter(|other| {
         closure.step < other.exchange.first_step
@@ -47,7 +47,7 @@ fn is_settled(visit: &Visit<'_>, closure: &Fetch, visits: &[Visit<'_>]) -> bool 
 }
 
 /// Whether `fetch`, which `other` caused, is a closure that still applies to `visit`, and that has
-/// passed all caches that `visit` may use.
+/// passed the edge of `visit` and its shield. The owner is no excuse: a region is one cache.
 fn is_known_closure(visit: &Visit<'_>, other: &Visit<'_>, fetch: &Fetch) -> bool {
     let is_closure = match fetch.status {
         200 | 206 | 304 => fetch.answer.is_private(),
@@ -58,7 +58,7 @@ fn is_known_closure(visit: &Visit<'_>, other: &Visit<'_>, fetch: &Fetch) -> bool
         && other.is_anonymous(fetch)
         && pages.is_some_and(|pages| pages.iter().all(|page| page.is_withdrawn()))
         && fetch.has_passed(visit.request.node())
-        && (!visit.site.shielded || fetch.has_passed("shield"))
+        && (!visit.site.uses_shield() || fetch.has_passed("shield"))
 }
 
 fn check_sources(visit: &Visit<'_>, closure: &Fetch, how: &str, verdict: &mut Verdict) {
