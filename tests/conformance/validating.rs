@@ -194,15 +194,9 @@ async fn an_origin_that_closes_a_kept_connection_under_a_request_fails_no_reques
     assert_eq!(edge.get("/2").await.text(), "ok", "asked again over a new connection");
     let url = format!("{}/3", edge.url());
     let key: &[_] = &[("idempotency-key", "\"k\"")];
-    let rows = [
-        (Method::DELETE, false, 0),
-        (Method::PUT, false, 64 << 10),
-        (Method::POST, true, 5),
-        // What cannot be sent twice goes out over a new connection from the start.
-        (Method::PUT, false, (64 << 10) + 1), // longer than what is held for it
-        (Method::POST, false, 0),             // it may have been carried out
-        (Method::PATCH, false, 0),
-    ];
+    // `reuse` has the requests that cannot be sent twice.
+    let rows =
+        [(Method::DELETE, false, 0), (Method::PUT, false, 64 << 10), (Method::POST, true, 5)];
     for (method, is_keyed, length) in rows {
         let fields = if is_keyed { key } else { &[] };
         let body = vec![b'x'; length].into();

@@ -13,6 +13,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::raw;
 use meridian_tests::tls_relay::{CloseMode, TestAuthority, TlsRelay};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const NAME: &str = "shop.example";
 
@@ -80,13 +81,12 @@ async fn a_disabled_table_means_clear_text() {
 #[tokio::test]
 async fn new_connections_resume_the_session() {
     let (authority, origin) = (TestAuthority::new(), shop().await);
-    origin.script("/order", ok("taken"));
+    origin.script("/order", ok("taken").header("connection", "close"));
     let relay =
         TlsRelay::in_front_of(&origin.address(), authority.server(NAME), CloseMode::Clean).await;
     let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
     let url = format!("{}/order", edge.url());
     for _ in 0..5 {
-        // An order may not be repeated, so it gets a new connection.
         let reply = Client::request(Method::POST, &url, &[], "x".into()).await;
         assert_eq!(reply.text(), "taken");
     }
@@ -94,7 +94,35 @@ async fn new_connections_resume_the_session() {
     for path in ["/b", "/c", "/d"] {
         edge.get(path).await;
     }
-    assert_eq!(relay.handshakes(), [1, 4], "idle connections are used again");
+    assert_eq!(relay.handshakes(), [1, 5], "idle connections are used again");
+}
+
+#[tokio::test]
+async fn a_post_makes_the_edge_open_a_spare_connection() {
+    let authority = TestAuthority::new();
+    let mut sites = Vec::new();
+    // The last gets a spare. The others start earlier, so they would have theirs by then.
+    for (method, server) in
+        [(Method::GET, "nginx"), (Method::POST, "gunicorn"), (Method::POST, "nginx")]
+    {
+        let origin = ScriptedOrigin::start().await;
+        origin.script("/order", ok("taken").header("server", server));
+        let tls = authority.server(NAME);
+        let relay = TlsRelay::in_front_of(&origin.address(), tls, CloseMode::Clean).await;
+        let edge = EdgeProcess::start(&origin, reach(&relay, authority.origin_tls())).await;
+        let reply = Client::request(method, &format!("{}/order", edge.url()), &[], "".into()).await;
+        assert_eq!(reply.text(), "taken");
+        sites.push((edge, relay, origin));
+    }
+    let (edge, _, origin) = &sites[2];
+    eventually("the spare is in the pool", WAIT_TIMEOUT, async || {
+        (edge.metric("edge_upstream_idle_connections").await == 2.0).then_some(())
+    })
+    .await;
+    assert_eq!(origin.count("/order"), 1);
+    for (_, relay, _) in &sites[..2] {
+        assert_eq!(relay.handshakes(), [1, 0]);
+    }
 }
 
 #[tokio::test]

@@ -107,9 +107,10 @@ pub struct Upstream {
     /// Range: 10ms to 1h.
     #[serde(default = "default_idle_timeout")]
     pub idle_timeout: HumanDuration,
-    /// Whether requests that cannot be retried, such as a POST, also use idle connections, as in
-    /// nginx. That saves a handshake for each, but such a request gets a 502 if the origin closes
-    /// the connection at that moment. Keep `idle_timeout` below the origin's keep-alive timeout.
+    /// Whether requests that cannot be retried, such as a POST, use any idle connection, as in
+    /// nginx. By default they use only one that is well within the origin's keep-alive timeout:
+    /// such a request gets a 502 if the origin closes the connection at that moment. If you set
+    /// this, keep `idle_timeout` below the origin's keep-alive timeout.
     #[serde(default)]
     pub always_reuse: bool,
     /// Maximum size of the status line and headers of a response. A larger one causes a 502.
@@ -183,8 +184,12 @@ const SLOW_REQUESTS: u32 = 4_096;
 impl Upstream {
     /// The server at `url`, with default settings.
     pub fn from_url(url: OriginUrl) -> Self {
-        let name = serde_json::json!({ "name": "url" });
-        Self { url: Some(url), ..Self::deserialize(name).expect("only the name is required") }
+        Self { url: Some(url), ..Self::from_name("url") }
+    }
+
+    /// An upstream with the default of every key. `name` must be a valid node name.
+    pub fn from_name(name: &str) -> Self {
+        Self::deserialize(serde_json::json!({ "name": name })).expect("only the name is required")
     }
 
     /// Applies the settings that the scheme of `url` implies.

@@ -2,10 +2,12 @@
 //!
 //! - The codec has no I/O: [`head`] and [`body`] parse a response within [`limits`]
 //! - [`writer`] sends a message, [`client`] is a connection, and [`pool`] keeps idle ones
+//! - [`safe_idle`] decides which idle connections may carry a request that cannot be repeated
 
 pub mod body;
 pub mod client;
 pub mod head;
 pub mod limits;
 pub mod pool;
+pub mod safe_idle;
 pub mod writer;

@@ -32,6 +32,7 @@ use crate::resilience::guard::UpstreamCall;
 use crate::resilience::permit::BulkheadPermit;
 use crate::resilience::slow_call::CallTimer;
 use crate::server::Upstream;
+use crate::spare::request_spares;
 
 /// Max replays of a request over HTTP/2 whose connection ended before the origin processed it.
 const MAX_REPLAYS: u32 = 3;
@@ -211,8 +212,9 @@ impl From<FetchError> for ExchangeFailure {
 ///
 /// A pooled connection may have been closed unnoticed. Then the request is sent again over a new
 /// one. This is not a retry: the origin did not fail, it closed an idle connection (RFC 9112
-/// §9.3.1). A request that is not repeatable always gets a new connection, unless `always_reuse` is
-/// set; it is never sent twice. Every step has its own timeout and the common deadline.
+/// §9.3.1). A request that is not repeatable is never sent twice, so it gets only a connection that
+/// the origin is not about to close, unless `always_reuse` is set. Every step has its own timeout
+/// and the common deadline.
 pub async fn send_request(
     upstream: &Arc<Upstream>,
     core: usize,
@@ -243,8 +245,16 @@ pub async fn send_request(
         now = upstream.clock.mono();
     }
     join_batch().await; // before the pool checks that a connection is still open
-    if is_pooled && (may_repeat || upstream.always_reuse) && reusable.is_none() {
-        reusable = upstream.pools.take(core, now).map(|conn| (conn, may_repeat));
+    let needs_safe = !may_repeat && !upstream.always_reuse;
+    let mut is_from_pool = false;
+    if is_pooled && reusable.is_none() {
+        let idle = if needs_safe {
+            upstream.pools.take_safe(core, upstream.clock.mono()) // a batch can take long
+        } else {
+            upstream.pools.take(core, now)
+        };
+        is_from_pool = idle.is_some();
+        reusable = idle.map(|conn| (conn, may_repeat));
     }
     loop {
         let (mut conn, may_resend) = match reusable.take() {
@@ -261,6 +271,11 @@ pub async fn send_request(
         add_deadline(upstream, &mut request, now, deadline);
         match send_over_http1(upstream, &mut conn, &mut request, interims, now, timer).await {
             Ok(response) => {
+                now = upstream.clock.mono();
+                conn.mark_answered(now);
+                if is_pooled && needs_safe {
+                    request_spares(upstream, core, &conn, response.headers(), now, tasks);
+                }
                 let upstream = Arc::clone(upstream);
                 let reusable = parse_keep_alive(response.headers());
                 // The origin may need the rest of the request, even after its response (RFC 9112
@@ -280,6 +295,9 @@ pub async fn send_request(
                 return Ok((response, lease));
             }
             Err(ExchangeError::Closed(source)) => {
+                if std::mem::take(&mut is_from_pool) {
+                    upstream.pools.record_lost_request(core, upstream.clock.mono());
+                }
                 let Some(body) = spare_body else {
                     return Err(map_exchange_error(upstream, ExchangeError::Closed(source)).into());
                 };
@@ -329,7 +347,7 @@ async fn send_over_http2(
     let mut backoff = INITIAL_BACKOFF;
     let may_reuse = may_repeat || upstream.always_reuse;
     loop {
-        if pool.prefers_http1() && may_reuse && upstream.pools.has_idle(core) {
+        if pool.prefers_http1() && has_http1_connection(upstream, core, may_reuse) {
             return Ok(Http2Attempt::NeedsHttp1(None));
         }
         let (slot, is_reused) = match acquire_connection(upstream, pool, core, may_reuse, deadline)
@@ -395,6 +413,12 @@ async fn send_over_http2(
         }
         request.body = body;
     }
+}
+
+/// Whether an idle HTTP/1.1 connection may be available: any if `may_reuse`, or else a safe one.
+fn has_http1_connection(upstream: &Upstream, core: usize, may_reuse: bool) -> bool {
+    let now = upstream.clock.mono();
+    if may_reuse { upstream.pools.has_idle(core, now) } else { upstream.pools.has_safe(core, now) }
 }
 
 /// Sleeps for `backoff`, and doubles it. Returns `false`, without sleeping, if the deadline would

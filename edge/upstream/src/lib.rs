@@ -5,6 +5,7 @@
 //!   response bodies
 //! - [`connect`] a connection for a request · [`origin_tls`] TLS files · [`networks`] allowed
 //!   origin addresses
+//! - [`spare`] connections that are opened in advance
 //! - [`http1`] HTTP/1.1 · [`http2`] HTTP/2 · [`s3`] private buckets · [`directory`] local files
 //! - [`pinned`] connections that belong to one client · [`pin_key`] their owners
 //! - [`request_headers`] the headers of a request, as text
@@ -12,7 +13,7 @@
 //! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
 //! - [`stale_timeout`] how long a client waits before it gets a stale response
 //! - [`shields`], [`shield_response`] other edges as upstreams · [`shield_protocol`] headers
-//!   between edges
+//!   between edges · [`peers`] the region cache
 
 pub mod body;
 mod connect;
@@ -24,6 +25,7 @@ mod http2;
 pub mod idempotency;
 pub mod networks;
 mod origin_tls;
+pub mod peers;
 pub mod pin_key;
 pub mod pinned;
 pub mod request;
@@ -34,5 +36,6 @@ pub mod server;
 pub mod shield_protocol;
 pub mod shield_response;
 pub mod shields;
+mod spare;
 pub mod stale_timeout;
 pub mod subrequest;

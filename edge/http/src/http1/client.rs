@@ -66,6 +66,9 @@ pub struct ClientConnection<B> {
     buffers: BufferMode,
     limits: HeadLimits,
     opened_at: Instant,
+    /// When the last response began. The server's keep-alive timer cannot have started before it
+    /// sent that, however long the body then waited in buffers.
+    pub(crate) answered_at: Instant,
 }
 
 /// How much of a body is buffered.
@@ -120,12 +123,23 @@ impl<B> ClientConnection<B> {
             buffers: BufferMode::Large,
             limits,
             opened_at: now,
+            answered_at: now,
         })
     }
 
     /// When the connection was opened.
     pub const fn opened_at(&self) -> Instant {
         self.opened_at
+    }
+
+    /// Records that a response head arrived `now`.
+    pub const fn mark_answered(&mut self, now: Instant) {
+        self.answered_at = now;
+    }
+
+    /// Whether the connection uses TLS.
+    pub const fn is_tls(&self) -> bool {
+        matches!(self.stream, Io::Duplex(Stream::TlsClient(_)))
     }
 
     /// The connection for reuse, without its buffers, if the exchange is complete and allows it.
@@ -171,7 +185,9 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     /// is the write timeout.
     pub fn spawn_upload(mut self: Box<Self>, tasks: &TaskTracker, limit: Duration) -> Box<Self> {
         let Some(mut outgoing) = self.outgoing.take() else { return self };
-        let Self { stream, buffer, is_head, decoder, buffers, limits, opened_at, .. } = *self;
+        let Self {
+            stream, buffer, is_head, decoder, buffers, limits, opened_at, answered_at, ..
+        } = *self;
         let stream = match stream {
             Io::Duplex(stream) => {
                 let (read, mut write) = split(stream);
@@ -206,6 +222,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             buffers,
             limits,
             opened_at,
+            answered_at,
         })
     }
 

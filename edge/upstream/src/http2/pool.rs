@@ -5,13 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use meridian_edge_http::http1::pool::MAX_CONNECTION_AGE;
+use meridian_edge_http::http1::safe_idle::SafeIdleTime;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::http2::connection::{Http2Connection, MAX_STREAMS, StreamSlot};
-
-/// Origins are assumed to keep an idle connection open for at least this long.
-const SAFE_IDLE_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Http2Pool {
@@ -27,10 +25,16 @@ pub(crate) struct Http2Pool {
 /// The connections of one core.
 #[derive(Debug)]
 pub(crate) struct CorePool {
-    open: Mutex<Vec<Http2Connection>>,
+    open: Mutex<OpenConnections>,
     /// Limits concurrent connects, so that waiting requests share a new connection. Each connect
     /// takes [`Http2Pool::permits_per_connect`] permits.
     pub(crate) opening: Semaphore,
+}
+
+#[derive(Debug, Default)]
+struct OpenConnections {
+    connections: Vec<Http2Connection>,
+    safe_time: SafeIdleTime,
 }
 
 impl Http2Pool {
@@ -83,48 +87,67 @@ impl Http2Pool {
         may_repeat: bool,
         now: Instant,
     ) -> Option<StreamSlot> {
-        let max_idle = if may_repeat { self.idle_timeout } else { SAFE_IDLE_TIME };
         let mut open = core.lock_open();
-        open.retain(Http2Connection::is_open);
-        let mut usable =
-            open.iter().filter(|conn| conn.has_free_stream() && conn.idle_time(now) < max_idle);
-        usable.next().map(Http2Connection::reserve_stream)
+        open.remove_closed(now);
+        let max_idle = if may_repeat { Duration::MAX } else { open.safe_time.limit(None) };
+        let max_idle = max_idle.min(self.idle_timeout);
+        let is_usable =
+            |conn: &&Http2Connection| conn.has_free_stream() && conn.idle_time(now) < max_idle;
+        open.connections.iter().find(is_usable).map(Http2Connection::reserve_stream)
     }
 
     /// Adds a new connection to the pool, unless that is full, and reserves its first stream.
     pub(crate) fn insert(&self, core: &CorePool, connection: Http2Connection) -> StreamSlot {
         let slot = connection.reserve_stream();
         let mut open = core.lock_open();
-        if open.len() < self.max_connections {
-            open.push(connection);
+        if open.connections.len() < self.max_connections {
+            open.connections.push(connection);
         }
         slot
     }
 
     /// Closes connections that were idle for too long, and drains old ones.
     pub(crate) fn close_idle(&self, now: Instant) {
-        let is_usable = |conn: &Http2Connection| {
-            conn.is_open()
-                && conn.idle_time(now) < self.idle_timeout
-                && conn.age(now) < MAX_CONNECTION_AGE
-        };
-        self.cores.iter().for_each(|core| core.lock_open().retain(is_usable));
+        for core in &self.cores {
+            let open = &mut *core.lock_open();
+            open.remove_closed(now);
+            open.connections.retain(|conn| {
+                let idle = conn.idle_time(now);
+                open.safe_time.record_open(idle, now);
+                idle < self.idle_timeout && conn.age(now) < MAX_CONNECTION_AGE
+            });
+        }
     }
 
     /// Drains all connections.
     pub(crate) fn drain(&self) {
-        self.cores.iter().for_each(|core| core.lock_open().clear());
+        self.cores.iter().for_each(|core| core.lock_open().connections.clear());
     }
 
     /// The number of connections without a request.
     pub(crate) fn idle_count(&self) -> usize {
-        let idle = |core: &CorePool| core.lock_open().iter().filter(|conn| conn.is_idle()).count();
+        let idle = |core: &CorePool| {
+            core.lock_open().connections.iter().filter(|conn| conn.is_idle()).count()
+        };
         self.cores.iter().map(idle).sum()
     }
 }
 
 impl CorePool {
-    fn lock_open(&self) -> MutexGuard<'_, Vec<Http2Connection>> {
+    fn lock_open(&self) -> MutexGuard<'_, OpenConnections> {
         self.open.lock()
+    }
+}
+
+impl OpenConnections {
+    /// An early close is no reason to stop all reuse, as it is over HTTP/1.1: `GOAWAY` announces it.
+    fn remove_closed(&mut self, now: Instant) {
+        self.connections.retain(|conn| {
+            let is_open = conn.is_open();
+            if !is_open {
+                self.safe_time.record_closed(conn.idle_time(now), now);
+            }
+            is_open
+        });
     }
 }
