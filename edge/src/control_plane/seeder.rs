@@ -16,7 +16,7 @@ use meridian_edge_proxy::seeding::download::download_page;
 use meridian_edge_proxy::seeding::error_page::PageRequest;
 use meridian_edge_proxy::seeding::{prefetch, upload};
 use meridian_edge_proxy::state::seed_queue::{SeedJob, SeedOrder};
-use meridian_edge_proxy::state::{Core, Edge};
+use meridian_edge_proxy::state::{Core, Edge, RequestSource};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
@@ -128,7 +128,8 @@ impl Seeder {
 /// the fetches reuse its upstream connections.
 pub(crate) fn spawn_seed_worker(core: &Arc<Core>) {
     let Some(mut queue) = core.edge.seed_queue.take_receiver() else { return };
-    let core = Arc::clone(core);
+    // In a region cache, this also makes the edge keep responses that it does not own.
+    let core = core.with_source(RequestSource::Seeding);
     drop(core.tasks.clone().spawn(async move {
         while let Some(SeedOrder { job, reply }) = queue.recv().await {
             let task_core = Arc::clone(&core);

@@ -12,6 +12,8 @@ use meridian_tests::process::{Process, ProcessOutput};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::region::owners::assert_local_hit;
+
 /// How long a removed region still answers clients that were sent there.
 const DRAIN: Duration = Duration::from_secs(1);
 
@@ -62,13 +64,12 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
     let added = region(&cluster, &["syd", "add", "--edges", "2", "--warm"]).await;
     assert_eq!(added.status.code(), Some(0), "{added:?}");
     let there = cluster.file().edges.into_iter().filter(|edge| edge.region == "syd");
-    let there: Vec<String> = there.map(|edge| edge.url).collect();
+    let there: Vec<_> = there.collect();
     assert_eq!(there.len(), 2, "{:?}", cluster.file());
-    let is_there = |place: &str| there.iter().any(|url| place.starts_with(url));
-    for url in &there {
-        let reply = Client::get(&format!("{url}/page")).await;
-        assert!(reply.cache_status().contains("; hit"), "{reply:?}");
-        assert_eq!(reply.text(), "new");
+    let is_there = |place: &str| there.iter().any(|edge| place.starts_with(&edge.url));
+    for edge in &there {
+        assert_local_hit(edge, "/page").await;
+        assert_eq!(Client::get(&format!("{}/page", edge.url)).await.text(), "new");
     }
     meridian_tests::wait::eventually(
         "clients from Sydney are served there",
@@ -115,8 +116,7 @@ async fn warms_with_the_most_used_urls_of_all_edges_that_fit() {
     assert!(added.stdout.contains("with 18 URLs cached"), "{added:?}");
     for edge in cluster.file().edges.iter().filter(|edge| edge.region == "syd") {
         for page in (0..24).filter(is_popular) {
-            let reply = Client::get(&format!("{}/{page}", edge.url)).await;
-            assert!(reply.cache_status().contains(&format!("{}; hit", edge.name)), "{reply:?}");
+            assert_local_hit(edge, &format!("/{page}")).await;
         }
     }
 }

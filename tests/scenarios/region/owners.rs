@@ -1,9 +1,10 @@
 //! Front doors, replicas, seeds and reports find the edge that owns a URL by its cache key.
 
+use std::collections::BTreeSet;
 use std::fs;
 
-use meridian_tests::client::{Client, metric};
-use meridian_tests::cluster::Cluster;
+use meridian_tests::client::{Client, Reply, metric};
+use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::init_cluster::InitCluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -37,6 +38,20 @@ async fn start_cluster(origin: &ScriptedOrigin, region_cache: &str) -> Cluster {
     })
     .await;
     cluster
+}
+
+/// The member of `Cache-Status` of each edge that a response has passed, the client's edge last.
+fn list_statuses(reply: &Reply) -> Vec<&str> {
+    let lines = reply.headers.get_all("cache-status").iter();
+    lines.flat_map(|line| line.to_str().unwrap().split(", ")).collect()
+}
+
+/// Asserts that `edge` serves `path` from its own cache.
+pub(super) async fn assert_local_hit(edge: &Node, path: &str) {
+    let reply = Client::get(&format!("{}{path}", edge.url)).await;
+    let statuses = list_statuses(&reply);
+    let own = format!("{}; hit", edge.name);
+    assert!(statuses.last().unwrap().starts_with(&own), "{path}: {statuses:?}");
 }
 
 /// The URL of the edge that the front door redirects `target` to.
@@ -78,17 +93,18 @@ async fn replicas_get_query_policies_from_edges_that_require_tokens() {
     let front = cluster.add("front", "fra").await;
     cluster.put_site(&origin.url(), "query.drop = ['fbclid']").await;
     let front = cluster.node(&front);
-    // Each round has a new path. A request that is not sent to the owner passes two edges.
-    let mut round = 0;
-    eventually("the front door chooses the owner", WAIT_TIMEOUT, async || {
-        round += 1;
-        let mut edges = Vec::new();
-        for click in 0..20 {
-            let reply = front.get(&format!("/{round}?fbclid={click}")).await;
-            edges.push(reply.cache_status().rsplit(", ").next()?.split(';').next()?.to_owned());
+    let count_edges = async |parameter: &str| {
+        let mut edges = BTreeSet::new();
+        for value in 0..20 {
+            let reply = front.get(&format!("/?{parameter}={value}")).await;
+            let last = list_statuses(&reply).pop().and_then(|status| status.split(';').next());
+            edges.insert(last.map(str::to_owned));
         }
-        edges.dedup();
-        (edges.len() == 1 && edges[0].starts_with("fra-")).then_some(())
+        edges.len()
+    };
+    eventually("the front door sends all clicks to one edge", WAIT_TIMEOUT, async || {
+        // A parameter that is in the key shows that both edges get requests.
+        (count_edges("page").await == 2 && count_edges("fbclid").await == 1).then_some(())
     })
     .await;
 }
@@ -113,7 +129,7 @@ async fn what_an_owner_has_survives_at_every_edge_and_seeds_reach_them_all() {
 
     for page in 0..4 {
         let reply = Client::get(&format!("{}/{page}?fbclid=1", file.site)).await;
-        assert!(!reply.cache_status().contains(','), "not sent to the owner: {reply:?}");
+        assert_eq!(list_statuses(&reply).len(), 1, "not sent to the owner: {reply:?}");
         for edge in &file.edges {
             Client::get(&format!("{}/{page}", edge.url)).await;
             Client::get(&format!("{}/{page}?fbclid=2", edge.url)).await;
@@ -133,7 +149,6 @@ async fn what_an_owner_has_survives_at_every_edge_and_seeds_reach_them_all() {
     run("seed /seeded").await;
     assert_eq!(origin.count("/seeded"), 1);
     for edge in &file.edges {
-        let reply = Client::get(&format!("{}/seeded", edge.url)).await;
-        assert!(reply.cache_status().contains(&format!("{}; hit", edge.name)), "{reply:?}");
+        assert_local_hit(edge, "/seeded").await;
     }
 }
