@@ -60,8 +60,6 @@ impl<'a> Visit<'a> {
             || self.site.serves_stale_early
             || ["down", "failing"].contains(&self.site.origin)
             || self.exchange.phase == Phase::TierLost
-            // Timeouts of other sites can make the origin count as silent, until it responds to this very edge.
-            || self.site.shielded && self.response.reports("slow-upstream")
     }
 }
 
