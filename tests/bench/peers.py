@@ -6,7 +6,7 @@ import platform
 import resource
 import typing
 
-from servers import CIPHER, CURVE, STORE, Server, free_port, write_files
+from servers import BOTH_CORES, CIPHER, CURVE, STORE, Server, free_port, write_files
 
 NGINX_MODULES = pathlib.Path("/usr/lib/nginx/modules")
 
@@ -74,16 +74,48 @@ http {{
                   https=f"127.0.0.1:{https}", certificate=certificate, log=log)
 
 
+def declare_backend(name, address):
+    host, port = address.split(":")
+    return f'backend {name} {{ .host = "{host}"; .port = "{port}"; }}\n'
+
+
+def prepare_varnish(program, folder, origin, address, store, vcl):
+    """Writes the VCL, and returns the command."""
+    rules = folder / "varnish.vcl"
+    rules.write_text(f"vcl 4.1;\n{declare_backend('default', origin.address)}{vcl}\n")
+    return [program, "-F", "-j", "none", "-n", folder / "varnish", "-f", rules, "-a", address,
+            "-s", f"malloc,{store}", "-p", "feature=+http2", "-p", "listen_depth=16384"]
+
+
 def varnish(program, folder, origin, decides=None):
     """Varnish with its built-in rules, its store in memory."""
-    host, port = origin.address.split(":")
-    rules = folder / "varnish.vcl"
-    more = decides.varnish if decides else ""
-    rules.write_text(f'vcl 4.1;\nbackend default {{ .host = "{host}"; .port = "{port}"; }}\n{more}\n')
     address = f"127.0.0.1:{free_port()}"
-    command = [program, "-F", "-j", "none", "-n", folder / "varnish", "-f", rules, "-a", address,
-               "-s", f"malloc,{STORE[:-2]}", "-p", "feature=+http2", "-p", "listen_depth=16384"]
+    command = prepare_varnish(program, folder, origin, address, STORE[:-2], decides.varnish if decides else "")
     return Server("Varnish", command, address)
+
+
+def varnish_shard(program, folder, origin, address, addresses, memory):
+    """The node at `address` of a self-routing cluster. It caches only the URLs that it owns, so no memory goes to
+    copies."""
+    nodes = {f"node{number}": node for number, node in enumerate(addresses)}
+    vcl = f"""
+import directors;
+{"".join(declare_backend(name, node) for name, node in nodes.items())}
+sub vcl_init {{
+    new cluster = directors.shard();
+    {" ".join(f"cluster.add_backend({name});" for name in nodes)}
+    cluster.reconfigure();
+}}
+sub vcl_recv {{
+    set req.backend_hint = cluster.backend(by=URL);
+    if (req.backend_hint != node{addresses.index(address)}) {{ return (pass); }}
+    set req.backend_hint = default;
+}}
+"""
+    # By default, LRU ignores hits within 2 s, which is long in a replay, and a body that evicts over 50 others fails.
+    settings = ["-p", "lru_interval=0", "-p", "nuke_limit=100000", "-p", "http_gzip_support=off"]
+    command = prepare_varnish(program, folder, origin, address, memory, vcl)
+    return Server("Varnish", command + settings, address, core=BOTH_CORES)
 
 
 def haproxy(program, folder, origin, certificate=None, mix=False):
