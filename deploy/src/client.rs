@@ -360,10 +360,12 @@ impl Client {
         self.fetch(Call { content_headers: Some(headers), ..call }).await.map(drop)
     }
 
-    /// The `Cache-Status` of `GET target`.
+    /// This edge's entry in the `Cache-Status` of `GET target`.
     pub(crate) async fn cache_status(&self, target: &str) -> Result<String, ClientError> {
         let response = self.fetch(Call::new(Method::GET, target)).await?;
-        Ok(get_header(&response, "cache-status").unwrap_or_default())
+        // The entries of an owner or a shield come first, and a cached copy keeps them.
+        let own = response.headers().get_all("cache-status").iter().next_back();
+        Ok(own.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned())
     }
 
     /// The status of `GET target`, and the error detail.
