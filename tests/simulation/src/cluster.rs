@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,15 +33,26 @@ const REPLICAS: [&str; 5] = ["control-1", "control-2", "control-3", "control-4",
 /// Number of replicas in this run.
 static PRESENT: AtomicUsize = AtomicUsize::new(3);
 
+/// Whether this run has a region cache.
+static HAS_PEER: AtomicBool = AtomicBool::new(false);
+
 /// The hosts by role.
 pub(crate) fn controls() -> &'static [&'static str] {
     REPLICAS.get(..PRESENT.load(Ordering::Relaxed)).unwrap_or(&REPLICAS)
 }
-pub(crate) const EDGES: [&str; 2] = [SHIELD, CHILD];
+pub(crate) fn edges() -> &'static [&'static str] {
+    if has_peer() { &[SHIELD, CHILD, PEER] } else { &[SHIELD, CHILD] }
+}
 /// Their roles in runs with stalls.
 pub(crate) const SHIELD: &str = "fra-1";
 pub(crate) const CHILD: &str = "nrt-1";
-const REGIONS: [&str; 2] = ["fra", "nrt"];
+/// The other member of the child's region cache.
+pub(crate) const PEER: &str = "nrt-2";
+const REGIONS: [&str; 3] = ["fra", "nrt", "nrt"];
+
+pub(crate) fn has_peer() -> bool {
+    HAS_PEER.load(Ordering::Relaxed)
+}
 
 /// Their addresses.
 pub(crate) fn control(name: &str) -> String {
@@ -54,12 +65,13 @@ pub(crate) fn edge(name: &str) -> String {
 /// The only token, for everything.
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
-/// Sets the number of replicas for `seed`: five in a quarter of the runs with agreement, else
-/// three.
-pub(crate) fn count_replicas(seed: u64, classes: Consistency) {
+/// Sets the hosts for `seed`: five replicas in a quarter of the runs with agreement, else three; and
+/// a peer in half of all runs, with stalls and without.
+pub(crate) fn choose_hosts(seed: u64, classes: Consistency) {
     let count =
         if !classes.uses(Engine::Ap) && seed.is_multiple_of(4) { REPLICAS.len() } else { 3 };
     PRESENT.store(count, Ordering::Relaxed);
+    HAS_PEER.store(seed % 6 >= 3, Ordering::Relaxed);
 }
 
 /// Deliberate faults, as negative controls.
@@ -176,9 +188,8 @@ pub(crate) fn hosts(
             }
         });
     }
-    for (name, region) in EDGES.into_iter().zip(REGIONS) {
-        let shield = has_stalls(seed).then(|| format_shield(name, folder, broken));
-        let config = edge_config(name, region, folder, &shield.unwrap_or_default());
+    for (&name, region) in edges().iter().zip(REGIONS) {
+        let config = edge_config(name, region, folder, &format_shield(name, folder, seed, broken));
         sim.host(name, move || {
             let config = config.clone();
             async move {
@@ -201,14 +212,25 @@ pub(crate) fn has_stalls(seed: u64) -> bool {
     seed % 3 == 2
 }
 
-/// The tables that make the edge `name` the shield, or its child.
-fn format_shield(name: &str, folder: &Path, broken: Broken) -> String {
-    let table = format!("[shield]\nsecret_file = \"{}/token\"\n", folder.display());
-    if name == SHIELD {
-        return table;
+/// The tables that make the edge `name` the shield, its child, or a member of the region cache.
+fn format_shield(name: &str, folder: &Path, seed: u64, broken: Broken) -> String {
+    if !has_stalls(seed) && !has_peer() {
+        return String::new();
     }
-    let timeout = if broken == Broken::NoProbes { "probe_timeout = \"1h\"\n" } else { "" };
-    format!("{table}{timeout}nodes = [\"{SHIELD}\"]\n[[origin]]\nname = \"{SHIELD}\"\n")
+    let mut tables = format!("[shield]\nsecret_file = \"{}/token\"\n", folder.display());
+    if name == SHIELD {
+        return tables;
+    }
+    if has_peer() {
+        tables += "region_cache = true\n";
+    }
+    if broken == Broken::NoProbes {
+        tables += "probe_timeout = \"1h\"\n";
+    }
+    if has_stalls(seed) {
+        tables += &format!("nodes = [\"{SHIELD}\"]\n[[origin]]\nname = \"{SHIELD}\"\n");
+    }
+    tables
 }
 
 fn control_config(name: &str, folder: &Path, seed: u64, classes: Consistency) -> Control {

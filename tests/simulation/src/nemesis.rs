@@ -12,7 +12,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use turmoil::Sim;
 
-use crate::cluster::{EDGES, TROUBLE, controls};
+use crate::cluster::{TROUBLE, controls, edges};
 use crate::recorder::{Recorder, count};
 use crate::relapse::Relapse;
 
@@ -114,7 +114,7 @@ impl Nemesis {
         let end = now + Duration::from_millis(self.chance.random_range(200..5_000));
         let control = controls()[self.chance.random_range(0..controls().len())];
         let others = controls().iter().copied().filter(|other| *other != control);
-        let everybody = others.clone().chain(EDGES);
+        let everybody = others.clone().chain(edges().iter().copied());
         count(&recorder.counts.disturbances);
         if self.chance.random_bool(0.25) {
             return self.disturb_host(control, end, recorder);
@@ -151,11 +151,11 @@ impl Nemesis {
                 }
             }
             7 => {
-                let edge = EDGES[self.chance.random_range(0..EDGES.len())];
+                let edge = edges()[self.chance.random_range(0..edges().len())];
                 self.kill(edge, end, sim, recorder);
             }
             8 => {
-                let edge = EDGES[self.chance.random_range(0..EDGES.len())];
+                let edge = edges()[self.chance.random_range(0..edges().len())];
                 recorder.moment(&format!("{edge} is cut off from the replicas"));
                 controls().iter().for_each(|control| self.cut(control, edge, end, sim));
             }
@@ -243,8 +243,8 @@ impl Nemesis {
     }
 
     fn cut(&mut self, one: &'static str, other: &'static str, end: Duration, sim: &mut Sim<'_>) {
-        if EDGES.contains(&one) && EDGES.contains(&other) {
-            return; // turmoil does not retransmit, so requests to a shield would hang after the repair
+        if edges().contains(&one) && edges().contains(&other) {
+            return; // turmoil does not retransmit, so requests between them would hang after the repair
         }
         sim.partition(one, other);
         self.harm.push((end, Harm::Cut(one, other)));

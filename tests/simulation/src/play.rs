@@ -9,7 +9,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::cluster::{
-    Broken, Folder, PEACE, TROUBLE, controls, count_replicas, has_stalls, hosts, is_forgetful,
+    Broken, Folder, PEACE, TROUBLE, choose_hosts, controls, has_stalls, hosts, is_forgetful,
 };
 use crate::nemesis::{LATENCY, Nemesis};
 use crate::recorder::Recorder;
@@ -23,7 +23,7 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
     let Some(broken) = Broken::named(broken) else {
         return Report::of(&Recorder::default(), vec![format!("{broken:?} is no way to break it")]);
     };
-    count_replicas(seed, classes);
+    choose_hosts(seed, classes);
     let folder = Folder::made();
     let chance = StdRng::seed_from_u64(seed);
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));

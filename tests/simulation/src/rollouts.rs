@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use turmoil::Sim;
 
 use crate::client::{Answer, Ask};
-use crate::cluster::{CHILD, EDGES, controls, edge};
+use crate::cluster::{SHIELD, controls, edge, edges};
 use crate::recorder::Recorder;
 use crate::script::{PATIENCE, is_over, to};
 
@@ -35,7 +35,7 @@ pub(crate) fn begin(sim: &mut Sim<'_>, recorder: &Rc<Recorder>, seed: u64) {
     sim.host("shoppers", move || {
         let recorder = Rc::clone(&recorder);
         async move {
-            for name in EDGES.repeat(CLIENTS_PER_EDGE) {
+            for name in edges().repeat(CLIENTS_PER_EDGE) {
                 tokio::task::spawn_local(send_load(Rc::clone(&recorder), name));
             }
             std::future::pending().await
@@ -50,7 +50,7 @@ async fn get_page(name: &str) -> Option<Answer> {
 async fn send_load(recorder: Rc<Recorder>, name: &'static str) {
     loop {
         sleep(PAUSE / 4).await;
-        if get_page(name).await.is_some_and(|page| page.status == 403) && name != CHILD {
+        if get_page(name).await.is_some_and(|page| page.status == 403) && name == SHIELD {
             return recorder.fault(format!("a bad rollout has reached {name}"));
         }
     }
@@ -121,7 +121,7 @@ async fn has_converged(recorder: &Recorder) -> bool {
     let site = call(to(controls()[0], "GET", SITE)).await.unwrap_or_default();
     // Without the site, the origin answers with its first version.
     let version = site["value"]["rule"][0]["respond"]["body"].as_str().unwrap_or("0");
-    for name in EDGES {
+    for name in edges() {
         if get_page(name).await.is_none_or(|page| page.body != version) {
             recorder.moment(&format!("{name} does not have version {version} of the site yet"));
             return false;

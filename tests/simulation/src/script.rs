@@ -16,7 +16,7 @@ use serde_json::json;
 use turmoil::Sim;
 
 use crate::client::{Answer, Ask};
-use crate::cluster::{Broken, EDGES, TOKEN, TROUBLE, control, controls, edge};
+use crate::cluster::{Broken, TOKEN, TROUBLE, control, controls, edge, edges};
 use crate::recorder::{Purged, Recorder, count};
 
 /// Time limit for an answer.
@@ -207,7 +207,7 @@ impl Writer {
             self.recorder.fault(format!("{id} is two purges, one of them {tag}"));
         }
         let nobody = |name: &str| receipt["edges"][name].as_array().is_some_and(Vec::is_empty);
-        let everywhere = receipt["edges"]["total"].as_u64() == Some(EDGES.len() as u64)
+        let everywhere = receipt["edges"]["total"].as_u64() == Some(edges().len() as u64)
             && nobody("pending")
             && nobody("lapsed");
         let position: Position = position.parse().ok()?;
@@ -350,7 +350,7 @@ async fn read(recorder: Rc<Recorder>, mut chance: StdRng) -> turmoil::Result {
     while !is_over() {
         tokio::time::sleep(Duration::from_millis(chance.random_range(5..60))).await;
         let path = format!("/page/{}", chance.random_range(0..PATHS));
-        let name = EDGES[chance.random_range(0..EDGES.len())];
+        let name = edges()[chance.random_range(0..edges().len())];
         page(&recorder, name, &path).await;
     }
     Ok(())

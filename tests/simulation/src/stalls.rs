@@ -1,4 +1,4 @@
-//! Frozen processes and dropped packets, in a third of the runs. One edge is then the shield of the other.
+//! Frozen processes and dropped packets, in a third of the runs. One edge is then the shield of the others.
 //!
 //! turmoil cannot suspend a host, so a frozen one has its messages held, in both directions, while its timers run. Nor does it
 //! retransmit: a dropped packet leaves its connection silent for good, which only links to replicas must survive.
@@ -12,12 +12,15 @@ use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
 use crate::client::Ask;
-use crate::cluster::{CHILD, EDGES, SHIELD, TROUBLE, controls, edge};
+use crate::cluster::{CHILD, PEER, SHIELD, TROUBLE, controls, edge, edges, has_peer};
 use crate::recorder::{Recorder, count};
 use crate::script::{READERS, WRITERS};
 
-/// The longest wait of a GET, whatever happens to the shield.
-const MAX_WAIT: Duration = Duration::from_secs(3);
+/// The longest wait of a GET, whatever happens to the shield and the owner. If the owner dies while it waits for a frozen
+/// shield, the child waits for that shield too.
+fn max_wait() -> Duration {
+    Duration::from_secs(if has_peer() { 5 } else { 3 })
+}
 
 /// The share of packets that a lossy link drops.
 const LOSS: f64 = 0.02;
@@ -32,7 +35,8 @@ enum Stall {
 pub(crate) struct Stalls {
     chance: StdRng,
     current: Option<Stall>,
-    is_first: bool,
+    /// The edges that are yet to freeze for longer than a GET may wait, from the last.
+    unfrozen: Vec<&'static str>,
     /// When the current stall ends, or the next begins.
     due: Duration,
     /// The child has responded since it was last down.
@@ -45,7 +49,12 @@ impl Stalls {
         let is_child_up = Rc::default();
         sim.client("visitor", request_misses(Rc::clone(recorder), Rc::clone(&is_child_up)));
         let (chance, due) = (StdRng::seed_from_u64(!seed), Duration::from_secs(4));
-        Self { chance, current: None, is_first: true, due, is_child_up }
+        let mut unfrozen = vec![SHIELD];
+        if has_peer() {
+            // The faults may end before the second one has its turn.
+            unfrozen.insert(usize::from(seed % 12 == 5), PEER);
+        }
+        Self { chance, current: None, unfrozen, due, is_child_up }
     }
 
     /// Starts or ends a stall that is due.
@@ -63,14 +72,14 @@ impl Stalls {
         }
         if now < TROUBLE {
             let replica = controls()[self.chance.random_range(0..controls().len())];
-            let stall = match self.chance.random_range(0..5) {
-                _ if std::mem::take(&mut self.is_first) => {
-                    self.due = self.due.max(now + MAX_WAIT + Duration::from_secs(1));
-                    Stall::Frozen(SHIELD)
+            let stall = match (self.unfrozen.pop(), self.chance.random_range(0..5)) {
+                (Some(host), _) => {
+                    self.due = self.due.max(now + max_wait() + Duration::from_secs(1));
+                    Stall::Frozen(host)
                 }
-                0 => Stall::Frozen(SHIELD),
-                1 | 2 => Stall::Frozen(replica),
-                _ => Stall::Lossy(replica),
+                (None, 0) => Stall::Frozen(SHIELD),
+                (None, 1 | 2) => Stall::Frozen(replica),
+                (None, _) => Stall::Lossy(replica),
             };
             count(&recorder.counts.disturbances);
             set_stall(sim, recorder, stall, true);
@@ -80,7 +89,7 @@ impl Stalls {
 }
 
 fn set_stall(sim: &mut Sim<'_>, recorder: &Recorder, stall: Stall, is_on: bool) {
-    let nodes = controls().iter().copied().chain(EDGES);
+    let nodes = controls().iter().copied().chain(edges().iter().copied());
     match stall {
         Stall::Frozen(host) => {
             recorder.moment(&format!("{host} {}", if is_on { "freezes" } else { "thaws" }));
@@ -101,18 +110,18 @@ fn set_stall(sim: &mut Sim<'_>, recorder: &Recorder, stall: Stall, is_on: bool) 
     }
 }
 
-/// Requests new URLs from the child, which go to its shield.
+/// Requests new URLs from the child, which go to their owner and the shield.
 async fn request_misses(recorder: Rc<Recorder>, is_child_up: Rc<Cell<bool>>) -> turmoil::Result {
+    let limit = max_wait();
     for number in 0_u32.. {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if turmoil::sim_elapsed().unwrap_or_default() >= TROUBLE {
             break;
         }
         let path = format!("/miss/{number}");
-        let status =
-            Ask::new("GET", &edge(CHILD), &path).send(MAX_WAIT).await.map(|got| got.status);
+        let status = Ask::new("GET", &edge(CHILD), &path).send(limit).await.map(|got| got.status);
         if status != Some(200) && is_child_up.get() {
-            recorder.fault(format!("{CHILD} answers {path} with {status:?} within {MAX_WAIT:?}"));
+            recorder.fault(format!("{CHILD} answers {path} with {status:?} within {limit:?}"));
         }
         is_child_up.set(status == Some(200));
     }

@@ -7,20 +7,23 @@
 //!    change that its reported staleness requires. In a quarter of the runs replicas keep few
 //!    operations and join their states after a cut: then only registers and edges are compared.
 //! 4. Requests to an edge after an effective purge never get older content.
+//! 5. In the end both members of the region cache fetch from each other again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use http::HeaderValue;
 use meridian_config::control::consistency::{Consistency, Engine};
 use meridian_tests::linear::{Log, Register, is_linearizable};
 use serde_json::{Value, json};
 use turmoil::Sim;
 
-use crate::cluster::{Broken, EDGES, TROUBLE, controls};
+use crate::client::Ask;
+use crate::cluster::{Broken, CHILD, PEER, TROUBLE, controls, edge, edges, has_peer};
 use crate::recorder::Recorder;
 use crate::rollouts::{self, has_rollouts};
-use crate::script::{MIN_PURGES, WRITERS, page, to};
+use crate::script::{MIN_PURGES, PATIENCE, WRITERS, page, to};
 use crate::siblings::values;
 
 /// Time limit for replicas to recover after the last fault.
@@ -107,9 +110,12 @@ pub(crate) fn begin(
         if !forgetful {
             histories(&recorder, available).await;
         }
+        if has_peer() && tokio::time::timeout(RECOVERY, wait_for_owners()).await.is_err() {
+            recorder.fault(format!("the region is not one cache again within {RECOVERY:?}"));
+        }
         let versions = recorder.versions.borrow().clone();
         for path in versions.keys() {
-            for edge in EDGES {
+            for edge in edges() {
                 if page(&recorder, edge, path).await.is_none() {
                     recorder.fault(format!("{edge} does not answer for {path} in the end"));
                 }
@@ -117,6 +123,23 @@ pub(crate) fn begin(
         }
         Ok(())
     });
+}
+
+/// Requests new URLs until each member has fetched one from the other.
+async fn wait_for_owners() {
+    for (name, owner) in [(CHILD, PEER), (PEER, CHILD)] {
+        for number in 0_u32.. {
+            let path = format!("/owned/{name}/{number}");
+            let answer = Ask::new("GET", &edge(name), path).send(PATIENCE).await;
+            let names_owner =
+                |value: &HeaderValue| value.to_str().is_ok_and(|it| it.contains(owner));
+            if answer.is_some_and(|got| got.headers.get_all("cache-status").iter().any(names_owner))
+            {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
 }
 
 /// Every replica accepts a purge that becomes effective, and reads it.
@@ -134,8 +157,8 @@ async fn recovered(recorder: &Recorder) {
                 .body(&json!({"tag": tag}));
             let answer = asking.send(Duration::from_secs(4)).await;
             let done = answer.is_some_and(|answer| {
-                let edges = &answer.json()["edges"];
-                answer.status == 202 && edges["acked"].as_u64() == Some(EDGES.len() as u64)
+                let acked = answer.json()["edges"]["acked"].as_u64();
+                answer.status == 202 && acked == Some(edges().len() as u64)
             });
             if done {
                 recorder.moment(&format!("{name} is one of them again, after {tries} tries"));
