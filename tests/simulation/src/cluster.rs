@@ -121,7 +121,7 @@ impl Broken {
     pub(crate) fn list_likely_seeds(name: &str) -> &'static [u64] {
         match name {
             "hasty-clock" => &[26, 6, 16],
-            "never-reopened" => &[11, 8, 7, 13],
+            "never-reopened" => &[8, 7, 13],
             "no-probes" => &[2],
             _ => &[],
         }
