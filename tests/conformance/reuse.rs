@@ -1,5 +1,7 @@
 //! Which requests use idle connections to an origin.
 
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a verdict")]
+
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::raw_origin::{RawOrigin, ok_response, send_and_close};

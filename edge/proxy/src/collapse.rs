@@ -185,10 +185,11 @@ impl Collapser {
         let mut shard = self.shard(key);
         shard.remove_expired(now);
         let is_uncacheable = shard.uncacheable.get(key).is_some_and(|until| now < *until);
+        let may_wait_for_peer = !matches!(hop, Hop::FromEdge);
         let is_joinable = |flight: &&Arc<Flight>| {
             (!is_uncacheable || flight.failure_expiry().is_some())
                 && !tried.contains(&flight.id())
-                && !(matches!(hop, Hop::FromEdge) && flight.owner().is_some())
+                && (may_wait_for_peer || flight.owner().is_none())
                 && self.epochs.may_share(
                     required,
                     flight.stamp(),
