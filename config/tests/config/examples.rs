@@ -117,6 +117,7 @@ fn disabled_lines_have_valid_values() {
         "so redirect has no effect",
         "cannot combine conditions",
         "needs spread = true",
+        "has no effect without region_cache",
         "needs identity.strict = true",
         "needs this replica in replicas",
         "needs an s3:// URL",

@@ -30,12 +30,11 @@ use foldhash::fast::RandomState;
 use http::HeaderMap;
 use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Tags};
 use meridian_edge_cache::store::key::CacheKey;
-use meridian_edge_upstream::server::Upstream;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
 use crate::collapse::flight::{
-    ArrivingResponse, FetchResult, Flight, WaiterGuard, cancelled_result,
+    ArrivingResponse, FetchResult, Flight, Hop, WaiterGuard, cancelled_result,
 };
 use crate::collapse::slice_runs::SliceRuns;
 
@@ -93,16 +92,6 @@ pub(crate) enum CollapseRole {
     Follower(WaiterGuard),
     /// Runs a fetch of its own, because earlier responses could not be shared.
     Uncollapsed(LeaderGuard),
-}
-
-/// The place of a request in the region cache.
-#[derive(Debug)]
-pub(crate) enum Hop {
-    /// A fetch that it leads goes to this owner.
-    ToOwner(Arc<Upstream>),
-    /// It came from another edge.
-    FromEdge,
-    Direct,
 }
 
 /// The running fetches, shared by all cores.

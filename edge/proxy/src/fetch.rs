@@ -2,7 +2,7 @@
 //!
 //! 1. **join**: a request joins a running fetch, or leads a new one
 //!    ([`crate::collapse::shared_fetch`])
-//! 2. **send**: sends the request to the URL's [`owner`], shields and origins ([`task`], [`attempts`])
+//! 2. **send**: sends the request to the URL's owner, shields and origins ([`task`], [`attempts`])
 //! 3. **judge**: decides whether the response may be cached
 //! 4. **apply**: outdates or withdraws older responses ([`apply`])
 //! 5. **deliver**: hands the response to the [waiting requests](waiting_request), and caches its
@@ -23,7 +23,6 @@ mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;
 mod origin_path;
-pub mod owner;
 pub(crate) mod priority;
 mod recheck;
 pub(crate) mod request_head;

@@ -2,6 +2,7 @@
 
 pub mod limit_log;
 pub mod miss_count;
+pub mod owner;
 pub mod password_checks;
 pub mod problems;
 pub mod purge_relay;

@@ -25,10 +25,10 @@ use meridian_edge_access::rehearsal::sign_token;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::fetch::owner::find_owner;
 use meridian_edge_proxy::site::traffic::targets::PathTargets;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::tls::unix_time;
 use tokio::task::coop::consume_budget;
 

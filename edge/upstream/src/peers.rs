@@ -23,7 +23,7 @@ use meridian_edge_base::sys::open_files;
 use meridian_edge_cache::purge::selector::Resource;
 use tracing::warn;
 
-use crate::server::{Discovered, Upstream};
+use crate::server::{Discovered, LocalEdge, Upstream};
 use crate::shields::Shields;
 
 /// An edge stores one in this many hits of owners. So a popular URL is soon at every edge, while
@@ -35,10 +35,7 @@ pub struct PeerTable {
     current: ArcSwap<Peers>,
     has_region_cache: bool,
     uses_announced_shields: bool,
-    pub(crate) identity: Identity,
-    pub(crate) probe_timeout: Duration,
-    pub(crate) cores: usize,
-    pub(crate) clock: SharedClock,
+    local: LocalEdge,
     /// Responses that were candidates for a copy.
     candidates: AtomicU64,
     pub counters: PeerCounters,
@@ -80,10 +77,12 @@ impl PeerTable {
             current: ArcSwap::default(),
             has_region_cache: shield.is_some_and(|shield| shield.region_cache),
             uses_announced_shields: shield.is_some_and(|shield| !shield.announce),
-            identity: identity.clone(),
-            probe_timeout: shield.map_or(Duration::ZERO, |shield| shield.probe_timeout.get()),
-            cores,
-            clock: Arc::clone(clock),
+            local: LocalEdge {
+                identity: identity.clone(),
+                probe_timeout: shield.map_or(Duration::ZERO, |shield| shield.probe_timeout.get()),
+                cores,
+                clock: Arc::clone(clock),
+            },
             candidates: AtomicU64::new(0),
             counters: PeerCounters::default(),
         }
@@ -130,7 +129,7 @@ impl PeerTable {
         if let Some(old) = existing.iter().find(is_same) {
             return Some(Arc::clone(old));
         }
-        Upstream::for_edge(self, &build_config(edge), &address, role)
+        Upstream::for_edge(&build_config(edge), &address, role, &self.local)
             .inspect_err(|error| warn!(edge = %edge.name, %error, "cannot use an announced edge"))
             .ok()
     }

@@ -28,7 +28,6 @@ use crate::directory::{Connector, open_directory};
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
 use crate::origin_tls::OriginTls;
-use crate::peers::PeerTable;
 use crate::pinned::PinnedConnections;
 use crate::resilience::bulkhead::{Bulkhead, BulkheadLimits};
 use crate::resilience::deadline::Deadline;
@@ -99,6 +98,14 @@ pub enum Discovered {
     /// A member of the region cache.
     Peer,
     Shield,
+}
+
+/// What this edge needs to connect to an announced one.
+pub(crate) struct LocalEdge {
+    pub(crate) identity: Identity,
+    pub(crate) probe_timeout: Duration,
+    pub(crate) cores: usize,
+    pub(crate) clock: SharedClock,
 }
 
 impl fmt::Debug for Upstream {
@@ -254,12 +261,12 @@ impl Upstream {
     /// # Errors
     /// If `address` is invalid.
     pub(crate) fn for_edge(
-        table: &PeerTable,
         config: &UpstreamConfig,
         address: &str,
         role: Discovered,
+        local: &LocalEdge,
     ) -> Result<Arc<Self>, RunError> {
-        let PeerTable { identity, probe_timeout, cores, clock, .. } = table;
+        let LocalEdge { identity, probe_timeout, cores, clock } = local;
         let address: Address = address.parse().map_err(|_invalid| RunError::Config {
             key: "shield.peer_url".to_owned(),
             value: address.to_owned(),

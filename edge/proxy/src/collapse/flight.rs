@@ -26,7 +26,6 @@ use meridian_edge_upstream::server::Upstream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use crate::collapse::Hop;
 use crate::collapse::shared_body::SharedBody;
 
 /// A storable response whose body is still arriving.
@@ -72,6 +71,16 @@ pub(crate) enum FetchResult {
     ServerError { upstream: Arc<str>, status: StatusCode },
     /// No usable response.
     Failed(Arc<FetchError>),
+}
+
+/// The place of a request in the region cache.
+#[derive(Debug)]
+pub(crate) enum Hop {
+    /// A fetch that it leads goes to this owner.
+    ToOwner(Arc<Upstream>),
+    /// It came from another edge.
+    FromEdge,
+    Direct,
 }
 
 /// One running fetch.

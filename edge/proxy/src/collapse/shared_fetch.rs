@@ -124,7 +124,7 @@ mod tests {
         fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
             let key = CacheKey::from("s http  /k");
             let demand = self.collapse.epochs.required_epoch();
-            let hop = crate::collapse::Hop::Direct;
+            let hop = crate::collapse::flight::Hop::Direct;
             Some(self.collapse.join(&key, &HeaderMap::new(), tried, demand, hop, Instant::now()))
         }
 

@@ -5,6 +5,7 @@ use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::ticket::Ticket;
 use meridian_edge_cache::store::withdrawal::is_withdrawn_public;
+use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verdict};
@@ -12,6 +13,7 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::recheck::start_recheck;
 use crate::fetch::task::Fetch;
+use crate::state::RequestSource;
 use crate::state::request_context::RequestContext;
 
 /// Why a response may not be cached or shared, and its last-resort copy, if any.
@@ -63,6 +65,26 @@ impl Fetch {
                 }
                 Err(Uncacheable { reason, last_resort: verdict.last_resort })
             }
+        }
+    }
+
+    /// Decides whether this edge keeps a cacheable response, if that came from its owner.
+    fn decide_copy(&self, head: &mut Draft) {
+        let Self { context: RequestContext { core, site, client, .. }, key, forward, leader } =
+            self;
+        let Some(outcome) = *client.owner_outcome.lock() else { return };
+        let edge = &core.edge;
+        if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
+            return;
+        }
+        head.memory_only = true;
+        let has_copy = forward.validate.is_some()
+            || forward.stale.is_some()
+            || matches!(forward.reason, Fwd::Stale | Fwd::Request);
+        // Deltas are made at the client's edge, from the versions that it has cached.
+        let needs_copy = || site.rules.find_delta_pattern(client.all_targets()).is_some();
+        if !(has_copy || needs_copy() || outcome.is_hit() && edge.peers.admit_copy()) {
+            leader.flight.set_transient();
         }
     }
 }

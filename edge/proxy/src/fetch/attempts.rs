@@ -57,10 +57,10 @@ use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::upstream_order::{
     UpstreamOrder, explain_empty_order, order_upstreams, pin_key, select_fallback_origin,
 };
-use crate::fetch::{edge_headers, owner, span};
+use crate::fetch::{edge_headers, span};
 use crate::site::{Site, evaluate};
-use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::state::{Core, owner};
 
 /// A response head with its unread body.
 pub(crate) struct UpstreamResponse {

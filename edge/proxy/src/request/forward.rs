@@ -17,14 +17,13 @@ use meridian_edge_semantics::invalidate::invalidates;
 use meridian_edge_semantics::storable::NotStorable;
 use parking_lot::Mutex;
 
-use crate::collapse::flight::WaiterGuard;
+use crate::collapse::flight::{Hop, WaiterGuard};
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
-use crate::collapse::{CollapseRole, Hop, LeaderGuard};
+use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::fallback::{find_fallback, has_stale_fallback};
-use crate::fetch::owner;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -79,7 +78,7 @@ pub(super) async fn forward_request(
     let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
     let snapshot = SendSnapshot::take(context, stale.map(|waiter| waiter.key));
     let mut priority = Priority::for_client(client, fallback.is_some());
-    let hop = stale.map(|waiter| owner::choose_hop(context, waiter.key));
+    let hop = stale.map(|waiter| context.choose_hop(waiter.key));
     if let Some(Hop::ToOwner(owner)) = &hop {
         priority.owner = Some(owner);
     }

@@ -16,7 +16,6 @@ use crate::access_rules::link_map::LinkMap;
 use crate::access_rules::progress::AccessProgress;
 use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::body::Body;
-use crate::fetch::owner;
 use crate::request::https;
 use crate::request::response_future::ResponseFuture;
 use crate::respond;
@@ -24,7 +23,7 @@ use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
-use crate::state::Core;
+use crate::state::{Core, owner};
 
 /// The edits for one response. The fields are in the order in which they are applied.
 #[derive(Default)]

@@ -29,13 +29,13 @@ use meridian_edge_upstream::body::UpstreamBody;
 use sha2::Digest as _;
 use tokio::time::{sleep, timeout};
 
-use crate::collapse::flight::FetchResult;
-use crate::collapse::{CollapseRole, FetchPurpose, Hop};
+use crate::collapse::flight::{FetchResult, Hop};
+use crate::collapse::{CollapseRole, FetchPurpose};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::connection::Connection;
 use crate::downstream::request_state::RequestState;
+use crate::fetch;
 use crate::fetch::task::Fetch;
-use crate::fetch::{self, owner};
 use crate::range::{is_sliced, slices};
 use crate::respond::negotiate::precompress;
 use crate::respond::range_outcome::RangeOutcome;
@@ -323,7 +323,7 @@ impl Prefetcher<'_> {
         let now = core.mono();
         let context = self.build_context(client);
         // An owner would answer a forced fetch from its cache.
-        let hop = if self.force { Hop::Direct } else { owner::choose_hop(&context, key) };
+        let hop = if self.force { Hop::Direct } else { context.choose_hop(key) };
         let role = core.edge.collapse.join(key, &client.headers, &[], demand, hop, now);
         let mut leader = match role {
             CollapseRole::Leader(leader) | CollapseRole::Uncollapsed(leader) => leader,

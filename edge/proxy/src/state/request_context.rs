@@ -13,18 +13,18 @@ use meridian_edge_semantics::decide::Forward;
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::identity::{Credential, Identity, is_credential_header};
 
+use crate::collapse::flight::Hop;
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::owner;
 use crate::site::identity::identify;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
 use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
-use crate::state::Core;
 use crate::state::miss_count::{choose_cause, count_miss};
+use crate::state::{Core, owner};
 
 /// Cheap to clone: a fetch holds one, and may outlive its client.
 #[derive(Clone)]
@@ -131,7 +131,7 @@ impl RequestContext {
         if self.core.is_rehearsal() {
             return CollapseRole::Uncollapsed(self.lead_alone(key));
         }
-        let hop = owner::choose_hop(self, key);
+        let hop = self.choose_hop(key);
         match collapse.join(key, &self.client.headers, tried, required, hop, now) {
             // On an uncacheable page, one anonymous failure must not lock out the logged-in clients.
             CollapseRole::Follower(guard)
@@ -145,10 +145,14 @@ impl RequestContext {
         }
     }
 
+    pub(crate) fn choose_hop(&self, key: &CacheKey) -> Hop {
+        owner::choose_hop(&self.core, &self.site, &self.client, key)
+    }
+
     /// Leads a fetch for `key` that no other request may follow.
     pub(crate) fn lead_alone(&self, key: &CacheKey) -> LeaderGuard {
         let leader = self.core.edge.collapse.lead_uncollapsed(key, self.core.mono());
-        leader.flight.set_hop(owner::choose_hop(self, key));
+        leader.flight.set_hop(self.choose_hop(key));
         leader
     }
 

@@ -1,5 +1,5 @@
-//! Fetches from the owner of a URL in the region cache: which requests go there, what the owner
-//! reports, and which of its responses are copied.
+//! Fetches from the owner of a URL in the region cache: which requests go there, and what the owner
+//! reports.
 //!
 //! # Invariants
 //! - The owner gets every GET and HEAD that misses the cache, even if earlier responses were
@@ -12,18 +12,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use meridian_edge_semantics::decide::Fwd;
-use meridian_edge_semantics::verdict::Draft;
 use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
 
-use crate::collapse::Hop;
+use crate::collapse::flight::Hop;
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::task::Fetch;
 use crate::site::Site;
 use crate::site::outcome::Outcome;
 use crate::site::traffic::findings::MissDetail;
-use crate::state::request_context::RequestContext;
-use crate::state::{Core, Edge, RequestSource};
+use crate::state::{Core, Edge};
 
 /// How the owner served a peer's request.
 const OUTCOME: HeaderName = HeaderName::from_static("meridian-outcome");
@@ -40,8 +37,7 @@ pub fn find_owner(edge: &Edge, site: &Site, key: &str) -> Option<Arc<Upstream>> 
 }
 
 /// The place in the region cache of a request that needs `key` from upstream.
-pub(crate) fn choose_hop(context: &RequestContext, key: &CacheKey) -> Hop {
-    let RequestContext { core, site, client, .. } = context;
+pub(crate) fn choose_hop(core: &Core, site: &Site, client: &ClientRequest, key: &CacheKey) -> Hop {
     if client.child.is_some() {
         return Hop::FromEdge;
     }
@@ -63,7 +59,7 @@ pub(crate) fn write_cause(headers: &mut HeaderMap, miss: &MissDetail) {
 }
 
 /// Records the report in the owner's response, by which the request of `client` is counted.
-pub(super) fn record_report(core: &Core, client: &ClientRequest, headers: &HeaderMap) {
+pub(crate) fn record_report(core: &Core, client: &ClientRequest, headers: &HeaderMap) {
     let read = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let outcome = Outcome::ALL.into_iter().find(|outcome| outcome.as_str() == read(OUTCOME));
     let outcome = outcome.unwrap_or(Outcome::Forwarded(Fwd::Miss));
@@ -74,26 +70,4 @@ pub(super) fn record_report(core: &Core, client: &ClientRequest, headers: &Heade
     // This edge may know more than `First`: it also sees the other queries of a path.
     let cause = Cause::ALL.into_iter().find(|cause| cause.name() == name && *cause != Cause::First);
     *client.miss.lock() = cause.map(|cause| MissDetail::new(cause, detail.to_owned()));
-}
-
-impl Fetch {
-    /// Decides whether this edge keeps a cacheable response, if that came from its owner.
-    pub(super) fn decide_copy(&self, head: &mut Draft) {
-        let Self { context: RequestContext { core, site, client, .. }, key, forward, leader } =
-            self;
-        let Some(outcome) = *client.owner_outcome.lock() else { return };
-        let edge = &core.edge;
-        if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
-            return;
-        }
-        head.memory_only = true;
-        let has_copy = forward.validate.is_some()
-            || forward.stale.is_some()
-            || matches!(forward.reason, Fwd::Stale | Fwd::Request);
-        // Deltas are made at the client's edge, from the versions that it has cached.
-        let needs_copy = || site.rules.find_delta_pattern(client.all_targets()).is_some();
-        if !(has_copy || needs_copy() || outcome.is_hit() && edge.peers.admit_copy()) {
-            leader.flight.set_transient();
-        }
-    }
 }
