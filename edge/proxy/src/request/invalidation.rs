@@ -63,11 +63,11 @@ impl Invalidation<'_> {
 
     /// The peers that may own a changed response.
     fn list_owners(&self, context: &RequestContext, peers: &Peers) -> Vec<Arc<Upstream>> {
-        let RequestContext { core, site, client, .. } = context;
+        let RequestContext { core, site, .. } = context;
         // Groups, functions and rewrites also affect URLs that this edge does not know.
         if self.headers.contains_key(CACHE_GROUP_INVALIDATION)
             || site.function.is_some()
-            || client.client_targets.is_some()
+            || site.config.rule.iter().any(|rule| rule.rewrite.is_some())
         {
             return peers.others.clone();
         }
