@@ -38,7 +38,7 @@ use tokio::time::timeout;
 use crate::matrix::client::{Client, PROTOCOLS, Received};
 use crate::matrix::compare::{Cell, Difference, compare_exchange, format_report};
 use crate::matrix::exchange::{Exchange, Failure, Row};
-use crate::matrix::nodes::{Nodes, ROUTES, Route};
+use crate::matrix::nodes::{Nodes, ROUTES};
 use crate::matrix::origin::{Origin, OriginProtocol, Scripts};
 
 /// A cell gives up after this many timeouts, so that a dead route does not cost one for each row.
@@ -73,12 +73,12 @@ async fn lost_headers_are_caught() {
     }
 }
 
-/// Every combination. But on a route with several nodes, none sees both the client's protocol and
+/// Every combination. But on a route through a peer, no node sees both the client's protocol and
 /// the origin's, so the client protocols take turns at the origins.
 fn list_cells(origins: &[OriginProtocol]) -> Vec<Cell> {
     let mut cells = Vec::new();
     for (route_index, route) in ROUTES.into_iter().enumerate() {
-        let count = if route == Route::Edge { origins.len() } else { 1 };
+        let count = if route.has_peer() { 1 } else { origins.len() };
         for (client_index, client) in PROTOCOLS.into_iter().enumerate() {
             let turns = origins.iter().cycle().skip(route_index + client_index).take(count);
             cells.extend(turns.map(|&origin| Cell { client, route, origin }));
