@@ -8,7 +8,7 @@
 //! - [`admin`] metrics, health, `explain`, changes by operators
 //! - [`control_plane`] registration, heartbeats, purges, sites and seed tasks
 //!
-//! An edge takes no part in consensus, and there is no third tier of edges.
+//! An edge takes no part in consensus, and a request passes at most three edges.
 
 mod admin;
 mod control_plane;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - The version of a list depends only on its content, so it is the same at all replicas.
-//! - If there are more edges than a list can hold, it has the first by name, whoever requests it.
+//! - Beyond the max length, a list keeps the first edges by name, so all edges get the same list.
 
 use std::collections::BTreeMap;
 
