@@ -32,7 +32,8 @@ impl Redirect {
 
 /// Whether `location` is the requested URL.
 pub(crate) fn is_same_url(location: &str, url: &RequestUrl<'_>) -> bool {
-    let target = match location.split_once("://") {
+    let is_absolute = !location.starts_with('/');
+    let target = match is_absolute.then(|| location.split_once("://")).flatten() {
         None => location,
         Some((scheme, rest)) => {
             let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -90,6 +91,13 @@ mod tests {
             let found = redirect(to, pattern).location(&asked).unwrap();
             assert_eq!(found.to_str().unwrap(), want, "{to} for {target}");
         }
+    }
+
+    #[test]
+    fn a_url_in_the_query_causes_no_redirect_loop() {
+        let query = Some("next=https://example.org/");
+        let url = RequestUrl { scheme: "https", host: "example.com", path: "/login", query };
+        assert_eq!(redirect("/login", "*").location(&url), None);
     }
 
     #[test]

@@ -5,6 +5,9 @@ use meridian_config::site_rule::When;
 use meridian_config::site_rule::template::{TemplatePart, parse_template};
 use regex::bytes::Regex;
 
+/// Most templates make a path longer by less than this.
+const TYPICAL_GROWTH: usize = 64;
+
 /// The parts of a request's URL that templates can refer to.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestUrl<'a> {
@@ -71,7 +74,7 @@ impl Template {
     /// Expands the template. The request's query is appended unless the template has a `?`.
     pub(crate) fn expand(&self, url: &RequestUrl<'_>) -> String {
         let stars = self.find_captures(url.path);
-        let mut text = String::new();
+        let mut text = String::with_capacity(url.path.len() + TYPICAL_GROWTH);
         for piece in &self.pieces {
             text.push_str(match piece {
                 TemplatePart::Text(text) => text,
