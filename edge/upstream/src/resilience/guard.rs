@@ -63,6 +63,12 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
+    /// Whether a response with this status may be retried.
+    #[inline]
+    pub fn has_status(&self, status: StatusCode) -> bool {
+        self.statuses.contains(&status.as_u16())
+    }
+
     /// The delay before the retry number `retries`; `None`: the origin requests a delay that is too
     /// long.
     pub fn delay(

@@ -53,8 +53,7 @@ pub fn decide_retry(
 ) -> RetryDecision {
     let is_retryable = match result {
         AttemptResult::Response(status, headers) => {
-            let is_listed = retry.statuses.contains(&status.as_u16());
-            is_listed && context.is_repeatable && !is_intentional(headers)
+            retry.has_status(status) && context.is_repeatable && !is_intentional(headers)
         }
         AttemptResult::Failed(error) if error.nothing_was_sent() && context.has_others => {
             return RetryDecision::Failover;

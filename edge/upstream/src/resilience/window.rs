@@ -13,8 +13,8 @@ const SLOTS: usize = 10;
 #[derive(Debug, Clone)]
 pub(crate) struct SlidingWindow<const K: usize> {
     started_at: Instant,
-    /// The duration of one slot.
-    width: Duration,
+    /// The duration of one slot, in microseconds.
+    width: u64,
     slots: [Slot<K>; SLOTS],
 }
 
@@ -28,13 +28,12 @@ struct Slot<const K: usize> {
 impl<const K: usize> SlidingWindow<K> {
     pub(crate) fn new(span: Duration, now: Instant) -> Self {
         let slots = u32::try_from(SLOTS).unwrap_or(u32::MAX);
-        let width = (span / slots).max(Duration::from_millis(1));
+        let width = to_micros(span / slots).max(1_000);
         Self { started_at: now, width, slots: [Slot { period: 0, counts: [0; K] }; SLOTS] }
     }
 
     fn period_at(&self, now: Instant) -> u64 {
-        let elapsed = now.saturating_duration_since(self.started_at).as_nanos();
-        u64::try_from(elapsed / self.width.as_nanos().max(1)).unwrap_or(u64::MAX)
+        to_micros(now.saturating_duration_since(self.started_at)) / self.width
     }
 
     /// Adds `n` to the counter `kind`.
@@ -62,6 +61,10 @@ impl<const K: usize> SlidingWindow<K> {
         }
         sums
     }
+}
+
+fn to_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,0 +1,124 @@
+//! Builds the request for one upstream.
+
+use std::borrow::Cow;
+
+use http::{HeaderValue, header};
+use meridian_control_wire::cursor::Cursor;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_cache::store::key::strip_unkeyed;
+use meridian_edge_upstream::request::OriginRequest;
+use meridian_edge_upstream::s3::filter_request_headers;
+use meridian_edge_upstream::server::Upstream;
+
+use crate::fetch::attempts::Attempts;
+use crate::fetch::edge_headers;
+use crate::fetch::origin_path::OriginPath;
+use crate::fetch::request_head::{ProxyIdentity, build_request_head};
+use crate::fetch::upstream_order::pin_key;
+use crate::site::evaluate;
+
+impl<'a> Attempts<'a> {
+    pub(super) fn build_request(
+        &self,
+        upstream: &Upstream,
+        body: RequestBody,
+        need: Option<&Cursor>,
+    ) -> Result<OriginRequest<'a>, FetchError> {
+        let edge = &self.core.edge;
+        let site = self.site;
+        let client = self.client;
+        let sender = ProxyIdentity {
+            via: &edge.via,
+            cdn_loop: &edge.cdn_loop,
+            preserve_host: site.preserve_host,
+            default_host: site.default_host.as_deref(),
+            forwards_host: !self.purpose.is_shared()
+                || (site.preserve_host && client.effective_host() == client.authority.as_deref())
+                || client.effective_host().is_some_and(|host| edge.is_configured_host(site, host)),
+        };
+        let mut target = self.find_target();
+        if let Some(path) = OriginPath::for_origin(site, client, upstream) {
+            target = path.map_target(&target)?.into();
+        }
+        // A shield applies the rules itself, so it needs the headers that they match on.
+        let withheld = upstream.is_shield.then_some(self.withheld);
+        let mut request =
+            build_request_head(client, withheld, target, body, upstream, &sender, self.purpose)?;
+        // Deltas are made from unencoded bodies.
+        if self.purpose.is_shared()
+            && site.rules.find_delta_pattern(client.all_targets()).is_some()
+            && !client.is_signed()
+        {
+            request.headers.set(&header::ACCEPT_ENCODING, &HeaderValue::from_static("identity"));
+        }
+        // The cached response may be from the other origin, whose dates say nothing about this one's.
+        if self.purpose.is_shared()
+            && site.find_fallback_origin(client.matched).is_some()
+            && request.headers.get("if-none-match").is_some()
+        {
+            request.headers.remove(&header::IF_MODIFIED_SINCE);
+        }
+        if upstream.bucket.is_some() {
+            filter_request_headers(&mut request.headers);
+        }
+        if upstream.is_shield {
+            edge_headers::add_all(&mut request.headers, self.core, site, client, upstream, need);
+        } else {
+            let values = client.variable_values();
+            site.rules.edit_upstream_headers(client.matched, &mut request.headers, &values);
+        }
+        // Credentials that a rule sets are the site's: the client must not inherit their login.
+        let own =
+            || client.headers.get_all(header::AUTHORIZATION).iter().map(HeaderValue::as_bytes);
+        request.pin =
+            pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
+        Ok(request)
+    }
+
+    /// The client's target, without unkeyed query parameters if the response is shared: it must not
+    /// depend on anything outside the cache key.
+    pub(super) fn find_target(&self) -> Cow<'a, str> {
+        let Self { site, client, .. } = *self;
+        let key_query =
+            self.purpose.is_shared().then(|| evaluate::query_policy(site, client.matched));
+        let target = key_query.and_then(|query| strip_unkeyed(&client.target, query));
+        target.map_or(Cow::Borrowed(&client.target), Cow::Owned)
+    }
+
+    /// The last purge that another edge must have applied: this edge's own, or that of the peer
+    /// whose purges it lacks.
+    pub(super) fn find_required_cursor(&self) -> Option<Cursor> {
+        match self.client.child.as_ref().filter(|child| child.bypass) {
+            Some(child) => child.required_cursor.clone(),
+            None => self.core.edge.cursors.required_cursor(),
+        }
+    }
+
+    /// Skips the shields if they would treat the request differently, as their response would not
+    /// belong under this edge's key. A shield matches the rules again, on a request that lacks
+    /// dropped parameters, checked credentials and more.
+    pub(super) fn skip_disagreeing_shields(&mut self) {
+        let Self { site, client, .. } = *self;
+        let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
+        if !site.rules.has_conditional_request_effects() {
+            return;
+        }
+        let at_shield =
+            self.build_request(shield, RequestBody::Empty, None).ok().and_then(|request| {
+                Some(evaluate::match_rules(
+                    site,
+                    &request.method,
+                    &Destination::resolve(&request.target.parse().ok()?),
+                    &request.headers.to_map()?,
+                    &client.visitor,
+                ))
+            });
+        if !at_shield
+            .is_some_and(|matched| site.rules.have_same_request_effects(matched, client.matched))
+        {
+            self.order.retain(|upstream| !upstream.is_shield);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Turns the response head of an upstream into one that the edge can cache or forward.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::response::Parts;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header};
+use meridian_control_wire::cursor::Cursor;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_base::message::unkeyed_input::vary_by_origin;
+use meridian_edge_semantics::derived::find_client_tag;
+use meridian_edge_semantics::hop_by_hop::remove_hop_by_hop;
+use meridian_edge_semantics::validate::Validators;
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::exchange::ConnectionLease;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::{ShieldCounters, is_from_shield, remove_internal};
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::downstream::tunnel::{OriginEnd, is_upgrade_to};
+use crate::fetch::affinity::offer_cookie;
+use crate::fetch::attempts::{Attempts, UncertainAge};
+use crate::fetch::origin_path::OriginPath;
+use crate::fetch::request_head::Purpose;
+use crate::state::{Core, owner};
+
+impl Attempts<'_> {
+    /// Converts an upstream response to the edge's own HTTP version, and cleans its headers.
+    pub(super) fn process_response(
+        &self,
+        upstream: &Upstream,
+        response: Response<()>,
+        lease: ConnectionLease,
+        need: Option<&Cursor>,
+        now: Instant,
+    ) -> Result<Response<UpstreamBody>, FetchError> {
+        let core = self.core;
+        let fill = self.read_shield_fill(upstream, response.headers(), need)?;
+        if upstream.is_peer() {
+            owner::record_report(core, self.client, response.headers());
+        }
+        let (mut head, ()) = response.into_parts();
+        if head.status == StatusCode::SWITCHING_PROTOCOLS {
+            return match self.purpose {
+                Purpose::Upgrade(protocol) if is_upgrade_to(&head.headers, protocol) => {
+                    Ok(build_upgrade_response(core, head, OriginEnd::new(lease)))
+                }
+                _ => {
+                    let upstream = upstream.name.clone();
+                    let reason = "it switched protocols unasked";
+                    Err(FetchError::HttpProtocolError { upstream, reason })
+                }
+            };
+        }
+        let received = std::mem::replace(&mut head.version, Version::HTTP_11); // RFC 9110 §2.5
+        let kinds = HeaderKinds::classify(&head.headers);
+        if kinds.contains(HeaderKinds::HOP_BY_HOP) {
+            remove_hop_by_hop(&mut head.headers);
+        }
+        if kinds.contains(HeaderKinds::INTERNAL) {
+            remove_internal(&mut head.headers);
+        }
+        // An edge of this CDN sends `Age`; other proxies may not.
+        if fill.is_none() && kinds.contains(HeaderKinds::PROXIED) {
+            head.extensions.insert(UncertainAge);
+        }
+        self.restore_etag(&mut head);
+        if let Some(path) = OriginPath::for_origin(self.site, self.client, upstream) {
+            path.map_links(&self.find_target(), &mut head.headers);
+        }
+        offer_cookie(self.site, self.client, self.withheld, upstream, &mut head.extensions);
+        if kinds.contains(HeaderKinds::CORS) {
+            vary_by_origin(&mut head.headers);
+        }
+        core.edge.via.add(&mut head.headers, received);
+        if let Some(fill) = fill {
+            head.extensions.insert(fill);
+        }
+        let body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// A 304 to a client's own condition confirms the encoding that the client has (RFC 9111
+    /// §4.3.4).
+    fn restore_etag(&self, head: &mut Parts) {
+        if head.status == StatusCode::NOT_MODIFIED
+            && matches!(self.purpose, Purpose::Pass)
+            && let Some(tag) = Validators::from_headers(&head.headers).etag
+            && let Some(client_tag) = find_client_tag(&self.client.headers, &tag)
+        {
+            head.headers.insert(header::ETAG, client_tag.to_value());
+        }
+    }
+
+    /// Purge state and lifetime of a response that came through a shield.
+    fn read_shield_fill(
+        &self,
+        upstream: &Upstream,
+        headers: &HeaderMap,
+        need: Option<&Cursor>,
+    ) -> Result<Option<ShieldFill>, FetchError> {
+        let Some(protocol) = self.core.edge.shield_protocol.as_ref().filter(|_| upstream.is_shield)
+        else {
+            return Ok(None);
+        };
+        if is_from_shield(headers) {
+            let cursors = &self.core.edge.cursors;
+            let discarded = ShieldCounters::default();
+            let counters = self.core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
+            return Ok(Some(ShieldFill::from_headers(headers, need, cursors, counters)));
+        }
+        // The upstream is not acting as a shield and has ignored the required purges, so its
+        // response may be of any age.
+        protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
+        let upstream = upstream.name.clone();
+        let reason = "it is not a shield of this edge: check the secret and the site";
+        Err(FetchError::HttpProtocolError { upstream, reason })
+    }
+}
+
+/// The head of a 101 for the client, with the origin's end of the tunnel.
+fn build_upgrade_response(
+    core: &Core,
+    mut head: Parts,
+    origin_end: OriginEnd,
+) -> Response<UpstreamBody> {
+    let protocol = head.headers.get(header::UPGRADE).cloned();
+    let received = std::mem::replace(&mut head.version, Version::HTTP_11);
+    remove_hop_by_hop(&mut head.headers);
+    core.edge.via.add(&mut head.headers, received);
+    if let Some(protocol) = protocol {
+        head.headers.insert(header::UPGRADE, protocol);
+    }
+    head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+    head.extensions.insert(origin_end);
+    Response::from_parts(head, UpstreamBody::Complete(Bytes::new()))
+}

@@ -1,0 +1,129 @@
+//! What follows a failed attempt: failover, a retry after a pause, or the end.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderName, Response};
+use meridian_edge_base::error::FetchError;
+use meridian_edge_base::message::request_body::RequestBody;
+use meridian_edge_base::message::unkeyed_input::is_override;
+use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::exchange::ExchangeFailure;
+use meridian_edge_upstream::idempotency::is_repeatable;
+use meridian_edge_upstream::resilience::deadline::Deadline;
+use meridian_edge_upstream::resilience::retry::{
+    AttemptResult, RetryContext, RetryDecision, decide_retry,
+};
+use meridian_edge_upstream::server::Upstream;
+use tokio::time::sleep;
+
+use crate::fetch::attempts::{Attempt, Attempts, Position, UpstreamResponse};
+use crate::fetch::priority::Urgency;
+
+type Outcome = Result<Response<UpstreamBody>, FetchError>;
+
+impl<'a> Attempts<'a> {
+    /// Returns the next attempt and its body once it may start, or else the final result. `spare`: a
+    /// copy of the request body.
+    pub(super) async fn prepare_retry(
+        &self,
+        failed: Position<'a>,
+        outcome: Result<Response<UpstreamBody>, ExchangeFailure>,
+        spare: Option<RequestBody>,
+        deadline: Deadline,
+    ) -> ControlFlow<Result<UpstreamResponse, FetchError>, (Attempt<'a>, RequestBody)> {
+        let (outcome, body) = match outcome {
+            Ok(response) => (Ok(response), spare),
+            Err(ExchangeFailure { error, unsent }) => (Err(error), spare.or(unsent)),
+        };
+        let plan = body.and_then(|body| Some((self.plan_retry(failed, &outcome, deadline)?, body)));
+        let Some(((mut next, delay), body)) = plan else {
+            let upstream = Arc::clone(failed.upstream);
+            return ControlFlow::Break(
+                outcome.map(|response| UpstreamResponse { response, upstream }),
+            );
+        };
+        drop(outcome); // releases the permit and the connection during the pause
+        if let Some(delay) = delay {
+            sleep(delay).await;
+            next.since = self.core.mono();
+        }
+        next.position.prior_attempts = failed.prior_attempts + 1;
+        next.position.retries = failed.retries + u32::from(delay.is_some());
+        ControlFlow::Continue((next, body))
+    }
+
+    /// The next attempt, and the pause before it unless it is a failover.
+    fn plan_retry(
+        &self,
+        failed: Position<'a>,
+        outcome: &Outcome,
+        deadline: Deadline,
+    ) -> Option<(Attempt<'a>, Option<Duration>)> {
+        let result = match outcome {
+            Ok(response) => AttemptResult::Response(response.status(), response.headers()),
+            Err(error) => AttemptResult::Failed(error),
+        };
+        let now = self.core.now();
+        let admit = |count| self.admit_next(failed.index + 1, count, now.mono).ok();
+        match choose_next_step(failed.upstream, &self.describe_retry(failed), result) {
+            RetryDecision::Stop => None,
+            RetryDecision::Failover => {
+                Some((admit(self.order.len().saturating_sub(failed.index + 1))?, None))
+            }
+            RetryDecision::Retry => {
+                let next = admit(self.order.len())?;
+                let headers = outcome.as_ref().ok().map(Response::headers);
+                let delay = failed.upstream.guard.retry.delay(failed.retries, headers, now.wall)?;
+                let is_allowed = delay < deadline.remaining(now.mono)
+                    && next
+                        .position
+                        .upstream
+                        .guard
+                        .try_spend_retry(self.core.meters.edge, now.mono);
+                is_allowed.then_some((next, Some(delay)))
+            }
+        }
+    }
+
+    fn describe_retry(&self, failed: Position<'_>) -> RetryContext {
+        let Position { upstream, index, retries, .. } = failed;
+        RetryContext {
+            is_enabled: upstream.guard.retry.enabled.unwrap_or(self.site.resilience.is_enabled),
+            retries,
+            is_repeatable: self.is_repeatable(),
+            has_others: index + 1 < self.order.len(),
+            is_needed: self.priority.urgency == Urgency::Client && !self.core.is_rehearsal(),
+        }
+    }
+
+    /// Whether the method and the forwarded headers allow sending the request again.
+    pub(super) fn is_repeatable(&self) -> bool {
+        let is_sent =
+            |name: &&HeaderName| !(self.purpose.is_shared() && is_override(name.as_str()));
+        is_repeatable(&self.client.method, self.client.headers.keys().filter(is_sent))
+    }
+}
+
+/// Applies the retry policy. A failed shield is skipped for the next one or the origin, if the
+/// request can be repeated or did not reach the shield.
+fn choose_next_step(
+    upstream: &Upstream,
+    retry: &RetryContext,
+    result: AttemptResult<'_>,
+) -> RetryDecision {
+    match result {
+        AttemptResult::Failed(error)
+            if upstream.is_shield
+                && retry.has_others
+                && !error.is_client_error()
+                && (retry.is_repeatable || error.nothing_was_sent()) =>
+        {
+            RetryDecision::Failover
+        }
+        AttemptResult::Failed(_) | AttemptResult::Response(..) => {
+            decide_retry(&upstream.guard.retry, retry, result)
+        }
+    }
+}
