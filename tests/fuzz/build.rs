@@ -5,10 +5,10 @@
 use std::path::{Path};
 use std::{env, fs};
 
-const FAST_PATH: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "pub fn parse_request(", "fn needs_hyper("];
+const PLAIN_REQUEST: [&str; 4] = ["thread_local!", "const MAX_HEADERS:", "pub fn parse_request(", "fn needs_hyper("];
 
 fn main() {
-    copy_items("../../edge/proxy/src/request/fast_path.rs", &FAST_PATH);
+    copy_items("../../edge/http/src/plain_request.rs", &PLAIN_REQUEST);
     copy_items("../../edge/http/src/http1/writer.rs", &["pub fn has_content_length(", "fn is_decimal("]);
 }
 

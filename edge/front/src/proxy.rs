@@ -49,6 +49,7 @@ use meridian_control_wire::problem::ErrorCode;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_http::connection_auth::is_single_client;
+use meridian_edge_http::header_pool::recycle_map;
 use meridian_edge_http::listener::connection::Connection;
 use meridian_edge_http::listener::limits::Limits;
 use meridian_edge_http::listener::service::HttpService;
@@ -270,6 +271,8 @@ impl ProxyInner {
                     Box::pin(async move { inner.failover.refetch(&input, head, range).await })
                 }),
             );
+        } else {
+            recycle_map(&mut head.headers);
         }
         headers::strip_hop_by_hop(&mut response.headers);
         remove_announcement(&mut response.headers);

@@ -3,6 +3,7 @@
 //! Servers:
 //! - [`listener`] accepts connections, detects their protocol, limits and drains them; [`start`] opens one
 //! - [`http2`] HTTP/2, on the codec in `edge/http2`; [`http2_frames`] limits control frames; [`http3`] HTTP/3
+//! - [`plain_request`] and [`plain_response`] the usual HTTP/1.1 exchange, without hyper
 //! - [`http1_framing`] where HTTP/1 requests end; [`ambiguous_request`] rejects request smuggling
 //! - [`client_body`] request bodies; [`interim`] 1xx responses; [`head`] final response heads; [`trailers`]
 //! - [`forwarded`] the client behind trusted proxies; [`connection_auth`] NTLM and Negotiate
@@ -29,5 +30,7 @@ pub mod interim;
 pub mod linger;
 pub mod listener;
 pub mod loopback;
+pub mod plain_request;
+pub mod plain_response;
 pub mod start;
 pub mod trailers;

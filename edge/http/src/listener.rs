@@ -5,7 +5,7 @@
 //! - [`quic`] HTTP/3 with the same service and limits
 //! - [`proxy_header`] the client address behind a load balancer · [`tls`] TLS on the same port
 //! - `serve_connection`: one connection, from its first byte to its end · `detect`: TLS, HTTP/1.1
-//!   or HTTP/2
+//!   or HTTP/2 · `plain`: HTTP/1.1 without hyper
 //! - [`connection`] the state and deadlines of a connection · `idle`: connections without a request
 //! - `in_flight`: one request in any HTTP version, until its response is sent · `socket`: socket
 //!   I/O and closing
@@ -29,6 +29,7 @@ mod tls;
 mod detect;
 mod idle;
 mod in_flight;
+mod plain;
 mod serve_connection;
 mod socket;
 

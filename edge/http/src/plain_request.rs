@@ -1,15 +1,13 @@
-//! The fast path: parses plain GETs at the socket, so that [`crate::request::hit`] can write their
-//! hits there. hyper would cost more than the rest of a hit.
+//! Parses plain requests at the socket, for edges and front doors. hyper would cost more than the
+//! rest of a hit.
 //!
 //! A plain request is an HTTP/1.1 GET for a path, without a body, conditions, ranges, or connection
-//! options. Over HTTP/2 the hit of such a request gets the same head as text, which avoids a header
-//! map. A POST that arrives in one read is parsed here, too. All other requests go to hyper.
+//! options. A POST that arrives in one read is parsed here, too. All other requests go to hyper.
 //!
 //! # Invariants
 //! - hyper uses the same parser, and the only framing accepted here is one `Content-Length` in
 //!   plain digits that ends where the read ends. So both always agree on where the next request
 //!   starts.
-//! - These requests go through [`crate::request::driver`] like all others.
 
 use std::cell::RefCell;
 use std::mem::MaybeUninit;
@@ -18,10 +16,14 @@ use bytes::BytesMut;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Request, Uri, Version};
 use httparse::Status;
-use meridian_config::edge::Accept;
-use meridian_edge_http::client_body::ClientBody;
-use meridian_edge_http::header_pool::take_map;
-use meridian_edge_http::http1::writer::has_content_length;
+
+use crate::client_body::ClientBody;
+use crate::header_pool::take_map;
+use crate::http1::limits::HeadLimits;
+use crate::http1::writer::has_content_length;
+
+/// Size of a read between requests: most heads are smaller.
+pub const READ_SIZE: usize = 4096;
 
 thread_local! {
     /// Shared buffer that request heads are copied into consecutively. It is reused when no request
@@ -33,7 +35,8 @@ thread_local! {
 const MAX_HEADERS: usize = 64;
 
 /// Whether a request over HTTP/2 is plain.
-pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
+#[inline]
+pub fn is_plain_http2(request: &Request<ClientBody>) -> bool {
     request.version() == Version::HTTP_2
         && *request.method() == Method::GET
         && matches!(request.body(), ClientBody::None)
@@ -43,7 +46,7 @@ pub(crate) fn is_plain_http2(request: &Request<ClientBody>) -> bool {
 /// Parses `message` if it is exactly one plain request, or one POST that is plain except for its
 /// body. The parser accepts a bare LF as a line ending, but such requests are left to hyper.
 #[inline]
-pub fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBody>> {
+pub fn parse_request(message: &[u8], limits: HeadLimits) -> Option<Request<ClientBody>> {
     let is_post = !message.starts_with(b"GET ");
     if is_post && !message.starts_with(b"POST ") {
         return None;
@@ -61,8 +64,7 @@ pub fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBo
     };
     let (head, body) = message.split_at_checked(length)?;
     let is_complete = head.ends_with(b"\r\n\r\n") && (is_post || body.is_empty());
-    let is_within_limits = head.len() as u64 <= limits.max_header_size.get()
-        && parsed.headers.len() <= usize::from(limits.max_headers.get());
+    let is_within_limits = head.len() <= limits.bytes && parsed.headers.len() <= limits.headers;
     let target = parsed.path.filter(|target| target.starts_with('/'))?;
     if !is_complete || !is_within_limits || parsed.version != Some(1) {
         return None;
@@ -92,6 +94,7 @@ pub fn parse_request(message: &[u8], limits: &Accept) -> Option<Request<ClientBo
 }
 
 /// Whether a request with this header is not plain.
+#[inline]
 fn needs_hyper(name: &HeaderName, value: &[u8]) -> bool {
     match *name {
         header::CONNECTION => !value.eq_ignore_ascii_case(b"keep-alive"),
@@ -135,7 +138,7 @@ mod tests {
         ];
         for (method, rest, want) in rows {
             let message = format!("{method} / HTTP/1.1\r\nHost: h\r\n{rest}");
-            let request = parse_request(message.as_bytes(), &Accept::default());
+            let request = parse_request(message.as_bytes(), HeadLimits { headers: 9, bytes: 999 });
             assert_eq!(request.is_some(), want.is_some(), "{message:?}");
             if let Some((request, want)) = request.zip(want) {
                 assert_eq!(request.method(), method);

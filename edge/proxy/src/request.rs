@@ -1,6 +1,6 @@
 //! Takes a request from its connection to its response. Start reading at [`driver`].
 //!
-//! - [`handler`] takes requests from a connection; [`fast_path`] parses plain ones without hyper
+//! - [`handler`] takes requests from a connection
 //! - [`driver`] runs the phases on one [`session`], and applies the [`response_edits`] once
 //! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
 //! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`],
@@ -22,7 +22,6 @@ mod check_access;
 mod check_miss;
 mod delta;
 mod driver;
-pub mod fast_path;
 mod forward;
 pub mod handler;
 mod hit;

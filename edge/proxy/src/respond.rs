@@ -23,6 +23,7 @@ use meridian_edge_base::message::header_value_cache;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines};
+use meridian_edge_http::header_pool::take_map;
 use meridian_edge_http::http1::writer::MAX_COPY;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::exchange::RequestView;
@@ -581,6 +582,7 @@ pub fn problem(method: &Method, status: StatusCode, code: &str, detail: &str) ->
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
+    *headers = take_map(4);
     headers.insert(header::CONTENT_LENGTH, length);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -16,12 +16,13 @@ use meridian_config::edge::Edge as EdgeConfig;
 use meridian_config::load::parse;
 use meridian_edge_base::sys::clock::{Clock, SystemClock};
 use meridian_edge_cache::purge::control_lag::{ControlLag, SyncPoint};
+use meridian_edge_http::http1::limits::HeadLimits;
+use meridian_edge_http::plain_request::parse_request;
 use meridian_edge_proxy::access_rules::decision::ACCESS_CHECKS;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::downstream::connection::Connection;
 use meridian_edge_proxy::downstream::http1_socket::FastPathResult;
 use meridian_edge_proxy::downstream::serve::Handler as _;
-use meridian_edge_proxy::request::fast_path;
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::counters::LagAction;
 use meridian_edge_proxy::site::outcome::Outcome;
@@ -330,8 +331,8 @@ impl TestEdge {
                 FastPathResult::UseHyper => panic!("this request is not plain: {head}"),
             }
         } else {
-            let request =
-                fast_path::parse_request(head.as_bytes(), &edge.settings().accept).unwrap();
+            let limits = HeadLimits { headers: 64, bytes: 4096 };
+            let request = parse_request(head.as_bytes(), limits).unwrap();
             Err(self.clients.call(request, &connection, address, None).into_pending())
         };
         let (status, mut fields, body) = match answer {

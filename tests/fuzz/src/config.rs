@@ -9,13 +9,6 @@ impl<T> Value<T> {
     }
 }
 
-pub(crate) mod edge {
-    pub(crate) struct Accept {
-        pub(crate) max_header_size: crate::config::Value<u64>,
-        pub(crate) max_headers: crate::config::Value<u16>,
-    }
-}
-
 pub(crate) mod control {
     pub(crate) mod steering {
         pub(crate) struct Dns {

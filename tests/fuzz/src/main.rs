@@ -3,7 +3,7 @@
 //! - Targets, each with its seeds: [`requests`], [`responses`], [`frames`], [`hpack`], [`front`]
 //! - [`finding`] records disagreements; [`http_message`] is what is compared; [`pipe`] feeds hyper
 //!   and h2
-//! - [`config`], [`fast_path`], [`http`](mod@http), [`http1`], [`front`] and [`hpack`] include
+//! - [`config`], [`plain_request`], [`http`](mod@http), [`http1`], [`front`] and [`hpack`] include
 //!   the product's files under the paths that these expect, because compiling their crates would
 //!   take minutes
 
@@ -14,7 +14,6 @@ extern crate self as meridian_config;
 mod config;
 #[path = "../../../edge/front/src/dns_message.rs"]
 mod dns_message;
-mod fast_path;
 mod finding;
 mod frames;
 mod front;
@@ -25,6 +24,7 @@ mod http;
 mod http1;
 mod http_message;
 mod pipe;
+mod plain_request;
 mod requests;
 mod responses;
 
@@ -32,7 +32,7 @@ use std::path::{PathBuf};
 use std::sync::{LazyLock, Mutex};
 use std::{env, fs};
 
-use crate::config::{control, edge};
+use crate::config::control;
 use crate::finding::{Check, Recorder};
 use crate::hpack::{frame, huffman, table};
 

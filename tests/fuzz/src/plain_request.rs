@@ -1,4 +1,4 @@
-//! The parser in `edge/proxy/src/request/fast_path.rs`, copied by the build script.
+//! The parser in `edge/http/src/plain_request.rs`, copied by the build script.
 
 #[path = "../../../edge/http/src/header_pool.rs"]
 mod header_pool;
@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use http::header::{self, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Uri};
 use httparse::Status;
-use meridian_config::edge::Accept;
 
 use self::header_pool::take_map;
+use crate::http1::limits::HeadLimits;
 
 pub(crate) enum ClientBody {
     None,
@@ -26,4 +26,4 @@ impl ClientBody {
 }
 
 include!(concat!(env!("OUT_DIR"), "/writer.rs"));
-include!(concat!(env!("OUT_DIR"), "/fast_path.rs"));
+include!(concat!(env!("OUT_DIR"), "/plain_request.rs"));

@@ -13,15 +13,14 @@ use http::{Request, Response};
 use hyper::body::{Incoming};
 use hyper::server::conn::http1::{Builder};
 use hyper::service::service_fn;
-use meridian_config::edge::{Accept};
 use tokio::io::{ReadBuf};
 
-use crate::config::{Value};
-use crate::fast_path;
 use crate::finding::{Checked, Finding, require, require_equal};
 use crate::http::http1_framing::{BodyFraming, Framing};
+use crate::http1::limits::HeadLimits;
 use crate::http_message::{End, Message, has_bare_cr, has_bare_lf};
 use crate::pipe::{Pipe, poll_until_idle};
+use crate::plain_request;
 
 pub(crate) const SEEDS: &[&[u8]] = &[
     b"GET /a?b=c HTTP/1.1\r\nHost: a\r\nAccept: */*\r\nX: 1\r\nX:\r\n\r\n",
@@ -35,7 +34,7 @@ pub(crate) const SEEDS: &[&[u8]] = &[
     b"CONNECT a:1 HTTP/1.1\r\nConnection: close, upgrade\r\nUpgrade: a\r\n\r\n",
 ];
 
-const LIMITS: Accept = Accept { max_header_size: Value(1 << 16), max_headers: Value(100) };
+const LIMITS: HeadLimits = HeadLimits { headers: 100, bytes: 1 << 16 };
 
 /// The first request of a connection, according to hyper.
 struct Parsed {
@@ -92,9 +91,9 @@ fn check_escaping(passed: &[u8], raw: &Message) -> Checked {
 }
 
 fn check_fast_path(bytes: &[u8], parsed: Option<&Parsed>) -> Checked {
-    let Some(request) = fast_path::parse_request(bytes, &LIMITS) else { return Ok(()) };
+    let Some(request) = plain_request::parse_request(bytes, LIMITS) else { return Ok(()) };
     let mut ours = Message { end: End::Complete, ..Message::from_request(&request) };
-    if let fast_path::ClientBody::Whole(body) = request.body() {
+    if let plain_request::ClientBody::Whole(body) = request.body() {
         ours.body = body.to_vec();
     }
     let parsed = parsed.ok_or_else(|| Finding::new("fast path accepts, hyper rejects", &ours))?;

@@ -14,12 +14,12 @@ pub const MAX_TRAILER_SECTION: usize = 64 * 1024;
 /// edges add.
 pub const MAX_HEADERS: usize = 1_024 + 128;
 
-/// Limits for the head of a response.
+/// Limits for the head of a message.
 #[derive(Debug, Clone, Copy)]
 pub struct HeadLimits {
     /// Max number of headers, at most [`MAX_HEADERS`].
     pub headers: usize,
-    /// Max size of the status line and all headers.
+    /// Max size of the first line and all headers.
     pub bytes: usize,
 }
 

@@ -302,6 +302,11 @@ impl Connection {
         state.has_body &= state.requests > 0; // an idle connection has read everything
     }
 
+    /// Whether the connection closes after its current requests.
+    pub(super) fn is_draining(&self) -> bool {
+        self.state().drain_timeout.is_some()
+    }
+
     pub(super) fn set_body_framing(&self, body_framing: BodyFraming) {
         self.state().body_framing = Some(body_framing);
     }

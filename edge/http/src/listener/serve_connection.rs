@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use http::header::{CONNECTION, HeaderValue};
 use http::{Request, StatusCode, Version};
 use hyper::body::Incoming;
@@ -20,6 +22,7 @@ use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 
 use crate::client_body::ClientBody;
+use crate::http1::limits::HeadLimits;
 use crate::http1_framing::BodyFraming;
 use crate::http2::service::Service;
 use crate::http2::{self, Http2};
@@ -30,6 +33,7 @@ use crate::listener::detect::{Detected, detect_protocol};
 use crate::listener::idle::CLOSE_TIMEOUT;
 use crate::listener::in_flight::{self, ResponseFuture, TrackedBody};
 use crate::listener::limits::{Limits, TimeoutKind};
+use crate::listener::plain::{PlainConnection, PlainEnd};
 use crate::listener::proxy_header::read_proxy_header;
 use crate::listener::service::HttpService;
 use crate::listener::socket::Socket;
@@ -125,6 +129,17 @@ impl<S: HttpService> ConnectionServer<S> {
     }
 
     async fn serve_http1(self: &Arc<Self>, mut socket: Socket, connection: &Arc<Connection>) {
+        if S::IS_PUBLIC {
+            let Self { service, limits, stop, close_idle, .. } = &**self;
+            let limits = HeadLimits { headers: limits.max_headers, bytes: limits.head_size };
+            let plain = PlainConnection { socket: &mut socket, connection, service, limits, stop };
+            // It finds the start of a drain in `connection`.
+            let end = self.drive(plain.serve(), |_| (), connection, close_idle, CLOSE_TIMEOUT);
+            if end.await != Some(PlainEnd::NeedsHyper) {
+                return;
+            }
+            socket.enable_framing();
+        }
         let service = service_fn(|request: Request<Incoming>| {
             connection.set_body_framing(BodyFraming::from_body(request.body()));
             let has_interims = S::IS_PUBLIC && request.version() == Version::HTTP_11;
@@ -142,9 +157,6 @@ impl<S: HttpService> ConnectionServer<S> {
                 Ok::<_, Infallible>(response)
             }
         });
-        if S::IS_PUBLIC {
-            socket.enable_framing();
-        }
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
@@ -177,45 +189,69 @@ impl<S: HttpService> ConnectionServer<S> {
 
     /// Polls a connection until it finishes, times out, or is closed by its service or the
     /// listener. `shut_down` starts a graceful shutdown. If `stop` caused that, the connection may
-    /// stay open for `linger` after its last request.
-    async fn drive<E: Display, C: Future<Output = Result<(), E>>>(
+    /// stay open for `linger` after its last request. Returns the result of `serving`, if it
+    /// succeeded.
+    async fn drive<T, E: Display, C: Future<Output = Result<T, E>>>(
         &self,
         serving: C,
         shut_down: impl Fn(Pin<&mut C>),
         connection: &Connection,
         stop: &CancellationToken,
         linger: Duration,
-    ) {
+    ) -> Option<T> {
         let mut serving = pin!(serving);
         let mut is_draining = false;
         loop {
-            tokio::select! {
+            // Each of these signals takes a lock when it is polled. `FuturesUnordered` polls them only
+            // when one has fired, and not each time that the connection wakes the task.
+            let signal = self.wait_for_signal(connection, stop, is_draining);
+            let mut signals = FuturesUnordered::from_iter([signal]);
+            let signal = tokio::select! {
                 biased; // prefers a request that has already arrived
-                () = connection.closed.notified() => return,
+                () = connection.closed.notified() => return None,
                 ended = serving.as_mut() => {
-                    if let Err(error) = ended {
-                        tracing::debug!(%error, "connection broke");
-                    }
-                    return;
+                    return ended.inspect_err(|error| tracing::debug!(%error, "connection broke")).ok();
                 }
-                () = connection.repoll.notified() => continue,
-                limit = connection.wait_for_timeout(&self.limits) => {
-                    if is_draining && limit == TimeoutKind::Idle {
-                        return;
-                    }
+                signal = signals.select_next_some() => signal,
+            };
+            match signal {
+                Signal::Repoll => continue,
+                Signal::Timeout(TimeoutKind::Idle) if is_draining => return None,
+                Signal::Timeout(limit) => {
                     self.service.record_timeout(limit);
                     if limit != TimeoutKind::Idle {
-                        return;
+                        return None;
                     }
                 }
-                () = stop.cancelled(), if !is_draining => {}
-                () = connection.drain.notified(), if !is_draining => {}
+                Signal::Drain => {}
             }
             is_draining = true;
             connection.start_drain(if stop.is_cancelled() { linger } else { CLOSE_TIMEOUT });
             shut_down(serving.as_mut());
         }
     }
+
+    async fn wait_for_signal(
+        &self,
+        connection: &Connection,
+        stop: &CancellationToken,
+        is_draining: bool,
+    ) -> Signal {
+        tokio::select! {
+            biased;
+            () = connection.repoll.notified() => Signal::Repoll,
+            limit = connection.wait_for_timeout(&self.limits) => Signal::Timeout(limit),
+            () = stop.cancelled(), if !is_draining => Signal::Drain,
+            () = connection.drain.notified(), if !is_draining => Signal::Drain,
+        }
+    }
+}
+
+/// An event that interrupts the serving of a connection.
+enum Signal {
+    Repoll,
+    Timeout(TimeoutKind),
+    Drain,
 }
 
 /// Serves the streams of one HTTP/2 connection.

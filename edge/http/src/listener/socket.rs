@@ -2,6 +2,7 @@
 //! the connection requests.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,6 +17,7 @@ use crate::http1_framing::Framing;
 use crate::http2::service::Transport;
 use crate::linger::{Linger, LingerLimits};
 use crate::listener::connection::Connection;
+use crate::plain_request::READ_SIZE;
 
 #[derive(Debug)]
 pub(super) struct Socket {
@@ -52,6 +54,24 @@ impl Socket {
     pub(super) fn unread(&mut self, mut buffered: BytesMut) {
         buffered.extend_from_slice(&self.buffered);
         self.buffered = buffered.freeze();
+    }
+
+    /// Resolves when the client disconnects during its request. A pipelined request is buffered,
+    /// and a disconnect behind it is only noticed when it is handled.
+    pub(super) fn poll_disconnect(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        if !self.buffered.is_empty() {
+            return Poll::Pending;
+        }
+        let mut storage = [const { MaybeUninit::uninit() }; READ_SIZE];
+        let mut buf = ReadBuf::uninit(&mut storage);
+        match ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf)) {
+            Ok(()) if buf.filled().is_empty() => Poll::Ready(io::ErrorKind::UnexpectedEof.into()),
+            Ok(()) => {
+                self.buffered = Bytes::copy_from_slice(buf.filled());
+                Poll::Pending
+            }
+            Err(error) => Poll::Ready(error),
+        }
     }
 
     /// Completes the TLS handshake that the client has started. From now on the socket reads and

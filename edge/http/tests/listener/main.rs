@@ -3,4 +3,5 @@
 mod client;
 mod identity;
 mod listener;
+mod plain;
 mod tls;

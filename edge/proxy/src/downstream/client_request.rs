@@ -70,7 +70,7 @@ pub(crate) struct ClientRequest {
     pub(crate) received_at: Instant,
     /// Set if another edge of this CDN sent the request.
     pub(crate) child: Option<Arc<ChildEdge>>,
-    /// Whether the request is plain ([`crate::request::fast_path`]), so that stored response heads
+    /// Whether the request is plain ([`meridian_edge_http::plain_request`]), so that stored response heads
     /// can be sent unchanged.
     pub(crate) is_plain: bool,
     /// The client-facing URL, if it differs from `target`.

@@ -1,7 +1,5 @@
-//! Responses to plain requests ([`crate::request::fast_path`]) other than hits, written without
+//! Responses to [plain requests](meridian_edge_http::plain_request) other than hits, written without
 //! hyper, which would need buffers and a parser for each connection.
-//!
-//! They have the same headers as hyper's responses.
 
 use std::future::poll_fn;
 use std::io;
@@ -9,17 +7,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::UNIX_EPOCH;
 
-use http::header::{self, HeaderValue};
-use http::{Response, StatusCode};
-use http_body::Body as _;
-use hyper::ext::ReasonPhrase;
+use http::Response;
 use meridian_edge_base::message::header_value_cache;
 use meridian_edge_base::sys::net::Socket;
-use meridian_edge_http::header_pool::recycle_map;
-use meridian_edge_http::http1::writer::{
-    self, MAX_COPY, MessageWriter, SendError, set_content_length, write_header,
-};
-use meridian_edge_semantics::lookup::{has_header, list_lines};
+use meridian_edge_http::http1::writer::{MAX_COPY, MessageWriter, SendError};
+use meridian_edge_http::plain_response::{begin_head, find_length, finish_head, has_close};
 use tokio::io::AsyncWrite;
 
 use crate::downstream::body::Body;
@@ -27,9 +19,6 @@ use crate::downstream::connection::Connection;
 use crate::downstream::http1_socket::{
     DirectWrite, FastPathHandler, Http1Socket, PendingResponse, UnsentBody,
 };
-
-/// Spare capacity for additional headers.
-const EXTRA_HEAD_CAPACITY: usize = 128;
 
 /// Waits for a response, and sends interim responses meanwhile. A small response is sent like a
 /// hit, and `None` is returned. Any other is returned boxed, so that idle connections need no
@@ -111,65 +100,22 @@ pub(crate) fn write_small(response: &mut Response<Body>, connection: &Connection
 }
 
 fn ends_connection(response: &Response<Body>, connection: &Connection) -> bool {
-    connection.is_closing()
-        || list_lines(response.headers(), &header::CONNECTION)
-            .next()
-            .is_some_and(|value| value == "close")
+    connection.is_closing() || has_close(response.headers())
 }
 
-/// Serializes the head of the response to an HTTP/1.1 GET or POST without `TE` (RFC 9112 §6.3).
-/// Also returns the body length, or `None` if the body is chunked.
+/// Serializes the head. Also returns the body length, or `None` if the body is chunked.
 fn write_head(
     response: &mut Response<Body>,
     connection: &Connection,
     is_last: bool,
 ) -> (Vec<u8>, Option<u64>) {
-    let body = response.body_mut();
-    let length = if body.is_end_stream() { Some(0) } else { body.size_hint().exact() };
-    let mut lines = body.take_head().unwrap_or_else(|| begin_head(response, connection, length));
-    if is_last {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    for (name, value) in response.headers() {
-        write_header(&mut lines, name, value);
-    }
-    recycle_map(response.headers_mut());
-    lines.extend_from_slice(b"\r\n");
-    (lines, length)
-}
-
-/// Writes the status line and a missing `Date`, and sets the framing headers.
-fn begin_head(
-    response: &mut Response<Body>,
-    connection: &Connection,
-    length: Option<u64>,
-) -> Vec<u8> {
-    let status = response.status();
-    let headers = response.headers_mut();
-    match length {
-        None => {
-            headers.remove(header::CONTENT_LENGTH);
-            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        }
-        Some(_) if matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => {}
-        Some(length) => set_content_length(headers, length),
-    }
-    let small = length.filter(|length| *length <= MAX_COPY as u64).unwrap_or_default();
-    let mut lines = Vec::with_capacity(
-        writer::encoded_len(headers)
-            + EXTRA_HEAD_CAPACITY
-            + usize::try_from(small).unwrap_or_default(),
-    );
-    let reason = response.extensions().get::<ReasonPhrase>().map(ReasonPhrase::as_bytes);
-    let reason = reason.or(status.canonical_reason().map(str::as_bytes)).unwrap_or_default();
-    for part in [b"HTTP/1.1 ", status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
-        lines.extend_from_slice(part);
-    }
-    if !has_header(response.headers(), &header::DATE) {
+    let write_date = |lines: &mut Vec<u8>| {
         let now = connection.date().duration_since(UNIX_EPOCH).unwrap_or_default();
-        lines.extend_from_slice(b"date: ");
-        header_value_cache::write_date(&mut lines, now.as_secs());
-        lines.extend_from_slice(b"\r\n");
-    }
-    lines
+        header_value_cache::write_date(lines, now.as_secs());
+    };
+    let length = find_length(response.body());
+    let serialized = response.body_mut().take_head();
+    let mut lines = serialized.unwrap_or_else(|| begin_head(response, length, write_date));
+    finish_head(&mut lines, response.headers_mut(), is_last);
+    (lines, length)
 }

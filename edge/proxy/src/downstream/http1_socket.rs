@@ -27,6 +27,7 @@ use meridian_edge_http::batch::{JoinBatch, join_batch};
 use meridian_edge_http::http1_framing::{BodyFraming, Framing};
 use meridian_edge_http::http2_frames::IoProgress;
 use meridian_edge_http::linger::{Linger, LingerLimits};
+use meridian_edge_http::plain_request::READ_SIZE;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -35,9 +36,6 @@ use crate::downstream::body::Body;
 use crate::downstream::connection::Connection;
 use crate::downstream::disk_body::DiskSendfile;
 use crate::downstream::record::RequestRecord;
-
-/// Size of a read between requests: most heads are smaller.
-const READ_SIZE: usize = 4096;
 
 /// The first byte of every HTTP/1 response.
 const FIRST_BYTE: &[u8] = b"H";

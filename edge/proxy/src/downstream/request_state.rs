@@ -60,7 +60,7 @@ pub(crate) struct RequestState<'c> {
     pub(crate) visitor: Visitor,
     /// Set if the client is another edge of this CDN.
     pub(crate) child: Option<Arc<ChildEdge>>,
-    /// Whether the request is plain ([`crate::request::fast_path`]).
+    /// Whether the request is plain ([`meridian_edge_http::plain_request`]).
     pub(crate) is_plain: bool,
     /// The client-facing URLs, if a rule has rewritten the path.
     pub(crate) client_targets: Option<Arc<ClientTargets>>,

@@ -15,7 +15,9 @@ use meridian_edge_base::message::proxy_headers::remove_untrusted_real_ip;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
 use meridian_edge_http::header_pool::recycle_map;
+use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::interim::Interims;
+use meridian_edge_http::plain_request::{is_plain_http2, parse_request};
 
 use crate::access_rules::decision::client_address;
 use crate::downstream::access_log::line::{ClientInfo, PendingLine};
@@ -30,7 +32,7 @@ use crate::downstream::tunnel::Tunnel;
 use crate::request::driver::{Handled, handle_request};
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::HitFormat;
-use crate::request::{fast_path, markers, span};
+use crate::request::{markers, span};
 use crate::site::settings::EdgeSettings;
 use crate::state::{Core, RequestSource};
 
@@ -96,8 +98,7 @@ impl ClientHandler {
     ) -> ResponseFuture {
         let line = Self::start_log_line(core, settings, request, state);
         let mut record = RequestRecord::begin(&state.peer.connection.rate, line);
-        state.is_plain =
-            span.is_none() && !core.is_rehearsal() && fast_path::is_plain_http2(request);
+        state.is_plain = span.is_none() && !core.is_rehearsal() && is_plain_http2(request);
         record.span = span;
         let hit_format = if state.is_plain { HitFormat::Http2 } else { HitFormat::Response };
         let mut future = handle_request(core, settings, request, state, hit_format).into_response();
@@ -167,7 +168,11 @@ impl Handler for ClientHandler {
         address: SocketAddr,
     ) -> FastPathResult {
         let settings = self.0.edge.settings();
-        let Some(mut request) = fast_path::parse_request(message, &settings.accept) else {
+        let limits = HeadLimits {
+            headers: settings.accept.max_headers.get().into(),
+            bytes: settings.accept.max_header_size.to_usize(),
+        };
+        let Some(mut request) = parse_request(message, limits) else {
             return FastPathResult::UseHyper;
         };
         let mut state = RequestState::new(connection, address);

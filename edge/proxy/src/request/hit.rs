@@ -1,4 +1,4 @@
-//! Serves a hit. The hit of a [plain](crate::request::fast_path) request is written straight from
+//! Serves a hit. The hit of a [plain](meridian_edge_http::plain_request) request is written straight from
 //! the cached bytes; any other becomes a `Response`. Both have the same headers.
 
 use std::sync::Arc;
