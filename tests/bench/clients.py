@@ -7,7 +7,7 @@ import re
 import subprocess
 import tempfile
 
-from servers import BOTH_CORES, CIPHER, CLIENT_CORE, CURVE, Failed
+from servers import CIPHER, CLIENT_CORE, CURVE, Failed
 
 HERE = pathlib.Path(__file__).resolve().parent
 CONNECTIONS = 64
@@ -20,12 +20,12 @@ def on_client_core(*command, core=CLIENT_CORE, **more):
                           capture_output=True, stdin=subprocess.DEVNULL, env={**os.environ, **more}).stdout
 
 
-def wrk(server, seconds, path, *mode, over_tls=False, at=None, threads=1):
+def wrk(server, seconds, path, *mode, over_tls=False, at=None, threads=1, core=CLIENT_CORE):
     base = f"https://{server.https}" if over_tls else f"http://{at or server.address}"
     more = {"OPENSSL_CONF": str(server.certificate.settings)} if over_tls else {}
     more |= {"DELAY_MS": str(1000 // max_rate)} if max_rate else {}
     said = on_client_core("wrk", f"-t{threads}", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", HERE / "ask.lua",
-                          f"{base}{path}", "--", *mode, core=CLIENT_CORE if threads == 1 else BOTH_CORES, **more)
+                          f"{base}{path}", "--", *mode, core=core, **more)
     found = json.loads(said.splitlines()[-1])
     if found.pop("errors"):
         raise Failed(f"{server.name}: {said}")

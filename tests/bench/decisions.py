@@ -18,13 +18,14 @@ class Decision(typing.NamedTuple):
     nginx_location: str = ""
     nginx_module: str = ""  # a module that has to be loaded
     varnish: str = ""  # empty: Debian's cannot do it
+    caddy: str = ""  # empty: it needs a cache
     files: dict = {}  # names and contents, in the folder of the configuration
     path: str = OBJECT
     nginx_path: str = ""  # if it is another one
     status: int = 200
 
     def path_for(self, server):
-        return self.nginx_path if server.name == "nginx" and self.nginx_path else self.path
+        return self.nginx_path if server.name.endswith("nginx") and self.nginx_path else self.path
 
 
 def signed():
@@ -62,6 +63,7 @@ sub vcl_recv {
 sub vcl_synth {
     if (resp.status == 301) { set resp.http.Location = resp.reason; return (deliver); }
 }""",
+        caddy="@old path_regexp old ^/old/(.*)$\n    redir @old /new/{re.old.1} permanent",
         path="/old/a",
         status=301,
     ),

@@ -7,14 +7,16 @@ import contextlib
 import json
 import os
 import resource
+import signal
 import socket
 import ssl
+import subprocess
 import time
 import urllib.request
 
 import clients
 from clients import wrk
-from servers import PATIENCE, Failed, wait_until
+from servers import BOTH_CORES, PATIENCE, Failed, wait_until
 
 OBJECT = "/1024"
 
@@ -63,7 +65,38 @@ def forwarded(path, mode):
         if reached < found["requests"]:
             raise Failed(f"{server.name}: {reached} of {found['requests']} requests reached the origin")
         return found
-    return cost(send)
+    return send
+
+
+def send_hits(server, options):
+    return wrk(server, options.seconds, OBJECT, "same")
+
+
+def system_calls(send):
+    """System calls of the server per request, and how often it was woken. Tracing would change both, so perf counts."""
+    def measured(server, options):
+        pids = ",".join(map(str, server.list_processes()))
+        command = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter,context-switches", "-p", pids, "-D", "-1",
+                   "--control", "fd:0,1"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+                              text=True) as perf:
+            try:
+                print("enable", file=perf.stdin, flush=True)
+                if not perf.stdout.readline():
+                    raise Failed(f"perf cannot count system calls: {perf.stderr.read()}")
+                requests = send(server, options)["requests"]
+            finally:
+                perf.send_signal(signal.SIGINT)
+            calls, wakeups = (int(line.split(",")[0]) / requests for line in perf.stderr if line[0].isdigit())
+        return {"figure": calls, "more": {"wake-ups": wakeups}}
+    return measured
+
+
+def share_of_edge_rate(server, options):
+    """The rate of hits at the address `site`, as a share of that at its edge. All processes share both cores."""
+    direct, proxied = (wrk(server, options.seconds, OBJECT, "same", at=address, core=BOTH_CORES)["requests"]
+                       for address in (server.edge, server.address))
+    return {"figure": proxied / direct, "more": {"requests/s": proxied / options.seconds}}
 
 
 @cost
@@ -107,7 +140,7 @@ def logged(server, options):
 
 def two_threads(server, options):
     """Hits at two serving threads, and right before them at one. Servers and client may use both cores."""
-    one, two = (hits(threads=2)(each, options)["figure"] for each in (server.twin, server))
+    one, two = (hits(threads=2, core=BOTH_CORES)(each, options)["figure"] for each in (server.twin, server))
     return {"figure": two, "more": {"us with one thread": one, "times that": two / one}}
 
 

@@ -1,17 +1,19 @@
-"""The other caches: how to start each, and where Debian has it."""
+"""The other servers: how to start each, and where to get it."""
 
+import functools
 import os
 import pathlib
 import platform
 import resource
 import typing
 
-from servers import BOTH_CORES, CIPHER, CURVE, STORE, Server, free_port, write_files
+from servers import BOTH_CORES, CIPHER, CURVE, STORE, TARGET, Server, find, free_port, write_files
 
+CONDA_PREFIX = TARGET / "bench-peers"
 NGINX_MODULES = pathlib.Path("/usr/lib/nginx/modules")
 
 
-def nginx(program, folder, origin, certificate=None, decides=None, logs=False, mix=False):
+def nginx(program, folder, origin, certificate=None, decides=None, logs=False, mix=False, name="nginx"):
     """nginx with what its own manual advises for speed: sendfile, open files and upstreams kept. After a
     start it reads its folder without a pause. Its log is as late as that of Meridian: a tenth of a second at most."""
     config, log = folder / "nginx.conf", folder / "access.log" if logs or mix else None
@@ -69,8 +71,8 @@ http {{
     }}
 }}
 """)
-    command = [program, "-p", folder, "-c", config]
-    return Server("nginx", command, f"127.0.0.1:{port}", f"127.0.0.1:{http2}",
+    command = [program, "-p", folder, "-c", config, "-e", "stderr"]
+    return Server(name, command, f"127.0.0.1:{port}", f"127.0.0.1:{http2}",
                   https=f"127.0.0.1:{https}", certificate=certificate, log=log)
 
 
@@ -219,6 +221,29 @@ shutdown_lifetime 0 seconds
     return Server("Squid", [program, "-N", "-d0", "-n", f"bench{port}", "-f", config], f"127.0.0.1:{port}")
 
 
+def caddy(program, folder, origin, decides=None):
+    """Caddy has no cache, so it is only in the rows that need none."""
+    config, port = folder / "Caddyfile", free_port()
+    config.write_text(f"""
+{{
+    admin off
+    persist_config off
+    auto_https off
+    storage file_system {folder}
+}}
+http://:{port} {{
+    bind 127.0.0.1
+    {decides.caddy if decides else ""}
+    reverse_proxy {origin.address} {{
+        transport http {{
+            keepalive_idle_conns_per_host 256
+        }}
+    }}
+}}
+""")
+    return Server("Caddy", [program, "run", "--config", config], f"127.0.0.1:{port}")
+
+
 # Modules of the peers that some rows need, and the Debian packages that have them.
 MODULES = {
     NGINX_MODULES / "ngx_http_js_module.so": "libnginx-mod-http-js",
@@ -228,15 +253,24 @@ MODULES = {
 
 class Peer(typing.NamedTuple):
     program: str
-    package: str  # of Debian
+    package: str  # of Debian, or of conda-forge if `program` is a path
     start: typing.Callable
-    version: tuple  # the option that prints it, and its pattern
+    version: str  # the argument that prints it
+
+    def is_from_conda(self):
+        return "/" in self.program
+
+    def locate(self):
+        return find(str(CONDA_PREFIX / self.program) if self.is_from_conda() else self.program)
 
 
 PEERS = {
-    "nginx": Peer("nginx", "nginx-light", nginx, ("-v", r"nginx/\S+")),
-    "Varnish": Peer("varnishd", "varnish", varnish, ("-V", r"varnish-[\d.]+")),
-    "HAProxy": Peer("haproxy", "haproxy", haproxy, ("-v", r"HAProxy version [\d.]+")),
-    "Traffic Server": Peer("traffic_server", "trafficserver", traffic_server, ("-V", r"Traffic Server [\d.]+")),
-    "Squid": Peer("squid", "squid", squid, ("-v", r"Squid Cache: Version [\d.]+")),
+    "nginx": Peer("sbin/nginx", "nginx=1.31", nginx, "-v"),
+    # Older, but conda-forge's build has no njs, and pays for `--with-debug`.
+    "Debian's nginx": Peer("nginx", "nginx-light", functools.partial(nginx, name="Debian's nginx"), "-v"),
+    "Varnish": Peer("varnishd", "varnish", varnish, "-V"),
+    "HAProxy": Peer("haproxy", "haproxy", haproxy, "-v"),
+    "Traffic Server": Peer("traffic_server", "trafficserver", traffic_server, "-V"),
+    "Squid": Peer("squid", "squid", squid, "-v"),
+    "Caddy": Peer("bin/caddy", "caddy=2.11", caddy, "version"),
 }

@@ -11,9 +11,7 @@ import servers
 from clients import CONNECTIONS
 from peers import PEERS
 from rows import ROWS
-from servers import CLIENT_CORE, SERVER_CORE
-
-REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
+from servers import CLIENT_CORE, REPOSITORY, SERVER_CORE
 
 
 def spread(values):
@@ -24,11 +22,23 @@ def spread(values):
     return f"{median:.{digits}f}{within}"
 
 
+def compare_with_best(found, row):
+    """Meridian's figure as a share of the best peer's. It pairs the rounds, because the machine's speed varies."""
+    figures = {}
+    for one in (one for one in found if one["row"] == row):
+        figures.setdefault(one["server"], []).append(one["figure"])
+    peers = [name for name in figures if name in PEERS and min(figures[name]) > 0]
+    if not peers:
+        return "-"
+    best = min(peers, key=lambda name: statistics.median(figures[name]))
+    return f"{spread([own / other for own, other in zip(figures['Meridian'], figures[best])])} of {best}"
+
+
 def table(found):
     names = list(dict.fromkeys(one["server"] for one in found))
-    lines, below = [["", *names]], []
+    lines, below = [["", "ratio", *names]], []
     for row in (row for row in ROWS if any(one["row"] == row for one in found)):
-        lines.append([ROWS[row].title])
+        lines.append([ROWS[row].title, compare_with_best(found, row)])
         for name in names:
             rounds = [one for one in found if (one["row"], one["server"]) == (row, name)]
             lines[-1].append(spread([one["figure"] for one in rounds]) if rounds else "-")
@@ -50,11 +60,11 @@ def machine(options, has_own_network):
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     changed = ", changed since" if said("git", "status", "--porcelain") else ""
     versions = []
-    programs = [("wrk", ("-v", r"wrk \S+")), *((peer.program, peer.version) for peer in PEERS.values())]
-    for program, (flag, pattern) in programs:
-        path = servers.find(program)
-        version = re.search(pattern, said(path, flag)) if path else None
-        versions.append(version[0] if version else f"no {program}: its rows are left out")
+    programs = {"wrk": (servers.find("wrk"), "-v"),
+                **{name: (peer.locate(), peer.version) for name, peer in PEERS.items()}}
+    for name, (path, flag) in programs.items():
+        version = re.search(r"\d+\.[\d.]+", said(path, flag)) if path else None
+        versions.append(f"{name} {version[0]}" if version else f"no {name}: its rows are left out")
     print(f"machine  {model[1] if model else platform.machine()}, {os.cpu_count()} cores, "
           f"{platform.system()} {platform.release()}")
     print(f"commit   {said('git', 'rev-parse', '--short', 'HEAD')}{changed}, "

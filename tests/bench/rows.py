@@ -10,9 +10,14 @@ from measures import OBJECT
 from peers import PEERS
 
 BARE = "bare hyper"
-EVERY, CACHES = (BARE, *PEERS), tuple(PEERS)
-WITH_HTTP2 = (BARE, "nginx", "Varnish", "HAProxy")  # Traffic Server speaks it over TLS only, Squid not at all
-WITH_TLS = ("nginx", "HAProxy")
+NGINX = ("nginx", "Debian's nginx")
+CACHES = tuple(name for name in PEERS if name != "Caddy")
+EVERY = (BARE, *CACHES)
+WITH_HTTP2 = (BARE, *NGINX, "Varnish", "HAProxy")  # Traffic Server speaks it over TLS only, Squid not at all
+WITH_TLS = (*NGINX, "HAProxy")
+MISS = measures.forwarded(OBJECT, "new")
+UNCACHEABLE = measures.forwarded(f"{OBJECT}/private", "new")
+POST = measures.forwarded(f"{OBJECT}/private", "post")
 SIZES = {"1KiB": 1 << 10, "16KiB": 16 << 10, "128KiB": 128 << 10, "1MiB": 1 << 20}
 
 
@@ -43,6 +48,13 @@ def warm_decision(decision):
         if not options.smoke:
             clients.wrk(server, 1, decision.path_for(server), "same")
     return prepare
+
+
+def list_capable(decision):
+    """The peers that can take a decision."""
+    is_capable = {"nginx": not decision.nginx_module, "Debian's nginx": True, "Varnish": decision.varnish,
+                  "Caddy": decision.caddy}
+    return tuple(name for name in is_capable if is_capable[name])
 
 
 def stored(server, _options):
@@ -77,20 +89,22 @@ ROWS = {
                      smoke_peers=False),
     "stored": Row("a stored 1 KiB response beyond it, bytes", measures.store_many, CACHES, "many", once=True),
     "any": Row("hits on many objects of 1 KiB, us", measures.hits_on_many, EVERY, "many", many),
-    "new": Row("miss, 1 KiB, us", measures.forwarded(OBJECT, "new"), CACHES),
-    "uncacheable": Row("uncacheable GET, 1 KiB, us", measures.forwarded(f"{OBJECT}/private", "new"), CACHES,
-                       smoke_peers=False),
-    "post": Row("POST of 1 KiB, us", measures.forwarded(f"{OBJECT}/private", "post"), ("nginx", "HAProxy"),
-                smoke_peers=False),
-    "post-reuse": Row("POST of 1 KiB, always_reuse, us", measures.forwarded(f"{OBJECT}/private", "post"),
-                      ("nginx", "HAProxy"), "reuse", smoke=False),
+    "new": Row("miss, 1 KiB, us", measures.cost(MISS), CACHES),
+    "uncacheable": Row("uncacheable GET, 1 KiB, us", measures.cost(UNCACHEABLE), (*CACHES, "Caddy")),
+    "post": Row("POST of 1 KiB, us", measures.cost(POST), (*NGINX, "HAProxy", "Caddy"), smoke_peers=False),
+    "calls-new": Row("system calls for a miss", measures.system_calls(MISS), ("HAProxy",), smoke=False),
+    "calls-post": Row("system calls for a POST", measures.system_calls(POST), ("HAProxy",), smoke=False),
     "status": Row("what a console asks each second, at most, us", measures.status),
     "idle-http2": Row("an idle connection, HTTP/2, bytes", measures.idle("http2"), WITH_HTTP2, "http2", once=True),
     "http2": Row("hit, 1KiB, HTTP/2, us", measures.hits_over_http2, WITH_HTTP2, "http2"),
     # The others ask the origin once for each client, and with so many they come to no end.
-    "herd": Row("cold object, many at once: last answer, ms", measures.herd, ("nginx", "Varnish"), "crowd"),
+    "herd": Row("cold object, many at once: last answer, ms", measures.herd, (*NGINX, "Varnish"), "crowd"),
     "threads": Row("hit, 1KiB, two threads, us", measures.two_threads, (), "threads", warm()),
     "site": Row("hit, 1KiB, in the front door, us", measures.hits(), (), "site", warm()),
+    "calls-site": Row("system calls for a hit, in the front door", measures.system_calls(measures.send_hits), (),
+                      "site", warm(), smoke=False),
+    "site-rate": Row("hits at the site's address, as a share of an edge's", measures.share_of_edge_rate, (), "cluster",
+                     warm()),
     "idle-tls": Row("an idle connection over TLS, bytes", measures.idle("tls"), WITH_TLS, "tls", once=True),
     # With servers of its own, which have no memory left from the row before.
     "idle-tls-http2": Row("an idle connection, HTTP/2, TLS, bytes", measures.idle("tls-http2"), WITH_TLS, "tls-http2", once=True),
@@ -105,14 +119,13 @@ ROWS = {
     "load-tls-http2": generator("HTTP/2 over TLS", "h2load", clients.h2load_over_tls, over_tls=True, http2=True),
     "mix": Row("a real trace, with TLS, HTTP/2, gzip, log and disk, us", mix.replay_trace, WITH_TLS, "tls-mix",
                mix.check_compression, smoke=False),
-    "logged": Row("hit, 1KiB, with an access log, us", measures.logged, ("nginx",), "logs", warm()),
-    **{label: Row(decision.title, measures.decided(decision), ("nginx", "Varnish") if decision.varnish else ("nginx",),
-                  label, warm_decision(decision))
+    "logged": Row("hit, 1KiB, with an access log, us", measures.logged, NGINX, "logs", warm()),
+    **{label: Row(decision.title, measures.decided(decision), list_capable(decision), label, warm_decision(decision))
        for label, decision in DECISIONS.items()},
     # The others have no disk, or one that they fill in advance.
-    "disk-small": Row("hit from disk, 1 to 16 KiB, us", measures.small_files, ("nginx",), "disk",
+    "disk-small": Row("hit from disk, 1 to 16 KiB, us", measures.small_files, NGINX, "disk",
                       measures.store_small_files),
-    "disk-1MiB": Row("hit from disk, 1 MiB, us", measures.large_files, ("nginx",), "disk", measures.store_large_files),
+    "disk-1MiB": Row("hit from disk, 1 MiB, us", measures.large_files, NGINX, "disk", measures.store_large_files),
     # nginx takes a minute for the first, and does not count its hits for the second.
     "disk-start": Row("start until all on disk is known, ms", measures.know, ("nginx",), "disk", once=True, smoke=False),
     "disk-killed": Row("hit ratio lost by a kill -9, points", measures.survive, (), "disk", once=True),

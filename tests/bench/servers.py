@@ -21,6 +21,8 @@ PATIENCE = 30  # seconds until a server answers, or has ended
 SERVER_CORE, CLIENT_CORE = "0", "1" if (os.cpu_count() or 1) > 1 else "0"
 BOTH_CORES = f"{SERVER_CORE},{CLIENT_CORE}"
 STORE = "1GiB"
+REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 # What all clients offer over TLS, and nothing else.
 CIPHER, CURVE = "TLS_AES_128_GCM_SHA256", "X25519"
 
@@ -171,6 +173,7 @@ class Server:
         is_hit = {
             "bare hyper": lambda: True,
             "nginx": lambda: headers["X-Cache"] == "HIT",
+            "Debian's nginx": lambda: headers["X-Cache"] == "HIT",
             "Varnish": lambda: len((headers["X-Varnish"] or "").split()) == 2,
             "HAProxy": lambda: headers["X-Cache"] == "HIT",
             "Squid": lambda: (headers["X-Cache"] or "").startswith("HIT"),
@@ -179,9 +182,12 @@ class Server:
         if not is_hit():
             raise Failed(f"{self.name}: the second answer is no hit: {dict(headers)}")
 
+    def list_processes(self):
+        """The processes that are measured."""
+        return family(self.process.pid)
+
     def cpu_seconds(self):
-        """CPU time of all threads of the process and of those it started."""
-        return sum(map(nanoseconds, family(self.process.pid))) / 1e9
+        return sum(map(nanoseconds, self.list_processes())) / 1e9
 
     def memory(self):
         """Bytes in memory, of all its processes; what they share counts once."""
@@ -289,7 +295,7 @@ def floor(folder, way):
 
 
 def meridian(program, folder, origin, name="Meridian", certificate=None, on_disk=False, decides=None, logs=False,
-             threads=None, always_reuse=False, mix=False):
+             threads=None, mix=False):
     """`on_disk`: with so little memory that nearly all hits come from its disk. `decides`: by its site, for each
     request. `logs`: writes an access log. `threads`: so many serve, on any core."""
     config, log = folder / "edge.toml", folder / "access.log" if logs or mix else None
@@ -336,7 +342,6 @@ max_connections = 20000
 origin-1 = "{origin.address}"
 [[origin]]
 name = "origin-1"
-{"always_reuse = true" if always_reuse else ""}
 [[site]]
 name = "bench"
 default = true
@@ -349,27 +354,34 @@ origins = ["origin-1"]
                   admin=f"127.0.0.1:{admin}", log=log, core=BOTH_CORES if threads else SERVER_CORE)
 
 
-class FrontDoor(Server):
-    """The address `site` of a cluster before `origin`. Only the front door has the core of the server, and counts."""
+class Cluster(Server):
+    """The address `site` of `meridian up` with one edge before `origin`."""
 
-    def __init__(self, program, folder, origin, name="Meridian"):
+    def __init__(self, program, folder, origin, name="Meridian", core=BOTH_CORES):
         self.cluster = folder / "cluster" / "cluster.json"
         super().__init__(name, [program, "up", f"http://{origin.address}", "--regions", "fra", "--replicas", "1",
-                                "--port", "0", "--direct", "--disk", "off", "--dir", self.cluster.parent],
-                         core=CLIENT_CORE)
-        self.front, = (pid for pid in family(self.process.pid) if command_line(pid).split(b"\0")[1:2] == [b"front"])
-        for thread in pathlib.Path(f"/proc/{self.front}/task").iterdir():
-            os.sched_setaffinity(int(thread.name), {int(SERVER_CORE)})
+                                "--port", "0", "--direct", "--disk", "off", "--dir", self.cluster.parent], core=core)
 
     def said_address(self):
         wait_until(lambda: self.cluster.exists() or self.process.poll() is not None, limit=PATIENCE)
         if not self.cluster.exists():
             raise self.ended()
-        site = urllib.parse.urlsplit(json.loads(self.cluster.read_text())["site"])
-        return f"127.0.0.1:{site.port}"
+        cluster = json.loads(self.cluster.read_text())
+        self.edge = urllib.parse.urlsplit(cluster["edges"][0]["url"]).netloc
+        return f"127.0.0.1:{urllib.parse.urlsplit(cluster['site']).port}"
 
-    def cpu_seconds(self):
-        return nanoseconds(self.front) / 1e9
+
+class FrontDoor(Cluster):
+    """A cluster in which only the front door has the core of the server, and is measured."""
+
+    def __init__(self, program, folder, origin, name="Meridian"):
+        super().__init__(program, folder, origin, name, core=CLIENT_CORE)
+        self.front, = (pid for pid in family(self.process.pid) if command_line(pid).split(b"\0")[1:2] == [b"front"])
+        for thread in pathlib.Path(f"/proc/{self.front}/task").iterdir():
+            os.sched_setaffinity(int(thread.name), {int(SERVER_CORE)})
+
+    def list_processes(self):
+        return [self.front]
 
 
 def write_files(folder, decides):
