@@ -107,13 +107,20 @@ impl RateMeter {
 pub struct ConnectionRate {
     pub meter: RateMeter,
     /// Streaming requests and responses in flight, which may be idle for long.
-    pub streams: AtomicU32,
+    streams: AtomicU32,
+    /// When the last of them ended, in milliseconds.
+    stream_ended_at: AtomicU64,
     clock: SharedClock,
 }
 
 impl ConnectionRate {
     pub fn new(clock: SharedClock) -> Arc<Self> {
-        Arc::new(Self { meter: RateMeter::default(), streams: AtomicU32::new(0), clock })
+        Arc::new(Self {
+            meter: RateMeter::default(),
+            streams: AtomicU32::new(0),
+            stream_ended_at: AtomicU64::new(0),
+            clock,
+        })
     }
 
     #[inline]
@@ -125,6 +132,29 @@ impl ConnectionRate {
     pub fn start_wait(self: &Arc<Self>) -> ClientWaitGuard {
         self.meter.start_wait(self.clock.millis());
         ClientWaitGuard(Arc::clone(self))
+    }
+
+    /// Lets the connection be silent for long, until the guard is dropped.
+    pub fn begin_stream(self: &Arc<Self>) -> StreamGuard {
+        self.streams.fetch_add(1, Ordering::Relaxed);
+        StreamGuard(Arc::clone(self))
+    }
+
+    /// Since when no stream is in flight, in milliseconds. `None`: there is one.
+    pub fn find_end_of_streams(&self) -> Option<u64> {
+        let has_streams = self.streams.load(Ordering::Acquire) > 0;
+        (!has_streams).then(|| self.stream_ended_at.load(Ordering::Relaxed))
+    }
+}
+
+/// Held while a request or a response is a stream.
+#[derive(Debug)]
+pub struct StreamGuard(Arc<ConnectionRate>);
+
+impl Drop for StreamGuard {
+    fn drop(&mut self) {
+        self.0.stream_ended_at.store(self.0.clock.millis(), Ordering::Relaxed);
+        self.0.streams.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -152,7 +182,9 @@ enum UploadState {
         _guard: ClientWaitGuard,
     },
     /// The body is a stream, which may pause between messages, so it has no minimum rate.
-    Stream,
+    Stream {
+        _guard: StreamGuard,
+    },
 }
 
 impl UploadRate {
@@ -168,7 +200,10 @@ impl UploadRate {
                 *state = UploadState::Waiting { _guard: self.rate.start_wait() }
             }
             (UploadState::Waiting { .. }, false) => *state = UploadState::Flowing,
-            (UploadState::Flowing | UploadState::Waiting { .. } | UploadState::Stream, _) => {}
+            (
+                UploadState::Flowing | UploadState::Waiting { .. } | UploadState::Stream { .. },
+                _,
+            ) => {}
         }
     }
 
@@ -179,20 +214,7 @@ impl UploadRate {
     /// Exempts the rest of the body from the minimum rate. Its connection may be idle until this is
     /// dropped.
     pub fn mark_as_stream(&self) {
-        if !matches!(
-            std::mem::replace(&mut *self.state.lock(), UploadState::Stream),
-            UploadState::Stream
-        ) {
-            self.rate.streams.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for UploadRate {
-    fn drop(&mut self) {
-        if let UploadState::Stream = self.state.get_mut() {
-            self.rate.streams.fetch_sub(1, Ordering::Relaxed);
-        }
+        *self.state.lock() = UploadState::Stream { _guard: self.rate.begin_stream() };
     }
 }
 

@@ -19,7 +19,9 @@ use std::time::{Duration, Instant, SystemTime};
 use meridian_control_node::stream::Handshake;
 use meridian_control_tls::client_roots::ClientChain;
 use meridian_edge_access::limit::in_flight::InFlightPermits;
-use meridian_edge_base::message::min_rate::{ClientWaitGuard, ConnectionRate, MinRate};
+use meridian_edge_base::message::min_rate::{
+    ClientWaitGuard, ConnectionRate, MinRate, StreamGuard,
+};
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::latch::Latch;
 use meridian_edge_base::sys::net::CAN_PARK_IDLE;
@@ -179,11 +181,7 @@ impl Connection {
         if self.served.fetch_add(1, Ordering::Relaxed) + 1 >= self.max_requests {
             self.shutdown_gracefully();
         }
-        RequestGuard {
-            connection: Arc::clone(self),
-            is_stream: false,
-            permits: InFlightPermits::NONE,
-        }
+        RequestGuard { connection: Arc::clone(self), stream: None, permits: InFlightPermits::NONE }
     }
 
     /// Records whether hyper waits for the first byte of a request.
@@ -491,19 +489,20 @@ impl Connection {
         match phase & 3 {
             HEAD if elapsed(phase >> 2) > timeouts.head => Some(TimeoutKind::Head),
             IDLE if blocked == 0 && elapsed(phase >> 2) > timeouts.idle => Some(TimeoutKind::Idle),
-            SERVING
-                if elapsed(self.last_byte.load(Ordering::Relaxed))
-                    > self.stall_timeout(timeouts) =>
-            {
-                Some(TimeoutKind::Stall)
-            }
+            SERVING if self.is_stalled(timeouts.stall, now) => Some(TimeoutKind::Stall),
             _ => None,
         }
     }
 
-    fn stall_timeout(&self, timeouts: &ClientTimeouts) -> Duration {
-        let has_streams = self.rate.streams.load(Ordering::Relaxed) > 0;
-        if has_streams { timeouts.stall.streams } else { timeouts.stall.default }
+    /// The silence of a stream does not count once it has ended: the upload of a gRPC call is
+    /// dropped a moment before its response is sent.
+    fn is_stalled(&self, timeouts: StallTimeouts, now: u64) -> bool {
+        let last_byte = self.last_byte.load(Ordering::Relaxed);
+        let (since, limit) = match self.rate.find_end_of_streams() {
+            Some(end) => (last_byte.max(end), timeouts.default),
+            None => (last_byte, timeouts.streams),
+        };
+        Duration::from_millis(now.saturating_sub(since)) > limit
     }
 }
 
@@ -536,7 +535,7 @@ impl TimeoutKind {
 #[derive(Debug)]
 pub struct RequestGuard {
     connection: Arc<Connection>,
-    is_stream: bool,
+    stream: Option<StreamGuard>,
     /// The request's concurrency limit permits.
     pub(crate) permits: InFlightPermits,
 }
@@ -546,9 +545,6 @@ impl Drop for RequestGuard {
         let connection = &self.connection;
         connection.load.0.fetch_sub(1, Ordering::Relaxed);
         connection.has_unsent.store(true, Ordering::Relaxed);
-        if self.is_stream {
-            connection.rate.streams.fetch_sub(1, Ordering::Relaxed);
-        }
         // Over HTTP/1 a response may end long before a slow client has received it.
         if !self.permits.is_empty() && !connection.is_http2() {
             let mut permits = connection.permits.lock();
@@ -571,10 +567,7 @@ impl RequestGuard {
 
     /// Marks the response as a stream, which may be idle.
     pub(crate) fn mark_stream(&mut self) {
-        if !self.is_stream {
-            self.is_stream = true;
-            self.connection.rate.streams.fetch_add(1, Ordering::Relaxed);
-        }
+        self.stream = Some(self.connection.rate.begin_stream());
     }
 }
 

@@ -177,7 +177,18 @@ fn only_an_upload_that_is_part_of_a_stream_may_pause() {
         }
         upload.set_waiting(true);
         assert_eq!(clock.after(900, &connection), want);
-        drop(upload);
-        assert_eq!(clock.after(0, &connection), Some(TimeoutKind::Stall));
     }
+}
+
+#[test]
+fn the_silence_of_an_ended_stream_does_not_count() {
+    let (clock, connection) = connection();
+    let _busy = connection.begin_request();
+    let upload = UploadRate::new(&connection.rate);
+    upload.mark_as_stream();
+    assert_eq!(clock.after(120, &connection), None);
+    drop(upload); // the response has arrived, but none of it is sent yet
+    assert_eq!(clock.after(0, &connection), None);
+    assert_eq!(clock.after(90, &connection), None);
+    assert_eq!(clock.after(1, &connection), Some(TimeoutKind::Stall));
 }
