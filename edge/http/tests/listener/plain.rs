@@ -4,13 +4,15 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
 use http::{Request, Response, StatusCode};
-use http_body::Frame;
+use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use meridian_control_node::sys;
@@ -140,6 +142,51 @@ async fn writes_the_same_responses_as_hyper() {
         let [plain, hyper] = <[String; 2]>::try_from(received).unwrap();
         assert_eq!(normalize(&plain), normalize(&hyper), "{status}");
     }
+}
+
+/// The other tests would also pass if hyper served every request.
+#[tokio::test]
+async fn serves_plain_requests_without_hyper() {
+    let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
+    let mut server = Server::start(9).await;
+    for (first, is_read_by_hyper) in [(PLAIN, false), (CONDITIONAL, true)] {
+        let mut client = server.send(first).await;
+        let (_, reply) = server.receive().await;
+        client.write_all(post.as_bytes()).await.unwrap();
+        reply.send(build_reply("first")).unwrap();
+        let (request, _reply) = server.receive().await;
+        assert_eq!(matches!(request.body(), ClientBody::Http1(_)), is_read_by_hyper, "{first}");
+    }
+}
+
+/// Announces five bytes, whatever it contains.
+struct FiveBytes(Full<Bytes>);
+
+impl Body for FiveBytes {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Pin::new(&mut self.0).poll_frame(context)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(5)
+    }
+}
+
+/// The client would read the next response as the rest of this one.
+#[tokio::test]
+async fn closes_the_connection_after_a_body_that_is_too_short() {
+    let mut server = Server::start(9).await;
+    let mut client = server.send(PLAIN).await;
+    let (_, reply) = server.receive().await;
+    reply.send(Response::new(FiveBytes(Full::from("abc")).boxed())).unwrap();
+    let received = read_until_closed(&mut client).await;
+    assert!(received.contains("content-length: 5\r\n") && received.ends_with("abc"), "{received}");
 }
 
 #[tokio::test]
