@@ -177,6 +177,8 @@ for flow in ALLOWED.split() + DENIED.split():
     assert is_allowed(application, flow) == is_allowed(extended, flow) == (flow in ALLOWED.split()), flow
 separate = render(APPLICATION | {"edge": {"regionCache": False}})
 assert "region_cache" not in separate["ConfigMap", "meridian"]["data"]["edge.toml"]
+absent = render(APPLICATION | {"edge": {"regionCache": None}})  # as after `helm upgrade --reuse-values`
+assert absent == render(APPLICATION)
 shielded = {"regionCache": False, "config": '[shield]\nnodes = ["iad"]\n[peers]\niad = "edge-iad:80"'}
 objects = render(RELEASED | {"networkPolicy": {"prometheus": []}, "edge": shielded})
 assert is_allowed(objects, "edge-fra>edge-fra:8080") and not is_allowed(separate, "edge-fra>edge-fra:8080")

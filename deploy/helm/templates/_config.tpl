@@ -146,7 +146,8 @@ state = "/data"
 
 [shield]
 secret_file = "/run/secrets/node-secret"
-{{- if .Values.edge.regionCache }}
+{{- /* After `helm upgrade --reuse-values` from chart 0.3.0, the key is absent. */}}
+{{- if dig "regionCache" true .Values.edge }}
 {{- /* The default of peer_url has the host of admin_url: the pod. */}}
 region_cache = true
 {{- end }}
