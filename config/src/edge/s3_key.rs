@@ -268,9 +268,13 @@ fn is_comment(line: &str) -> bool {
 /// Whether `text` is hexadecimal or Base64, as opposed to a word or a name.
 fn is_generated(text: &str) -> bool {
     let has = |test: fn(&u8) -> bool| text.as_bytes().iter().any(test);
-    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
+    has_base64_alphabet(text)
         && has(u8::is_ascii_lowercase)
         && (has(u8::is_ascii_uppercase) || has(u8::is_ascii_digit))
+}
+
+fn has_base64_alphabet(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
 }
 
 /// The one key among `entries`. Its parts have the same section and store.
@@ -324,7 +328,7 @@ fn parse_unnamed(text: &str) -> Result<S3Key, String> {
             && !line.contains(char::is_whitespace);
         if is_comment(line) && !is_secret {
             continue;
-        } else if line.contains("://") {
+        } else if has_url(line) {
             return Err(format!("line {number} is a URL, which belongs in endpoint: {USE_NAMES}"));
         } else if lines.is_empty() && line.split(':').next().is_some_and(|id| id.contains('=')) {
             return Err(format!("line {number} has no name of a bucket key: {USE_NAMES}"));
@@ -356,6 +360,15 @@ fn parse_unnamed(text: &str) -> Result<S3Key, String> {
         )),
         _ => Err(NEEDS_KEY.to_owned()),
     }
+}
+
+/// Whether `line` has a URL. In `ID:SECRET:TOKEN`, the Base64 after a colon can start with two
+/// slashes, too, but no scheme is as long as a generated value.
+fn has_url(line: &str) -> bool {
+    line.rsplit("://").skip(1).any(|before| {
+        let value = before.rsplit([':', '"', '\'']).next().unwrap_or(before);
+        value.len() < 16 || !has_base64_alphabet(value)
+    })
 }
 
 /// Whether one of the first two lines is `ID:SECRET`. Some stores have IDs of the form

@@ -44,7 +44,7 @@ const FORMS: [&str; 27] = [
 ];
 
 /// Forms that are ambiguous or damaged, and what their error says.
-const REFUSED: [(&str, &str); 21] = [
+const REFUSED: [(&str, &str); 22] = [
     ("", "ID:SECRET"),
     ("<I>:", "ID:SECRET"),
     ("media:<I>:<S>", "too short for a session token"),
@@ -55,6 +55,7 @@ const REFUSED: [(&str, &str); 21] = [
     ("<I>:<S>\n<T>", "ID:SECRET and another line"),
     ("<S>\n<I>", "the secret before the ID"),
     ("https://<I>:<S>@host", "line 1 is a URL"),
+    ("<I>\nAWS_ENDPOINT_URL=https://host", "line 2 is a URL"),
     ("# media\nUSER=<I>\nPASSWORD=<S>", "line 2 has no name"),
     ("<I>,\n<S>,", "in its ID"),
     ("<I>\n<S> (media)", "a space"),
@@ -70,9 +71,10 @@ const REFUSED: [(&str, &str); 21] = [
 
 /// Keys in the forms of Amazon S3, R2 and Garage.
 fn generate_key() -> impl Strategy<Value = (String, String, String)> {
-    let token = "[A-Za-z0-9+/]{200,400}={0,2}";
+    // Two slashes look like a comment, or after a colon like a URL.
+    let token = "(//)?[A-Za-z0-9+/]{200,400}={0,2}";
     prop_oneof![
-        ("AKIA[A-Z2-7]{16}", "[A-Za-z0-9+/]{40}", token),
+        ("AKIA[A-Z2-7]{16}", "[A-Za-z0-9+/]{40}|//[A-Za-z0-9+/]{38}", token),
         ("[0-9a-f]{32}|GK[0-9a-f]{24}", "[0-9a-f]{64}", token),
     ]
 }
