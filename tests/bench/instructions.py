@@ -64,7 +64,8 @@ origins = ["origin-1"]
 rule = [{{ redirects_file = "redirects.csv" }}, {rules}, {{ when.path = ["/hit/*"], ttl = "1h" }}]
 """
 # 500 rules in all. They and 100,000 redirects may cost a hit this much more than one rule.
-MAX_RULES_COST = 1.10
+# They cost a tenth more, and the sampling for traffic reports moves that by about 0.002.
+MAX_RULES_COST = 1.11
 RULES = [
     rule.replace("N", str(number))
     for number in range(83)
