@@ -64,8 +64,7 @@ origins = ["origin-1"]
 rule = [{{ redirects_file = "redirects.csv" }}, {rules}, {{ when.path = ["/hit/*"], ttl = "1h" }}]
 """
 # 500 rules in all. They and 100,000 redirects may cost a hit this much more than one rule.
-# They cost a tenth more, and the sampling for traffic reports moves that by about 0.002.
-MAX_RULES_COST = 1.11
+MAX_RULES_COST = 1.10
 RULES = [
     rule.replace("N", str(number))
     for number in range(83)
