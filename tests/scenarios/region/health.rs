@@ -1,6 +1,9 @@
 //! Failures of edges and whole regions, even with the leader: clients move to other regions in
 //! time.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
@@ -8,6 +11,10 @@ use meridian_tests::control::Control;
 use meridian_tests::process::{Process, freeze};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use tokio::task::JoinSet;
+
+/// Concurrent clients.
+const CLIENTS: usize = 4;
 
 async fn net(cluster: &Cluster, words: &[&str]) {
     let dir = cluster.dir().to_str().unwrap();
@@ -131,6 +138,45 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     net(&cluster, &["heal"]).await;
     region("fra", "undrain").await;
     is_steered_to(&cluster, "fra", "fra").await;
+}
+
+#[tokio::test]
+async fn killed_edges_fail_only_requests_in_flight() {
+    let site = Site::small();
+    let mut cluster =
+        Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
+    is_steered_to(&cluster, "fra", "fra").await;
+    let front = cluster.file().front;
+    let (served, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let mut clients = JoinSet::new();
+    for _ in 0..CLIENTS {
+        let (front, served, failed) = (front.clone(), Arc::clone(&served), Arc::clone(&failed));
+        clients.spawn(async move {
+            loop {
+                let edge = steered(&front, "fra").await.expect("the front door answers");
+                let reply = Client::try_get(&edge).await;
+                let count =
+                    if reply.is_ok_and(|reply| reply.status == 200) { &served } else { &failed };
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+    let served_more = async |than: usize| {
+        eventually("clients are served", WAIT_TIMEOUT, async || {
+            assert_eq!(clients.len(), CLIENTS);
+            (served.load(Ordering::Relaxed) > than).then_some(())
+        })
+        .await;
+    };
+    served_more(50).await;
+    let killed = cluster.kill("fra-1");
+    served_more(served.load(Ordering::Relaxed) + 200).await;
+    cluster.wait_for_restart(&killed).await;
+    served_more(served.load(Ordering::Relaxed) + 200).await;
+    // Requests in flight, and those sent in the milliseconds before the failure is noticed. A front
+    // door that waits for missing heartbeats would send hundreds there.
+    let failed = failed.load(Ordering::Relaxed);
+    assert!(failed <= 10 * CLIENTS, "{failed} failed");
 }
 
 #[tokio::test]

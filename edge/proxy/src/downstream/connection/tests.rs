@@ -177,6 +177,8 @@ fn only_an_upload_that_is_part_of_a_stream_may_pause() {
         }
         upload.set_waiting(true);
         assert_eq!(clock.after(900, &connection), want);
+        drop(upload);
+        assert_eq!(clock.after(0, &connection), (!is_stream).then_some(TimeoutKind::Stall));
     }
 }
 
