@@ -99,12 +99,14 @@ export function within (milliseconds, promise, what = 'it') {
   return Promise.race([promise, late]).finally(() => clearTimeout(timer))
 }
 
+// Below the range of outgoing connections, which could take a port before its server binds it.
 export async function freePorts (count) {
   const servers = []
-  for (let index = 0; index < count; index++) {
-    const server = net.createServer().listen(0, '127.0.0.1')
-    await new Promise((resolve, reject) => server.on('listening', resolve).on('error', reject))
-    servers.push(server)
+  for (let port = 10000 + Math.floor(Math.random() * 9000); servers.length < count; port++) {
+    const server = net.createServer().listen(port, '127.0.0.1')
+    const error = await new Promise(resolve => server.on('listening', resolve).on('error', resolve))
+    if (!error) servers.push(server)
+    else if (error.code !== 'EADDRINUSE') throw error
   }
   const ports = servers.map(server => server.address().port)
   await Promise.all(servers.map(server => new Promise(resolve => server.close(resolve))))

@@ -9,7 +9,6 @@ import json
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -45,12 +44,6 @@ class Node:
         self.process.wait()
 
 
-def find_free_ports(count):
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [one.getsockname()[1] for one in sockets]
-
-
 class Cluster:
     """Three replicas, two edges and a front door."""
 
@@ -76,7 +69,7 @@ class Cluster:
 
     def create(self, role, command):
         directory = self.stage.folder.resolve() / f"node-{len(self.nodes)}"
-        admin, http, https = find_free_ports(3)
+        admin, http, https = (self.stage.reserve_port() for _ in range(3))
         listeners = [] if role == "control" else ["--listen", f"127.0.0.1:{http}", "--https", f"127.0.0.1:{https}"]
         name = self.run(*command, "--dir", directory, "--port", str(admin), *listeners)["name"]
         self.nodes[name] = Node(name, role, directory, f"127.0.0.1:{admin}", f"http://127.0.0.1:{http}")
@@ -227,7 +220,7 @@ def check_site(cluster, prometheus):
     refusals = [f"MeridianSiteRefused warning {edge}" for edge in ("fra-1", "iad-1")]
     expect_alerts(prometheus, "a site is rejected", refusals)
 
-    [port] = find_free_ports(1)
+    port = cluster.stage.reserve_port()
     pages = cluster.stage.folder / "pages"
     pages.mkdir()
     (pages / "index.html").write_text("shop")

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import socket
 import subprocess
 import tempfile
 import time
@@ -61,6 +62,7 @@ class Stage:
     def __init__(self, meridian):
         self.meridian = meridian
         self.processes = []
+        self.reservations = []
 
     def __enter__(self):
         self.temporary = tempfile.TemporaryDirectory(prefix="meridian-monitoring-")
@@ -75,7 +77,17 @@ class Stage:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+        for reservation in self.reservations:
+            reservation.close()
         self.temporary.cleanup()
+
+    def reserve_port(self):
+        """A port that a server can bind, but that the kernel gives to no connection and no other test."""
+        reservation = socket.socket()
+        self.reservations.append(reservation)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind(("127.0.0.1", 0))
+        return reservation.getsockname()[1]
 
     def start(self, name, command):
         """Starts a program; its output is in the file `name`.log."""
