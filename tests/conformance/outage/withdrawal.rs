@@ -193,6 +193,40 @@ async fn a_refused_background_refresh_ends_stale_while_revalidate() {
 }
 
 #[tokio::test]
+async fn a_shield_that_missed_a_refusal_because_of_a_rule_is_not_asked() {
+    let rules = "[[rule]]\nquery = { drop = ['view'] }\n\
+                 [[rule]]\nname = 'r'\nwhen.query = [{ name = 'view' }]\nrequest_remove = ['Cookie']";
+    let origin = ScriptedOrigin::start().await;
+    let [shield, edge] = start_tiers(&origin, rules).await;
+    origin.script_default(page("old", &[("cache-control", "max-age=3600")]));
+    assert!(serves_old(&shield, "/a?view").await);
+    origin.script_default(status(401));
+    // The first goes upstream without `view`, the others as they are.
+    assert_eq!(edge.get("/a?view").await.status, 401);
+    assert_eq!(send(&edge, "HEAD /a?view", &[]).await.status, 401);
+    assert_eq!(get_with(&edge, "/a?view", &[("if-match", "*")]).await.status, 401);
+}
+
+#[tokio::test]
+async fn a_head_under_other_rules_withdraws_the_page_unless_a_get_is_still_admitted() {
+    let rules = "[[rule]]\nwhen.method = ['GET']\nrequest_set = ['X-Pass: 1']";
+    let origin = ScriptedOrigin::start().await;
+    let edge = start_edge(&origin, rules, |_| {}).await;
+    for (path, admits_get) in [("/closed", false), ("/open", true)] {
+        origin.script(path, page("old", STALE));
+        edge.get(path).await;
+        origin.script_fn(path, move |seen| match seen.header("x-pass") {
+            Some(_) if admits_get => page("old", STALE),
+            _ => status(403),
+        });
+        assert_eq!(send(&edge, &format!("HEAD {path}"), &[]).await.status, 403);
+        wait_for_rechecks(&edge).await;
+        origin.script(path, status(500));
+        assert_eq!(serves_old(&edge, path).await, admits_get, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_refused_head_withdraws_the_page() {
     let origin = ScriptedOrigin::start().await;
     let edge = start_edge(&origin, LAST_RESORT, |_| {}).await;

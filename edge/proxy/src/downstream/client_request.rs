@@ -137,9 +137,9 @@ impl ClientRequest {
         }
     }
 
-    /// Builds an anonymous GET from the edge itself for the same URL and rules, with these
-    /// `headers` and an address that no origin trusts.
-    pub(crate) fn to_anonymous(&self, headers: HeaderMap, now: Instant) -> Self {
+    /// Builds an anonymous GET from the edge itself for the same URL, with these rules and
+    /// `headers`, and an address that no origin trusts.
+    pub(crate) fn to_anonymous(&self, matched: RuleSet, headers: HeaderMap, now: Instant) -> Self {
         let address = Ipv4Addr::UNSPECIFIED.into();
         Self {
             method: Method::GET,
@@ -154,7 +154,7 @@ impl ClientRequest {
             address,
             trusted: false,
             interims: None,
-            matched: self.matched,
+            matched,
             visitor: Visitor { address: self.visitor.address.map(|_| address), ..self.visitor },
             received_at: now,
             child: None,

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use http::header::{HeaderMap, HeaderValue, USER_AGENT};
-use http::{Response, StatusCode};
+use http::{Method, Response, StatusCode};
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
 use meridian_edge_cache::store::key::CacheKey;
@@ -66,12 +67,17 @@ fn lead_recheck(context: &RequestContext, key: &CacheKey) -> Option<LeaderGuard>
 /// `None`: no request without credentials has this key, so it cannot be rechecked.
 fn build_anonymous_context(rejected: &RequestContext, key: &CacheKey) -> Option<RequestContext> {
     let RequestContext { core, site, client, .. } = rejected;
-    let keyed = client.headers.iter().filter(|(name, _)| {
-        site.rules.is_key_header(client.matched, name) && !is_credential_header(name)
-    });
+    let matched = match client.method {
+        Method::GET => client.matched,
+        _ => rejected.match_get(&Destination::resolve(&client.to_uri()?)),
+    };
+    let keyed = client
+        .headers
+        .iter()
+        .filter(|(name, _)| site.rules.is_key_header(matched, name) && !is_credential_header(name));
     let mut headers: HeaderMap = keyed.map(|(name, value)| (name.clone(), value.clone())).collect();
     headers.entry(USER_AGENT).or_insert(HeaderValue::from_static("meridian-recheck"));
-    let mut anonymous = client.to_anonymous(headers, core.mono());
+    let mut anonymous = client.to_anonymous(matched, headers, core.mono());
     if anonymous.build_key(site)? != *key {
         return None;
     }

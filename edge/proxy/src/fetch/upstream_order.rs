@@ -92,7 +92,7 @@ pub(super) fn select_fallback_origin<'a>(
     })
 }
 
-fn is_read(client: &ClientRequest) -> bool {
+pub(super) fn is_read(client: &ClientRequest) -> bool {
     matches!(client.method, Method::GET | Method::HEAD)
 }
 

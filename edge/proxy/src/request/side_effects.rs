@@ -283,11 +283,10 @@ fn apply_to_variants(
     }
     if client.method == Method::HEAD {
         let (get_key, matched) = own_key(context);
-        if !site.rules.have_same_request_effects(matched, client.matched) {
-            return;
-        }
+        // Under other rules than a GET's, a HEAD confirms nothing, but its refusal still counts.
         let may_refresh = response.status() == StatusCode::OK
             && get_key == *key
+            && site.rules.have_same_request_effects(matched, client.matched)
             && is_shareable(core, site, client);
         if may_refresh && refresh_by_head(context, key, matched, response, times) {
             return;

@@ -15,8 +15,8 @@ use meridian_edge_upstream::server::Upstream;
 use crate::fetch::attempts::Attempts;
 use crate::fetch::edge_headers;
 use crate::fetch::origin_path::OriginPath;
-use crate::fetch::request_head::{ProxyIdentity, build_request_head};
-use crate::fetch::upstream_order::pin_key;
+use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
+use crate::fetch::upstream_order::{UpstreamOrder, is_read, pin_key};
 use crate::site::evaluate;
 
 impl<'a> Attempts<'a> {
@@ -97,14 +97,29 @@ impl<'a> Attempts<'a> {
     }
 
     /// Skips the shields if they would treat the request differently, as their response would not
-    /// belong under this edge's key. A shield matches the rules again, on a request that lacks
-    /// dropped parameters, checked credentials and more.
+    /// belong under this edge's key.
     pub(super) fn skip_disagreeing_shields(&mut self) {
-        let Self { site, client, .. } = *self;
+        let Self { site, client, purpose, .. } = *self;
         let Some(shield) = self.order.first().filter(|first| first.is_shield) else { return };
         if !site.rules.has_conditional_request_effects() {
             return;
         }
+        // A shield that the shared fetches of a key skip does not see the origin withdraw the
+        // page, so the key's other requests must skip it too.
+        let has_shared_fetches =
+            !purpose.is_shared() && is_read(client) && !site.rules.bypasses(client.matched);
+        let shared = Self { purpose: Purpose::Store, order: UpstreamOrder::new(), ..*self };
+        if self.has_other_rules_at(shield)
+            || has_shared_fetches && shared.has_other_rules_at(shield)
+        {
+            self.order.retain(|upstream| !upstream.is_shield);
+        }
+    }
+
+    /// A shield matches the rules again, on a request that lacks dropped parameters, checked
+    /// credentials and more.
+    fn has_other_rules_at(&self, shield: &Upstream) -> bool {
+        let Self { site, client, .. } = *self;
         let at_shield =
             self.build_request(shield, RequestBody::Empty, None).ok().and_then(|request| {
                 Some(evaluate::match_rules(
@@ -115,10 +130,7 @@ impl<'a> Attempts<'a> {
                     &client.visitor,
                 ))
             });
-        if !at_shield
+        !at_shield
             .is_some_and(|matched| site.rules.have_same_request_effects(matched, client.matched))
-        {
-            self.order.retain(|upstream| !upstream.is_shield);
-        }
     }
 }
