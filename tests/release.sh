@@ -2,7 +2,7 @@
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
 release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 applications
-    deployments seeds simulation-1 simulation-2 simulation-3 simulation-4 platforms)
+    deployments seed-{2..6} simulation-{1..4} platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
@@ -45,15 +45,11 @@ test_over_tls() { # VARIABLE=VALUE
 }
 
 # Only the tests that use a seed: property tests, and the generated requests of `http`.
-test_many_seeds() {
-    local seed test_targets
-    for seed in 2 3 4 5 6; do
-        echo "seed $seed"
-        test_targets=(--lib --test config)
-        PROPTEST_RNG_SEED=$seed PROPTEST_CASES=1024 run_tests
-        test_targets=(--test http)
-        MERIDIAN_FUZZ_SEED=$seed run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
-    done
+test_seed() { # SEED
+    local test_targets=(--lib --test config)
+    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
+    test_targets=(--test http)
+    MERIDIAN_FUZZ_SEED=$1 run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
 }
 
 test_acme_with_etcd() {
@@ -112,9 +108,9 @@ run_release_part() { # PART
             step 'package' tests/package/run --install --binary "$target/debug/meridian"
             step 'Kubernetes and Compose' tests/deployments/run --install api_server pods app
             ;;
-        seeds)
+        seed-*)
             require_tests
-            step 'many seeds' test_many_seeds
+            step "seed ${1#seed-}" test_seed "${1#seed-}"
             ;;
         simulation-*) step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}" ;;
         # Last: it replaces the program by the portable one.
