@@ -63,6 +63,9 @@ const MAX_UNI_STREAMS: u32 = 8;
 const INCOMING_BUFFER_SIZE: u64 = 64 << 10;
 /// Max connection attempts waiting to be accepted.
 const MAX_INCOMING: usize = 4_096;
+/// Max interval of keep-alive pings. The lower idle timeout of both ends applies (RFC 9000 §10.1),
+/// and that of most clients is 30 s.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of [`Listener::sweep`].
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How long shutdown waits for handshakes in progress, and for the other clients to learn that
@@ -307,7 +310,7 @@ fn transport_config(limits: &Limits) -> TransportConfig {
         .receive_window(CONNECTION_WINDOW.into())
         .send_window(MIN_UNSENT)
         .max_idle_timeout(IdleTimeout::try_from(idle_timeout).ok())
-        .keep_alive_interval(Some(idle_timeout / 3))
+        .keep_alive_interval(Some(MAX_PING_INTERVAL.min(idle_timeout / 3)))
         .datagram_receive_buffer_size(None);
     transport
 }

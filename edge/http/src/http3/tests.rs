@@ -135,3 +135,13 @@ async fn a_client_that_moves_keeps_its_connection() {
 async fn without_ways_between_cores_a_move_loses_the_connection() {
     assert!(answered_with(&MisroutedQueues::new(0)).await < 20);
 }
+
+#[test]
+fn pings_come_within_the_idle_timeouts_of_both_ends() {
+    for (send_timeout, interval) in [(3, "1s"), (30, "10s"), (300, "10s")] {
+        let limits = ListenerLimits { send_timeout: Duration::from_secs(send_timeout), ..limits() };
+        let transport = super::transport_config(&QuicListener::new(Hello, limits).http3_limits());
+        let shown = format!("{transport:?}"); // it has no getters
+        assert!(shown.contains(&format!("keep_alive_interval: Some({interval})")), "{shown}");
+    }
+}
