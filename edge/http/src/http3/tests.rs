@@ -140,7 +140,7 @@ async fn without_ways_between_cores_a_move_loses_the_connection() {
 fn pings_come_within_the_idle_timeouts_of_both_ends() {
     for (send_timeout, interval) in [(3, "1s"), (30, "10s"), (300, "10s")] {
         let limits = ListenerLimits { send_timeout: Duration::from_secs(send_timeout), ..limits() };
-        let transport = super::transport_config(&QuicListener::new(Hello, limits).http3_limits());
+        let transport = transport_config(&QuicListener::new(Hello, limits).http3_limits());
         let shown = format!("{transport:?}"); // it has no getters
         assert!(shown.contains(&format!("keep_alive_interval: Some({interval})")), "{shown}");
     }
