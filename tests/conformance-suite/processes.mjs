@@ -100,9 +100,10 @@ export function within (milliseconds, promise, what = 'it') {
 }
 
 // Below the range of outgoing connections, which could take a port before its server binds it.
+// Above 10080, which browsers and fetch() block.
 export async function freePorts (count) {
   const servers = []
-  for (let port = 10000 + Math.floor(Math.random() * 9000); servers.length < count; port++) {
+  for (let port = 11000 + Math.floor(Math.random() * 8000); servers.length < count; port++) {
     const server = net.createServer().listen(port, '127.0.0.1')
     const error = await new Promise(resolve => server.on('listening', resolve).on('error', resolve))
     if (!error) servers.push(server)
