@@ -15,7 +15,7 @@ use toml::Table;
 
 use crate::client::{Client, Reply};
 use crate::ports::{bound_address, reserve_port};
-use crate::process::{Process, ProcessOutput, Signal};
+use crate::process::{IS_PORTABLE, Process, ProcessOutput, Signal};
 use crate::wait::{WAIT_TIMEOUT, eventually, timer};
 
 /// A running cluster. Dropping it stops its nodes.
@@ -113,7 +113,7 @@ impl InitCluster {
         Self::begin(false).await
     }
 
-    /// Like [`Self::start`], with the files exactly as `init` and `join` write them.
+    /// Like [`Self::start`], with the timeouts that `init` and `join` write.
     pub async fn with_default_timeouts() -> Self {
         Self::begin(true).await
     }
@@ -182,6 +182,9 @@ impl InitCluster {
         };
         if role == "control" && !self.has_default_timeouts {
             node.edit_config(&format_generous_timeouts());
+        }
+        if role == "edge" && IS_PORTABLE {
+            node.edit_config("functions.allow_unsandboxed = true"); // macOS has no sandbox
         }
         node.start().await;
         self.nodes.push(node);

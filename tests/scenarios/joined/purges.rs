@@ -37,8 +37,7 @@ const GREEDY_FUNCTION: &str = "export default { async fetch(request) {
   return new Response('cached');
 } };";
 
-const FUNCTION_LIMITS: &str =
-    "[functions]\ncpu = '1m'\nstart = '1m'\nshare = 1.0\nallow_unsandboxed = true\n";
+const FUNCTION_LIMITS: &str = "[functions]\ncpu = '1m'\nstart = '1m'\nshare = 1.0\n";
 
 /// An origin whose pages change all at once, except those below `/same`.
 struct Pages {
