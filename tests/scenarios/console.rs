@@ -279,7 +279,7 @@ async fn the_console_cuts_regions_and_runs_load_tests() {
 
 #[tokio::test]
 async fn what_an_experiment_broke_is_healed_by_a_button_and_after_a_kill() {
-    let cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3"]).await;
+    let cluster = Cluster::start(&["--regions", "fra", "--replicas", "3"]).await;
     let console = Console::of(&cluster);
     let mut stream = console.stream("").await.unwrap();
     stream.until("cluster", |_| true).await; // from now on it knows the nodes
