@@ -411,6 +411,7 @@ impl Machine {
         max: usize,
     ) -> Result<Vec<Entry>, OperationError> {
         let tables = Arc::clone(&self.tables);
+        let last = self.lock_state().marks.last;
         let read = sys::blocking(move || tables.entries(after, max)).await;
         // Checked after reading: entries may have been removed meanwhile.
         let low_water = self.lock_state().marks.low_water;
@@ -421,10 +422,17 @@ impl Machine {
             tracing::error!(%error, "cannot read the log");
             OperationError::Unreadable
         })?;
-        entries.map_err(|error| {
+        let entries = entries.map_err(|error| {
             tracing::error!(%error, "cannot read the log");
             OperationError::Unreadable
-        })
+        })?;
+        // After a disk error, the reopened file lacks its newest entries until they are replayed.
+        // Callers would take an empty page for the end of the log.
+        if entries.is_empty() && max > 0 && after < last {
+            tracing::error!(after, last, "cannot read the log: entries are not restored yet");
+            return Err(OperationError::Unreadable);
+        }
+        Ok(entries)
     }
 
     /// The cached frames of the entries after `after`.

@@ -440,9 +440,8 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
     let notes = |number: u8| vec![("applied".to_owned(), vec![number])];
     let large = || {
-        let selectors = vec![Selector::Tag("x".repeat(300_000))];
-        let order = PurgeSpec::new(selectors, false);
-        let request = PurgeRequest { order, by: "ci".to_owned(), key: None };
+        let order = PurgeSpec::new(vec![Selector::Tag("a".to_owned())], false);
+        let request = PurgeRequest { order, by: "x".repeat(300_000), key: None };
         vec![batch(1, vec![Command::Purge { request, nonce: 7 }])]
     };
     machine.apply(large(), &notes(1), Durability::Immediate).unwrap();
@@ -454,11 +453,15 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
         Err(io::Error::other("the log is broken"));
     assert!(machine.restore(|_, _| Ok([unreadable])).is_err());
     assert!(machine.is_broken(), "it goes on without what it has lost");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let count_after = |seq| runtime.block_on(machine.entries(seq, 9)).map(|page| page.len());
+    assert_eq!(count_after(1), Err(OperationError::Unreadable), "the log does not end here");
     let repeated = machine.restore(|on_disk, last| {
         assert_eq!((on_disk, last), (&notes(1), &notes(2)));
         Ok([Ok((large(), notes(2)))])
     });
     repeated.unwrap();
+    assert_eq!((count_after(1), count_after(2)), (Ok(1), Ok(0)));
     machine.sync().unwrap();
     drop(machine);
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
