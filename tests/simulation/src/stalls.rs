@@ -4,13 +4,11 @@
 //! retransmit: a dropped packet leaves its connection silent for good, which only links to replicas must survive.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tokio::time::timeout;
 use turmoil::Sim;
 
 use crate::client::Ask;
@@ -18,7 +16,8 @@ use crate::cluster::{CHILD, PEER, SHIELD, TROUBLE, controls, edge, edges, has_pe
 use crate::recorder::{Recorder, count};
 use crate::script::{READERS, WRITERS};
 
-/// The longest wait of a GET: 2 s to detect each silent edge on its route, and 1 s for the rest.
+/// The longest wait of a GET, whatever happens to the shield and the owner. If the owner dies while it waits for a frozen
+/// shield, the child waits for that shield too.
 fn max_wait() -> Duration {
     Duration::from_secs(if has_peer() { 5 } else { 3 })
 }
@@ -42,33 +41,20 @@ pub(crate) struct Stalls {
     due: Duration,
     /// The child has responded since it was last down.
     is_child_up: Rc<Cell<bool>>,
-    is_peer_running: bool,
-    /// When the peer last died.
-    peer_death: Rc<Cell<Duration>>,
 }
 
 impl Stalls {
     /// Starts a client that checks how long the child makes it wait.
     pub(crate) fn begin(sim: &mut Sim<'_>, recorder: &Rc<Recorder>, seed: u64) -> Self {
-        let (is_child_up, peer_death) = (Rc::default(), Rc::default());
-        let visitor =
-            request_misses(Rc::clone(recorder), Rc::clone(&is_child_up), Rc::clone(&peer_death));
-        sim.client("visitor", visitor);
+        let is_child_up = Rc::default();
+        sim.client("visitor", request_misses(Rc::clone(recorder), Rc::clone(&is_child_up)));
         let (chance, due) = (StdRng::seed_from_u64(!seed), Duration::from_secs(4));
         let mut unfrozen = vec![SHIELD];
         if has_peer() {
             // The faults may end before the second one has its turn.
             unfrozen.insert(usize::from(seed % 12 == 5), PEER);
         }
-        Self {
-            chance,
-            current: None,
-            unfrozen,
-            due,
-            is_child_up,
-            is_peer_running: false,
-            peer_death,
-        }
+        Self { chance, current: None, unfrozen, due, is_child_up }
     }
 
     /// Starts or ends a stall that is due.
@@ -77,11 +63,6 @@ impl Stalls {
             self.is_child_up.set(false);
         }
         let now = sim.elapsed();
-        let was_peer_running = self.is_peer_running;
-        self.is_peer_running = has_peer() && sim.is_host_running(PEER);
-        if was_peer_running && !self.is_peer_running {
-            self.peer_death.set(now);
-        }
         if now < self.due.min(TROUBLE) {
             return;
         }
@@ -130,11 +111,7 @@ fn set_stall(sim: &mut Sim<'_>, recorder: &Recorder, stall: Stall, is_on: bool) 
 }
 
 /// Requests new URLs from the child, which go to their owner and the shield.
-async fn request_misses(
-    recorder: Rc<Recorder>,
-    is_child_up: Rc<Cell<bool>>,
-    peer_death: Rc<Cell<Duration>>,
-) -> turmoil::Result {
+async fn request_misses(recorder: Rc<Recorder>, is_child_up: Rc<Cell<bool>>) -> turmoil::Result {
     let limit = max_wait();
     for number in 0_u32.. {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -142,16 +119,7 @@ async fn request_misses(
             break;
         }
         let path = format!("/miss/{number}");
-        let mut response = pin!(Ask::new("GET", &edge(CHILD), &path).send(2 * limit));
-        let mut answer = timeout(limit, &mut response).await;
-        // The owner may have waited for the shield before it died. The child has to detect both
-        // itself, so the limit starts again at that death.
-        let now = turmoil::sim_elapsed().unwrap_or_default();
-        let rest = (peer_death.get() + limit).saturating_sub(now);
-        if answer.is_err() && !rest.is_zero() {
-            answer = timeout(rest, response).await;
-        }
-        let status = answer.ok().flatten().map(|got| got.status);
+        let status = Ask::new("GET", &edge(CHILD), &path).send(limit).await.map(|got| got.status);
         if status != Some(200) && is_child_up.get() {
             recorder.fault(format!("{CHILD} answers {path} with {status:?} within {limit:?}"));
         }
