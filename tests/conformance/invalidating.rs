@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -12,6 +13,7 @@ use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use tokio::task::JoinSet;
 
 fn is_hit(reply: &Reply) -> bool {
     reply.cache_status().starts_with("fra-1; hit")
@@ -231,6 +233,31 @@ async fn purged_post_answers_are_not_stored() {
     assert_eq!(posted.text(), "first");
     assert!(!posted.cache_status().contains("stored"), "{}", posted.cache_status());
     assert_eq!(edge.get("/a").await.text(), "second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_posts_to_other_urls_are_all_stored() {
+    const CLIENTS: usize = 16;
+    let origin = ScriptedOrigin::start().await;
+    let posted = ok("posted").header("content-location", ""); // the request's own URL
+    origin.script_default(posted.header("cache-control", "max-age=60"));
+    let edge = EdgeProcess::start(&origin, |edge| {
+        rfc(edge);
+        edge.cores = NonZeroU16::new(4);
+    })
+    .await;
+    let mut clients = JoinSet::new();
+    for client in 0..CLIENTS {
+        let base = edge.url().to_owned();
+        clients.spawn(async move {
+            for number in 0..100 {
+                let url = format!("{base}/a?{client}-{number}");
+                let posted = Client::request(Method::POST, &url, &[], "x".into()).await;
+                assert!(posted.cache_status().contains("stored"), "{}", posted.cache_status());
+            }
+        });
+    }
+    clients.join_all().await;
 }
 
 #[tokio::test]

@@ -124,6 +124,25 @@ fn fetches_that_start_after_a_purge_survive_it() {
 }
 
 #[test]
+fn a_response_survives_its_own_purge_and_unrelated_ones_only() {
+    let other = Selector::Url(Resource { target: "/b", ..RESOURCE });
+    for (selector, survives) in [(other, true), (Selector::Url(RESOURCE), false), (PREFIX, false)] {
+        in_every_order(move || {
+            let epochs = epochs();
+            let sent = epochs.stamp();
+            let applying = Arc::clone(&epochs);
+            let purge = thread::spawn(move || applying.apply([selector], PurgeStrength::Hard));
+            let own = [Selector::Url(RESOURCE)];
+            let stamp = epochs.apply_and_restamp(own, &sent, &RESOURCE, &Tags::default());
+            purge.join().unwrap();
+            let mark = stamp.map(|stamp| PurgeMark::new(stamp.epoch(), Tags::default()));
+            let state = mark.map(|mark| epochs.purge_state(&mark, || RESOURCE));
+            assert_eq!(state == Some(PurgeState::Current), survives, "{selector:?}");
+        });
+    }
+}
+
+#[test]
 fn sweeps_hide_no_purge_from_concurrent_checks() {
     for (strength, want) in
         [(PurgeStrength::Hard, PurgeState::Purged), (PurgeStrength::Soft, PurgeState::Outdated)]

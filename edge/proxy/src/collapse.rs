@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use http::HeaderMap;
-use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Tags};
+use meridian_edge_cache::purge::epochs::{Epochs, RequiredEpoch, Stamp, Tags};
 use meridian_edge_cache::store::key::CacheKey;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
@@ -190,7 +190,7 @@ impl Collapser {
         if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(is_joinable)) {
             return CollapseRole::Follower(WaiterGuard::new(flight));
         }
-        let flight = self.new_flight(now);
+        let flight = self.new_flight(self.epochs.stamp(), now);
         flight.set_hop(hop);
         if is_uncacheable {
             drop(shard);
@@ -203,11 +203,21 @@ impl Collapser {
 
     /// Leads a fetch that no other request may follow.
     pub(crate) fn lead_uncollapsed(self: &Arc<Self>, key: &CacheKey, now: Instant) -> LeaderGuard {
-        self.new_leader(key, &self.new_flight(now))
+        self.lead_stamped(key, self.epochs.stamp(), now)
     }
 
-    fn new_flight(&self, now: Instant) -> Arc<Flight> {
-        Flight::new(self.next_id.fetch_add(1, Relaxed), self.epochs.stamp(), now)
+    /// Like [`Self::lead_uncollapsed`], for a response that already has its stamp.
+    pub(crate) fn lead_stamped(
+        self: &Arc<Self>,
+        key: &CacheKey,
+        stamp: Stamp,
+        now: Instant,
+    ) -> LeaderGuard {
+        self.new_leader(key, &self.new_flight(stamp, now))
+    }
+
+    fn new_flight(&self, stamp: Stamp, now: Instant) -> Arc<Flight> {
+        Flight::new(self.next_id.fetch_add(1, Relaxed), stamp, now)
     }
 
     fn new_leader(self: &Arc<Self>, key: &CacheKey, flight: &Arc<Flight>) -> LeaderGuard {

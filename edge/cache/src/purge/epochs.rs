@@ -323,7 +323,32 @@ impl Epochs {
         selectors: impl IntoIterator<Item = Selector<'s>>,
         strength: PurgeStrength,
     ) -> u64 {
+        self.apply_locked(&mut self.writer.lock(), selectors, strength)
+    }
+
+    /// Applies a hard purge that spares the response that caused it, and returns a new stamp for
+    /// that response. `None`: another purge has matched it since its request was `sent`.
+    pub fn apply_and_restamp<'s>(
+        self: &Arc<Self>,
+        selectors: impl IntoIterator<Item = Selector<'s>>,
+        sent: &Stamp,
+        resource: &Resource<'_>,
+        tags: &Tags,
+    ) -> Option<Stamp> {
+        // One lock for both steps, or the new stamp would hide a purge that came between them.
         let mut writer = self.writer.lock();
+        let is_current = self.newest(resource, tags).latest() <= sent.epoch;
+        let epoch = self.apply_locked(&mut writer, selectors, PurgeStrength::Hard);
+        drop(writer);
+        is_current.then(|| self.hold_stamp(epoch))
+    }
+
+    fn apply_locked<'s>(
+        &self,
+        writer: &mut PrefixCounts,
+        selectors: impl IntoIterator<Item = Selector<'s>>,
+        strength: PurgeStrength,
+    ) -> u64 {
         let epoch = self.current.load(Ordering::Relaxed) + 1;
         let newest = NewestEpochs::new(epoch, strength);
         let log = self.log.get();
@@ -334,7 +359,7 @@ impl Epochs {
                 purge.all = newest;
                 continue;
             };
-            self.table.raise(&mut writer, hash, entry);
+            self.table.raise(writer, hash, entry);
             if log.is_some() {
                 purge.selectors.push((hash, entry));
             }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use meridian_control_tls::node_role::NodeRole;
+use meridian_edge_cache::purge::epochs::{Stamp, Tags};
 use meridian_edge_cache::purge::selector::{Group, PurgeStrength, Selector};
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_http::client_body::ClientBody;
@@ -47,18 +48,32 @@ pub(super) struct Invalidation<'a> {
     pub(super) headers: &'a HeaderMap,
 }
 
+/// The response to an unsafe request, which is stored despite the invalidation that it causes.
+pub(super) struct Spared {
+    pub(super) key: CacheKey,
+    pub(super) tags: Tags,
+    /// The stamp from before the request was sent.
+    pub(super) sent: Stamp,
+}
+
 impl Invalidation<'_> {
-    /// Applies it to this edge, and returns the epoch of that purge.
-    pub(super) fn apply(&self, edge: &Edge, site: &str) -> u64 {
+    /// Applies it to this edge. If `spared` may still be stored, returns its new stamp.
+    pub(super) fn apply(&self, edge: &Edge, site: &str, spared: Option<&Spared>) -> Option<Stamp> {
         let groups = parse_groups(self.headers, &CACHE_GROUP_INVALIDATION);
         let host = self.keys.first().map_or("", |key| key.resource().host);
         let groups = groups.iter().map(|name| Selector::Group(Group { site, host, name }));
         let urls = self.keys.iter().flat_map(|key| key.resource().split_targets());
-        let epoch = edge.epochs.apply(urls.map(Selector::Url).chain(groups), PurgeStrength::Hard);
+        let selectors = urls.map(Selector::Url).chain(groups);
+        let stamp = if let Some(Spared { key, tags, sent }) = spared {
+            edge.epochs.apply_and_restamp(selectors, sent, &key.resource(), tags)
+        } else {
+            edge.epochs.apply(selectors, PurgeStrength::Hard);
+            None
+        };
         for key in &self.keys {
             edge.store.invalidate(key.as_str()); // frees the memory immediately
         }
-        epoch
+        stamp
     }
 
     /// The peers that may own a changed response.
@@ -184,7 +199,7 @@ pub(super) fn apply_if_requested(
         state.peer.connection.is_from_node.store(true, Ordering::Relaxed);
         let keys = headers.get_all(KEY).iter().map(HeaderValue::as_bytes);
         let keys = keys.map(|key| CacheKey::from(&*String::from_utf8_lossy(key))).collect();
-        Invalidation { keys, headers }.apply(edge, &peer.site);
+        Invalidation { keys, headers }.apply(edge, &peer.site, None);
         peer.mark_response(response.headers_mut());
         let edge = Arc::clone(edge);
         return ResponseFuture::pending(async move {

@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
-use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState, Stamp};
+use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::purge::tags::hash_labels;
 use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
 use meridian_edge_semantics::cache_status::CacheStatus;
@@ -30,7 +30,7 @@ use crate::fetch::apply::apply_uncached;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
-use crate::request::invalidation::{Invalidation, invalidate_at_owners};
+use crate::request::invalidation::{Invalidation, Spared, invalidate_at_owners};
 use crate::request::unchanged_request::has_unkeyed_input;
 use crate::respond::from_store::forward_for_missing;
 use crate::site::Site;
@@ -88,15 +88,13 @@ pub(crate) async fn apply(
     }
     let entry =
         snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
-    let last_epoch = core.edge.epochs.current();
-    // Checked before the invalidation, which would count as a purge itself.
-    let entry = entry.filter(|entry| entry.is_unpurged(core));
-    let epoch = change.apply(&core.edge, &site.name);
-    let PostEntry { key, head, .. } = entry.filter(|_| epoch == last_epoch + 1)?;
-    let leader = core.edge.collapse.lead_uncollapsed(&key, core.mono());
+    let stamp = change.apply(&core.edge, &site.name, entry.as_ref().map(|(spared, _)| spared))?;
+    let (Spared { key, .. }, head) = entry?;
+    if site.retired.get().is_some() {
+        return None; // it was requested with settings that have been replaced
+    }
+    let leader = core.edge.collapse.lead_stamped(&key, stamp, core.mono());
     leader.flight.set_ticket(|| client.ticket().clone());
-    leader.flight.backdate(site.retired.get());
-    (leader.flight.stamp() == epoch).then_some(())?;
     let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
     Some(CacheablePost { fetch, head, times })
 }
@@ -178,29 +176,14 @@ fn list_changes<'a>(
     Invalidation { keys, headers }
 }
 
-/// The response to a POST, stored for later GETs.
-struct PostEntry {
-    key: CacheKey,
-    head: Storable,
-    mark: PurgeMark,
-    /// Held so that newer purges stay in the purge table.
-    _stamp: Stamp,
-}
-
-impl PostEntry {
-    /// Whether no purge applied since the request was sent matches this entry.
-    fn is_unpurged(&self, core: &Core) -> bool {
-        core.edge.epochs.purge_state(&self.mark, || self.key.resource()) == PurgeState::Current
-    }
-}
-
+/// Prepares the response to a POST to be stored for later GETs, if that is allowed.
 fn build_post_entry(
     context: &RequestContext,
     targets: &[Uri],
     stamp: Stamp,
     times: &ExchangeTimes,
     reply: &UpstreamResponse,
-) -> Option<PostEntry> {
+) -> Option<(Spared, Storable)> {
     let RequestContext { core, site, client, .. } = context;
     let response = &reply.response;
     let headers = response.headers();
@@ -228,8 +211,8 @@ fn build_post_entry(
     if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
-    let labels = hash_labels(&core.edge.epochs, || key.resource(), headers, headers);
-    Some(PostEntry { mark: PurgeMark::new(stamp.epoch(), labels), key, head, _stamp: stamp })
+    let tags = hash_labels(&core.edge.epochs, || key.resource(), headers, headers);
+    Some((Spared { key, tags, sent: stamp }, head))
 }
 
 /// The response to a POST that may be cached.
