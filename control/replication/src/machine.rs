@@ -55,7 +55,7 @@ use crate::machine::tables::{EngineNotes, Tables};
 use crate::machine::watermarks::Watermarks;
 use crate::store::{
     CursorState, Entry, EntryChange, OperationError, RecentFrames, Snapshot, StoreState,
-    is_sent_to_edges,
+    check_page_start, is_sent_to_edges,
 };
 
 /// The state machine of a replica.
@@ -404,7 +404,7 @@ impl Machine {
         self.lock_state().registers.get_live(key).cloned()
     }
 
-    /// At most `max` entries after `after`.
+    /// At most `max` entries after `after`; `max` is at least 1.
     pub(crate) async fn entries(
         &self,
         after: u64,
@@ -426,12 +426,7 @@ impl Machine {
             tracing::error!(%error, "cannot read the log");
             OperationError::Unreadable
         })?;
-        // After a disk error, the reopened file lacks its newest entries until they are replayed.
-        // Callers would take an empty page for the end of the log.
-        if entries.is_empty() && max > 0 && after < last {
-            tracing::error!(after, last, "cannot read the log: entries are not restored yet");
-            return Err(OperationError::Unreadable);
-        }
+        check_page_start(after, entries.first().map(|entry| entry.seq), last)?;
         Ok(entries)
     }
 

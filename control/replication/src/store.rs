@@ -192,9 +192,26 @@ pub enum OperationError {
     /// The data on disk is unreadable.
     #[error("cannot read the log")]
     Unreadable,
+    /// The file lacks the requested entries for the moment.
+    #[error("the log is being restored or compacted; retry, or ask another replica")]
+    Incomplete,
     /// The replica is shutting down.
     #[error("this replica is shutting down")]
     ShuttingDown,
+}
+
+/// Checks that a page of the log begins right after `after`. `first`: its first entry. `last`: the
+/// log's last entry before the read.
+///
+/// The file and memory can disagree: a compaction reaches the file first, and after a disk error the
+/// file lacks its newest entries until they are replayed. A reader would then miss purges.
+pub(crate) fn check_page_start(
+    after: u64,
+    first: Option<u64>,
+    last: u64,
+) -> Result<(), OperationError> {
+    let is_complete = first.map_or(after >= last, |first| first.checked_sub(1) == Some(after));
+    is_complete.then_some(()).ok_or(OperationError::Incomplete)
 }
 
 /// The error message of non-AP engines for the AP consistency levels.

@@ -197,7 +197,7 @@ pub(super) fn store_error(error: OperationError) -> ApiError {
         OperationError::NoQuorum | OperationError::NotLeader => ErrorCode::NoQuorum,
         OperationError::Busy => ErrorCode::Overloaded,
         OperationError::DiskFull => ErrorCode::DiskFull,
-        OperationError::DiskFailed => ErrorCode::NotReady,
+        OperationError::DiskFailed | OperationError::Incomplete => ErrorCode::NotReady,
         OperationError::Unsupported(_) | OperationError::OlderVersion(_) => ErrorCode::NotOffered,
         OperationError::Unreadable => ErrorCode::Internal,
     };

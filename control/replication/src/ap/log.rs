@@ -45,7 +45,7 @@ use crate::machine::{build_frame, copy};
 use crate::steady_clock::SteadyClock;
 use crate::store::{
     CursorState, Entry, EntryChange, LogRow, OperationError, RecentFrames, Snapshot, StoreState,
-    is_sent_to_edges,
+    check_page_start, is_sent_to_edges,
 };
 
 /// Byte limit of one read.
@@ -367,15 +367,14 @@ impl Log {
         // Operations of a replica that was added meanwhile are treated as missing.
         let is_missing =
             |source: u16, n| counts.get(usize::from(source)).is_none_or(|count| *count < n);
-        let (entries, end) = self
-            .tables
-            .read(|rows| rows::read_entries(rows, position, usize::MAX, size, is_missing))?;
-        // Checked after reading: entries may have been removed meanwhile.
-        let state = self.lock_state();
-        if position < state.data.marks.low_water || !is_numbering_valid(numbering, &state) {
+        let ((entries, end), (_, marks)) = self.tables.read(|rows| {
+            let page = rows::read_entries(rows, position, usize::MAX, size, is_missing)?;
+            Ok((page, rows::read_id_and_marks(rows)?))
+        })?;
+        // Entries may have been removed meanwhile, and the file knows that before memory does.
+        if position < marks.low_water || !is_numbering_valid(numbering, &self.lock_state()) {
             return Ok(Some((Vec::new(), false)));
         }
-        drop(state);
         Ok(Some((entries.into_iter().map(|(_, arrival)| arrival.line).collect(), end >= last)))
     }
 
@@ -519,6 +518,7 @@ impl Log {
     ) -> Result<Vec<Entry>, OperationError> {
         let tables = Arc::clone(&self.tables);
         let numbering = self.numbering();
+        let last = self.lock_state().data.marks.last;
         let read = move || {
             tables.read(|rows| rows::read_entries(rows, after, max, PAGE_BYTES, |_, _| true))
         };
@@ -532,6 +532,7 @@ impl Log {
         if after < low_water || !is_valid {
             return Err(OperationError::Compacted { low_water });
         }
+        check_page_start(after, entries.first().map(|(seq, _)| *seq), last)?;
         let entry = |(seq, arrival): (u64, LogEntry)| {
             let record = LogRecord::parse(&arrival.line);
             let record = record.map_err(|error| {

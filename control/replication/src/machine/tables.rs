@@ -209,11 +209,15 @@ impl Tables {
         Ok(self.database.begin_read()?)
     }
 
-    /// The open transaction, or a new one.
+    /// The open transaction, or a new one. Fails after an error: the file may lack changes, and a
+    /// write on top would hide that.
     fn resume_or_begin(
         &self,
         pending: &mut Option<WriteTransaction>,
     ) -> Result<WriteTransaction, redb::TransactionError> {
+        if self.is_broken() {
+            return Err(redb::StorageError::PreviousIo.into());
+        }
         pending.take().map_or_else(|| self.database.begin_write(), Ok)
     }
 

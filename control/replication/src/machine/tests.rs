@@ -455,7 +455,9 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     assert!(machine.is_broken(), "it goes on without what it has lost");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let count_after = |seq| runtime.block_on(machine.entries(seq, 9)).map(|page| page.len());
-    assert_eq!(count_after(1), Err(OperationError::Unreadable), "the log does not end here");
+    assert_eq!(count_after(1), Err(OperationError::Incomplete), "the log does not end here");
+    let on_top = machine.apply(large(), &notes(3), Durability::Immediate);
+    assert!(on_top.is_err(), "the lost batch would never be replayed");
     let repeated = machine.restore(|on_disk, last| {
         assert_eq!((on_disk, last), (&notes(1), &notes(2)));
         Ok([Ok((large(), notes(2)))])
@@ -467,6 +469,27 @@ fn what_an_error_lost_is_repeated_until_that_succeeds() {
     let machine = Machine::open(&disk, Engine::Raft, Arc::new(Unwatched)).unwrap();
     assert_eq!(machine.state().last, 2);
     assert!(machine.lock_state().log_bytes > 600_000, "both are in the file");
+}
+
+#[test]
+fn a_read_during_a_compaction_skips_no_entry() {
+    let machine = Machine::open(&FaultyDisk::default(), Engine::Raft, Arc::new(Unwatched)).unwrap();
+    let bounds = StateLimits { keep: 2, ..BOUNDS };
+    let one_purge = || vec![Batch { bounds, ..batch(1, vec![purge("a", None)]) }];
+    let notes = EngineNotes::new();
+    for _ in 0..2 {
+        machine.apply(one_purge(), &notes, Durability::None).unwrap();
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let first_after = |seq| runtime.block_on(machine.entries(seq, 9)).map(|page| page[0].seq);
+    assert_eq!(first_after(0), Ok(1));
+
+    // The two halves of `apply`, with a read between them.
+    let mut draft = machine.lock_state().draft();
+    machine.write(&mut draft, &mut Vec::new(), one_purge(), &notes, Durability::None).unwrap();
+    assert_eq!((first_after(0), first_after(1)), (Err(OperationError::Incomplete), Ok(2)));
+    machine.publish(draft, &notes);
+    assert_eq!(first_after(0), Err(OperationError::Compacted { low_water: 1 }));
 }
 
 #[test]
