@@ -31,27 +31,40 @@ const DOWNLOADS: [(&str, bool); 5] = [
 
 /// A shield and an edge that uses it, without a control plane.
 async fn start_tiers(origin: &ScriptedOrigin) -> (EdgeProcess, EdgeProcess) {
+    let (mut shields, edge) = start_shields_and_edge(origin, &["iad-1"]).await;
+    (shields.remove(0), edge)
+}
+
+async fn start_shields_and_edge(
+    origin: &ScriptedOrigin,
+    names: &[&str],
+) -> (Vec<EdgeProcess>, EdgeProcess) {
     let home = tempfile::tempdir().unwrap();
     let secret = home.path().join("secret");
     std::fs::write(&secret, SECRET).unwrap();
-    let shield = EdgeProcess::start(origin, |edge| {
-        edge.name = "iad-1".parse().unwrap();
-        edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
-    })
-    .await;
+    let mut shields = Vec::new();
+    for name in names {
+        let shield = EdgeProcess::start(origin, |edge| {
+            edge.name = name.parse().unwrap();
+            edge.shield = Some(toml::from_str(&format!("secret_file = {secret:?}")).unwrap());
+        });
+        shields.push(shield.await);
+    }
     let edge = EdgeProcess::start(origin, |edge| {
         let limit = timer(PROBE_TIMEOUT);
         let keys =
-            format!("secret_file = {secret:?}\nnodes = ['iad-1']\nprobe_timeout = '{limit}'");
+            format!("secret_file = {secret:?}\nnodes = {names:?}\nprobe_timeout = '{limit}'");
         edge.shield = Some(toml::from_str(&keys).unwrap());
-        let name = "iad-1".parse().unwrap();
-        edge.origin.push(Upstream { name, ..edge.origin[0].clone() });
-        edge.origin[1].health.passive_failures = 0;
-        edge.origin[1].breaker.enabled = Some(false);
-        edge.peers.insert("iad-1".parse().unwrap(), address(shield.url()).parse().unwrap());
+        for (name, shield) in names.iter().zip(&shields) {
+            let mut upstream = Upstream { name: name.parse().unwrap(), ..edge.origin[0].clone() };
+            upstream.health.passive_failures = 0;
+            upstream.breaker.enabled = Some(false);
+            edge.origin.push(upstream);
+            edge.peers.insert(name.parse().unwrap(), address(shield.url()).parse().unwrap());
+        }
     })
     .await;
-    (shield, edge)
+    (shields, edge)
 }
 
 fn is_via(reply: &Reply, node: &str) -> bool {
@@ -167,6 +180,29 @@ async fn edges_probe_a_shield_that_a_front_door_reports() {
         edge.process().stderr().contains("edge does not respond").then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_waiting_request_finds_out_that_its_next_shield_hangs() {
+    let origin = ScriptedOrigin::start().await;
+    let gate = Gate::closed();
+    let page = ok("page").header("cache-control", "no-store");
+    script_twice(&origin, "/page", page.clone(), page.wait_for(&gate));
+    let names = ["iad-1", "iad-2"];
+    let (mut shields, mut edge) = start_shields_and_edge(&origin, &names).await;
+    let url = format!("{}/page", edge.url());
+    let unused = usize::from(is_via(&Client::get(&url).await, "iad-1"));
+    let _frozen = freeze(shields[unused].process().pid());
+    let (reply, ()) = tokio::join!(Client::get(&url), async {
+        eventually("the edge notices", WAIT_TIMEOUT, async || {
+            let log = edge.process().stderr();
+            let mut hung = log.lines().filter(|line| line.contains("edge does not respond"));
+            hung.any(|line| line.contains(names[unused])).then_some(())
+        })
+        .await;
+        gate.open();
+    });
+    assert!(is_via(&reply, names[1 - unused]), "the request has not moved: {reply:?}");
 }
 
 #[tokio::test]

@@ -7,8 +7,8 @@
 //! - [`body`] watches a response body; [`resume`] continues one from another node
 //!
 //! # Invariants
-//! - Probes are sent only while a request waits, the edge hangs or was reported to hang, one at a
-//!   time.
+//! - Probes are sent one at a time, and only while a request waits for the edge or may fail over to
+//!   it, or the edge hangs or was reported to hang.
 //! - Any response from the edge shows that it runs, so a busy edge is not abandoned.
 //! - Only silence indicates a hang. An edge that refuses connections may be finishing its requests
 //!   before it stops.
@@ -22,6 +22,7 @@ mod tests;
 
 use std::convert::Infallible;
 use std::fmt;
+use std::future::pending;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -143,8 +144,7 @@ impl Liveness {
         let prober = &self.prober;
         loop {
             sleep(prober.ticks(TICKS_BETWEEN_PROBES)).await;
-            let mut states = prober.state.subscribe();
-            self.start_probes();
+            let mut states = self.subscribe();
             // The sender lives as long as `self`.
             drop(states.wait_for(|state| *state >= State::Hung).await);
             if can_fail_over() {
@@ -154,6 +154,21 @@ impl Liveness {
                 return prober.ticks(TICKS_UNTIL_LOST);
             }
         }
+    }
+
+    /// Probes the edges that a request may fail over to while it waits for this one, so that it does
+    /// not wait for their probe timeouts one after the other. Never returns.
+    pub async fn probe_fallbacks(&self, fallbacks: impl Iterator<Item = &Self>) -> Infallible {
+        sleep(self.prober.ticks(TICKS_BETWEEN_PROBES)).await;
+        let _subscriptions: Vec<_> = fallbacks.map(Self::subscribe).collect();
+        pending().await
+    }
+
+    /// Keeps the edge probed until the receiver is dropped.
+    fn subscribe(&self) -> watch::Receiver<State> {
+        let states = self.prober.state.subscribe();
+        self.start_probes();
+        states
     }
 }
 

@@ -43,14 +43,25 @@ impl Shields {
     }
 }
 
-/// Completes once `upstream` is a shield that hangs; never for an origin. `can_failover`: the
-/// request may be repeated at another upstream.
+/// Completes once `upstream` is a shield that hangs; never for an origin. `fallbacks`: the upstreams
+/// that the request would try next; `None` if it may not be repeated.
 ///
 /// Cancel-safe.
-pub async fn wait_until_abandoned(upstream: &Upstream, can_failover: bool) -> FetchError {
+pub async fn wait_until_abandoned(
+    upstream: &Upstream,
+    fallbacks: Option<&[&Arc<Upstream>]>,
+) -> FetchError {
     let Some(liveness) = &upstream.guard.liveness else { return pending().await };
     // Boxed, so that it does not enlarge the futures of fetches from origins.
-    let limit = Box::pin(liveness.wait_until_abandoned(|| can_failover)).await;
+    let limit = Box::pin(async {
+        let edges = fallbacks.unwrap_or_default().iter().flat_map(|next| &next.guard.liveness);
+        tokio::select! {
+            biased;
+            limit = liveness.wait_until_abandoned(|| fallbacks.is_some()) => limit,
+            never = liveness.probe_fallbacks(edges) => match never {},
+        }
+    })
+    .await;
     FetchError::HttpResponseTimeout { upstream: upstream.name.clone(), limit }
 }
 

@@ -46,12 +46,14 @@ impl Attempts<'_> {
         }
         let can_fail_over =
             upstream.is_shield && self.is_repeatable() && body.try_clone().is_some();
+        let fallbacks =
+            can_fail_over.then(|| self.order.get(position.index + 1..).unwrap_or_default());
         let span = span::start_span(self.client, upstream, position.prior_attempts);
         let span_ref = span.as_ref();
         let exchanged = select! {
             biased;
             exchanged = self.exchange(upstream, &mut call, since, body, deadline, span_ref) => exchanged,
-            error = wait_until_abandoned(upstream, can_fail_over) => Err(error.into()),
+            error = wait_until_abandoned(upstream, fallbacks) => Err(error.into()),
             // Preemption is not an upstream failure, so it is not recorded.
             () = self.priority.wait_until_preempted(upstream) => return Err(FetchError::Cancelled.into()),
         };
