@@ -3,6 +3,8 @@
 //! Each rule is indexed by the fixed prefix or suffix of its path patterns, or else by its hosts.
 //! Letter case is ignored. The result is a superset: the caller still matches each candidate.
 
+use std::num::NonZeroUsize;
+
 use crate::site::rules::rule_set::RuleSet;
 
 /// Up to this many rules, matching all of them is cheaper than a lookup.
@@ -80,21 +82,39 @@ struct Trie(Vec<Node>);
 
 #[derive(Debug, Default)]
 struct Node {
-    /// The next byte and its node.
-    children: Vec<(u8, usize)>,
+    /// The node for each next byte from `first_byte` on, so that a step costs the same for any
+    /// number of children.
+    children: Vec<Option<NonZeroUsize>>,
+    first_byte: u8,
     rules: Vec<usize>,
+}
+
+impl Node {
+    fn find_child(&self, byte: u8) -> Option<NonZeroUsize> {
+        *self.children.get(usize::from(byte.checked_sub(self.first_byte)?))?
+    }
+
+    fn add_child(&mut self, byte: u8, child: NonZeroUsize) {
+        let old_first = if self.children.is_empty() { byte } else { self.first_byte };
+        self.first_byte = old_first.min(byte);
+        self.children.splice(..0, (self.first_byte..old_first).map(|_| None));
+        let position = usize::from(byte - self.first_byte);
+        self.children.resize(self.children.len().max(position + 1), None);
+        self.children.splice(position..=position, [Some(child)]);
+    }
 }
 
 impl Trie {
     fn insert<'t>(&mut self, text: impl Iterator<Item = &'t u8>, rule: usize) {
         let mut node_index = 0;
         for byte in text.map(u8::to_ascii_lowercase) {
-            let new_index = self.0.len().max(1);
-            let children = &mut self.node_mut(node_index).children;
-            let existing =
-                children.iter().find(|(existing, _)| *existing == byte).map(|(_, child)| *child);
-            children.extend(existing.is_none().then_some((byte, new_index)));
-            node_index = existing.unwrap_or(new_index);
+            let new_index = NonZeroUsize::new(self.0.len()).unwrap_or(NonZeroUsize::MIN);
+            let node = self.node_mut(node_index);
+            let existing = node.find_child(byte);
+            if existing.is_none() {
+                node.add_child(byte, new_index);
+            }
+            node_index = existing.unwrap_or(new_index).get();
             self.node_mut(node_index);
         }
         self.node_mut(node_index).rules.push(rule);
@@ -112,8 +132,7 @@ impl Trie {
         while let Some(node) = next {
             node.rules.iter().copied().for_each(&mut visit);
             let Some(byte) = text.next().map(u8::to_ascii_lowercase) else { return };
-            let child = node.children.iter().find(|(existing, _)| *existing == byte);
-            next = child.and_then(|(_, node_index)| self.0.get(*node_index));
+            next = node.find_child(byte).and_then(|child| self.0.get(child.get()));
         }
     }
 }
