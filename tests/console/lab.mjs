@@ -157,6 +157,8 @@ async function copies (place) {
   await matches('v3,v3,v3', 'page-3.txt')
   await next(screen)
   claim('it is well again', await said(screen, 'origin-1 has recovered'), await screen.text())
+  const statuses = await Promise.all(edges.map(async ({ url }) => (await fetch(`${url}/page-3.txt`)).headers.get('cache-status')))
+  claim('and every region has a fresh copy', statuses.every(status => status.includes('; hit')), statuses.join('\n'))
 
   await screen.press('Deploy a fix')
   claim('by clicks: a fix is not seen', await said(screen, 'v4 is deployed') && await heads() === 'v3,v3,v3', await screen.text())

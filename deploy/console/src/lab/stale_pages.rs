@@ -192,10 +192,18 @@ impl StalePages {
 
     /// Requests the page in each region.
     async fn fetch_pages(&self, cluster: &LabCluster) -> Pages {
+        self.poll_pages(cluster, |_| true).await
+    }
+
+    /// Requests the page in each region until its response `is_done`, for at most [`TIMEOUT`].
+    async fn poll_pages(&self, cluster: &LabCluster, is_done: fn(&NodeResponse) -> bool) -> Pages {
         let mut pages = Pages { versions: Vec::new(), misses: 0 };
         for edge in &self.edges {
-            let head = Request::get(format!("/{}", self.name));
-            let response = cluster.send_as_client(edge, head, None, TIMEOUT).await;
+            let send = || {
+                let head = Request::get(format!("/{}", self.name));
+                cluster.send_as_client(edge, head, None, TIMEOUT)
+            };
+            let response = poll_until(TIMEOUT, RETRY_INTERVAL, send, is_done).await;
             let version = response.text.strip_prefix('v').and_then(|version| version.parse().ok());
             pages.versions.push(version.filter(|_| response.is_success()));
             pages.misses += usize::from(!response.cache_status.contains("; hit"));
@@ -237,6 +245,11 @@ impl StalePages {
         self.is_down = false;
         Ok(())
     }
+}
+
+/// Whether the edge has stored this response, now or earlier, instead of falling back to a stale copy.
+fn is_cached(response: &NodeResponse) -> bool {
+    ["; stored", "; hit"].iter().any(|word| response.cache_status.contains(word))
 }
 
 /// Returns an error with the reason if a purge is not effective at all edges.
@@ -298,7 +311,8 @@ impl Experiment for StalePages {
                 "down" => self.fail_origin(cluster, record).await,
                 "heal" => {
                     self.restore(cluster).await?;
-                    let pages = self.fetch_pages(cluster).await;
+                    // For `failure_ttl`, an edge serves its stale copy without asking the origin.
+                    let pages = self.poll_pages(cluster, is_cached).await;
                     let title = format!("{} has recovered", self.origin.name);
                     self.add_row(record, &pages, Outcome::Done, title);
                     Ok(())
