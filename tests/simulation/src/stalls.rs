@@ -16,8 +16,8 @@ use crate::cluster::{CHILD, PEER, SHIELD, TROUBLE, controls, edge, edges, has_pe
 use crate::recorder::{Recorder, count};
 use crate::script::{READERS, WRITERS};
 
-/// The longest wait of a GET, whatever happens to the shield and the owner. If the owner dies while it waits for a frozen
-/// shield, the child waits for that shield too.
+/// The longest wait of a GET, whatever happens to the shield and the owner. The owner may wait for a frozen shield and
+/// then die, which the child needs as long again to detect.
 fn max_wait() -> Duration {
     Duration::from_secs(if has_peer() { 5 } else { 3 })
 }
