@@ -5,6 +5,7 @@ pub mod cache_key;
 pub mod counters;
 pub mod evaluate;
 pub mod fallback;
+pub mod fingerprint;
 pub mod forward_auth;
 pub mod function;
 pub(crate) mod identity;
@@ -54,6 +55,7 @@ use meridian_edge_semantics::policy::{NegativeTtls, Policy};
 use meridian_edge_upstream::server::Upstream;
 
 use crate::site::counters::SiteCounters;
+use crate::site::fingerprint::Fingerprint;
 use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
@@ -68,6 +70,7 @@ pub struct Site {
     pub name: String,
     /// The configuration that the site was built from, for operators.
     pub config: Box<SiteConfig>,
+    pub fingerprint: Box<Fingerprint>,
     pub policy: Policy,
     /// How plaintext requests are handled.
     pub https: ClearText,

@@ -18,6 +18,7 @@ use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_cache::store::encoder::CompressionSettings;
 use meridian_edge_proxy::functions::code_store::CodeStore;
 use meridian_edge_proxy::site::counters::SiteCounters;
+use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, Fingerprint};
 use meridian_edge_proxy::site::forward_auth::SiteAuth;
 use meridian_edge_proxy::site::function::SiteFunction;
 use meridian_edge_proxy::site::languages::SiteLanguages;
@@ -59,6 +60,7 @@ impl SiteBuilder<'_> {
         configs: impl Iterator<Item = (&'c SiteConfig, bool)>,
     ) -> Result<Sites, RunError> {
         let upstreams = self.upstreams.iter().map(|entry| (&*entry.name, entry)).collect();
+        let edge_origins = index_origins(self.file);
         let file_sites: HashMap<_, _> =
             self.file.site.iter().map(|site| (&site.name, site)).collect();
         let results = configs.map(|(site, is_unchanged)| {
@@ -70,7 +72,7 @@ impl SiteBuilder<'_> {
             let build = |site: &SiteConfig| {
                 let origins =
                     self.build_origins(site, file_site == Some(site), old_site, &upstreams)?;
-                self.build_site(site, origins, old_site)
+                self.build_site(site, origins, &edge_origins, old_site)
             };
             let mut built = build(site)?;
             let external = site.fetch_origins().iter().map(|origin| {
@@ -125,7 +127,8 @@ impl SiteBuilder<'_> {
         };
         let counters = Arc::clone(&site.counters);
         let traffic = Arc::clone(&site.traffic);
-        Ok(Arc::new(Site { counters, traffic, ..self.build_site(&config, origins, old_site)? }))
+        let built = self.build_site(&config, origins, &EdgeOrigins::new(), old_site)?;
+        Ok(Arc::new(Site { counters, traffic, ..built }))
     }
 
     /// Builds the origins of `site`. An origin whose settings are unchanged keeps its connections
@@ -187,6 +190,7 @@ impl SiteBuilder<'_> {
         &self,
         site: &SiteConfig,
         origins: Vec<Arc<Upstream>>,
+        edge_origins: &EdgeOrigins<'_>,
         old_site: Option<&Arc<Site>>,
     ) -> Result<Site, RunError> {
         let Self { file: config, cores, control, code_store, .. } = *self;
@@ -203,6 +207,7 @@ impl SiteBuilder<'_> {
         Ok(Site {
             name: site.name.to_string(),
             config: Box::new(site.clone()),
+            fingerprint: Box::new(Fingerprint::new(site, edge_origins)),
             policy: site::build_policy(site),
             https: site.https,
             hsts: site::build_hsts(site),
@@ -280,6 +285,10 @@ pub(crate) fn build_proposed_site(
     let sites =
         builder.build_sites([(&site, false)].into_iter()).map_err(|error| error.to_string())?;
     sites.by_name(name).cloned().ok_or_else(|| format!("the site must be named {name}"))
+}
+
+pub(super) fn index_origins(file: &EdgeConfig) -> EdgeOrigins<'_> {
+    file.origin.iter().map(|origin| (origin.name.as_str(), origin)).collect()
 }
 
 fn log_warnings(site: &SiteConfig) {

@@ -10,18 +10,16 @@
 //! # Invariants
 //! - Sites are swapped atomically, once for many changes ([`draft`]). A running request keeps its
 //!   site, and the counters continue under the same name.
-//! - A site whose cache keys change is purged. Otherwise a URL that was purged under the old keys
-//!   could return with them.
-//! - With a disk, where responses stay for long, a site that loses a host or all of its origins is
-//!   purged too: purges of that host go to another site from then on, and other origins have other
-//!   content.
+//! - A site is purged before requests see a version with an incompatible fingerprint, with or
+//!   without a disk, and also after a restart ([`journal`]).
 
-mod buckets;
 mod draft;
+mod journal;
+mod old_journal;
 mod reload;
 mod rollouts;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,10 +30,6 @@ use meridian_config::control_loss::ControlLoss;
 use meridian_config::edge::site_json::stored_site_from_json;
 use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
-use meridian_config::loopback::is_address;
-use meridian_config::origin_url::OriginRef;
-use meridian_config::site_rule::SiteRule;
-use meridian_config::units::Address;
 use meridian_config::violation::Violations;
 use meridian_control_tls::encryption::Keyring;
 use meridian_control_tls::error::EncryptionError;
@@ -44,22 +38,18 @@ use meridian_edge_base::error::RunError;
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_cache::purge::control_lag::ControlLag;
 use meridian_edge_proxy::functions::code_store::CodeStore;
-use meridian_edge_proxy::site::Sites;
+use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_upstream::networks::AllowedNetworks;
 use meridian_edge_upstream::server::Upstream;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tracing::{info, warn};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
 use crate::control_plane::rollout_reports::RolloutReports;
 use crate::control_plane::site_builder::{SiteBuilder, Stages};
 use crate::control_plane::site_decryption::SiteDecryptor;
-use crate::control_plane::site_updates::buckets::{
-    describe_site_buckets, hash_buckets, list_moved_sites,
-};
 use crate::control_plane::stored_code::StoredCode;
 use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSitesError};
 
@@ -67,13 +57,6 @@ use crate::control_plane::stored_sites::{self, SITES_FILE, StoredSites, StoredSi
 const SITE_PREFIX: &str = "site/";
 /// The problem code of a site whose newest value is not in use.
 const REJECTED: &str = "site_rejected";
-
-/// Follows the site name in a journal entry. Site names contain no spaces.
-const HOST_SEPARATOR: &str = " host ";
-const ORIGIN_SEPARATOR: &str = " origin ";
-/// Journal marker: cache keys are built from the effective request. It names no site, so earlier
-/// releases just remove it.
-const EFFECTIVE_KEYS: &str = " effective keys";
 
 /// The sites of the file and those of the control plane.
 pub(crate) struct SiteRegistry {
@@ -94,6 +77,8 @@ pub(crate) struct SiteRegistry {
     /// The `fail_closed` state of the routes, which the next ping reports to the control plane.
     declaration: Mutex<RouteDeclaration>,
     is_resuming: AtomicBool,
+    /// If set, a new site may be another version of one that this process has served.
+    has_removed_site: AtomicBool,
     pub(crate) code_store: Arc<CodeStore>,
     /// Persists function code across restarts.
     code: Option<StoredCode>,
@@ -154,6 +139,7 @@ impl SiteRegistry {
             lag: file.control.as_ref().map(|_| Arc::clone(lag)),
             declaration: Mutex::default(),
             is_resuming: AtomicBool::new(false),
+            has_removed_site: AtomicBool::new(false),
             decryptor: SiteDecryptor::new(keyring.as_ref()),
         };
         let Some(path) = sites_path else { return registry };
@@ -216,7 +202,7 @@ impl SiteRegistry {
             false,
         ) {
             Ok(sites) => {
-                edge.replace_sites(sites);
+                self.install_sites(edge, sites, &BTreeSet::new());
                 declaration.force_fail_closed = false;
             }
             Err(error) => warn!(%error, "cannot rebuild the sites"), // the same sites were valid before
@@ -393,16 +379,8 @@ impl SiteRegistry {
         let build = |force_fail_closed| {
             self.build_sites(after, upstreams, &edge.clock, Some(&live), force_fail_closed)
         };
-        self.swap_sites(edge, classify_fail_closed(&after.site), build)?;
+        self.swap_sites(edge, classify_fail_closed(&after.site), &BTreeSet::new(), build)?;
         edge.refresh_certificates();
-        if edge.journal.tracks_meta() {
-            self.record_key_fingerprints(edge, after);
-        } else {
-            let moved = list_moved_sites(&hash_buckets(before), after);
-            for name in list_rekeyed_sites(&before.site, &after.site).into_iter().chain(moved) {
-                edge.purger.purge_site(name);
-            }
-        }
         Ok(())
     }
 
@@ -412,6 +390,7 @@ impl SiteRegistry {
         &self,
         edge: &Edge,
         routes: FailClosed,
+        outdated: &BTreeSet<String>,
         build: impl FnOnce(bool) -> Result<Sites, RunError>,
     ) -> Result<(), RunError> {
         // The control plane may rely on all routes being `fail_closed`, so keep enforcing that
@@ -421,7 +400,7 @@ impl SiteRegistry {
             && (previous.force_fail_closed || previous.fail_closed == FailClosed::All);
         let sites = build(force_fail_closed)?;
         let mut declaration = self.declaration.lock();
-        edge.replace_sites(sites);
+        self.install_sites(edge, sites, outdated);
         *declaration = RouteDeclaration {
             fail_closed: routes,
             version: previous.version.wrapping_add(1),
@@ -430,36 +409,70 @@ impl SiteRegistry {
         Ok(())
     }
 
+    /// Replaces the running sites. Purges those in `outdated`, and those that have no compatible
+    /// version in `sites`.
+    fn install_sites(&self, edge: &Edge, sites: Sites, outdated: &BTreeSet<String>) {
+        let live = edge.sites.load_full();
+        let mut purged: BTreeSet<&str> = outdated.iter().map(String::as_str).collect();
+        // While resuming, `end_resuming` compares with the journal instead.
+        let is_resuming = self.is_resuming.load(Ordering::Relaxed);
+        if !is_resuming {
+            let incompatible = list_replaced_sites(&live, &sites).filter(|old| {
+                let new = sites.by_name(&old.name);
+                new.is_none_or(|new| {
+                    !old.fingerprint.local().is_compatible(new.fingerprint.local())
+                })
+            });
+            purged.extend(incompatible.map(|old| old.name.as_str()));
+        }
+        self.mark_changed_sites(&live, &sites, &purged);
+        // Before the swap: right after it, children with the new version would copy old responses.
+        for name in &purged {
+            live.by_name(name).into_iter().for_each(|old| edge.retire_site(old));
+            edge.purger.purge_site(name);
+        }
+        edge.replace_sites(sites);
+        // And after it, for the fetches that the old version has started meanwhile.
+        purged.iter().for_each(|name| edge.purger.purge_site(name));
+        if edge.journal.tracks_meta() && !is_resuming {
+            let sites = edge.sites.load_full();
+            edge.journal.update_key_rules(
+                &journal::list_entries(list_replaced_sites(&live, &sites)),
+                &journal::list_entries(list_replaced_sites(&sites, &live)),
+            );
+        }
+    }
+
+    /// Records which of `sites` follow an incompatible version, however many changes ago.
+    fn mark_changed_sites(&self, live: &Sites, sites: &Sites, purged: &BTreeSet<&str>) {
+        for new in list_replaced_sites(sites, live) {
+            let has_changed = match live.by_name(&new.name) {
+                Some(old) => old.fingerprint.has_changed() || purged.contains(new.name.as_str()),
+                None => self.has_removed_site.load(Ordering::Relaxed),
+            };
+            if has_changed {
+                let base = new.stage.iter().flat_map(|stage| &stage.base);
+                base.chain([new]).for_each(|site| site.fingerprint.mark_changed());
+            }
+        }
+        if purged.iter().any(|name| sites.by_name(name).is_none()) {
+            self.has_removed_site.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Starts restoring the sites from before the restart. These changes purge nothing.
     pub(crate) fn begin_resuming(&self) {
         self.is_resuming.store(true, Ordering::Relaxed);
     }
 
-    /// Purges the sites whose cache keys differ from before the restart. Call it once the sites are
-    /// restored.
+    /// Purges the sites that are incompatible with their version before the restart. Call it once
+    /// the sites are restored.
     pub(crate) fn end_resuming(&self, edge: &Edge) {
-        self.is_resuming.store(false, Ordering::Relaxed);
         let managed = self.managed.lock();
-        self.record_key_fingerprints(edge, &self.merged_config(&managed));
-    }
-
-    /// Journals the cache key fingerprint of each site for the next start, and purges sites whose
-    /// fingerprint has changed.
-    fn record_key_fingerprints(&self, edge: &Edge, config: &EdgeConfig) {
-        if !edge.journal.tracks_meta() || self.is_resuming.load(Ordering::Relaxed) {
-            return;
+        self.is_resuming.store(false, Ordering::Relaxed);
+        if edge.journal.tracks_meta() {
+            journal::purge_outdated_sites(edge, &self.merged_config(&managed));
         }
-        let before = edge.journal.key_rules();
-        let mut current = key_fingerprints(&config.site);
-        current.extend(hash_buckets(config));
-        let changed = list_outdated_sites(&before, &current)
-            .into_iter()
-            .chain(list_moved_sites(&before, config));
-        let existing = changed.filter(|site| before.contains_key(*site));
-        for site in existing.chain(list_untrusted_sites(&before, &config.site)) {
-            edge.purger.purge_site(site);
-        }
-        edge.journal.set_key_rules(&current);
     }
 
     /// The configuration file with the sites in `managed` overriding its own.
@@ -504,121 +517,13 @@ fn function_files(config: &EdgeConfig) -> impl Iterator<Item = &PathBuf> {
     functions.filter_map(|function| function.file.as_ref())
 }
 
-/// Names of the sites whose cache keys change.
-fn list_rekeyed_sites<'s>(
-    before: impl IntoIterator<Item = &'s SiteConfig>,
-    after: impl IntoIterator<Item = &'s SiteConfig>,
-) -> Vec<&'s str> {
-    let after: HashMap<&str, _> = after.into_iter().map(|new| (new.name.as_str(), new)).collect();
-    let differs = |old: &&SiteConfig| {
-        after.get(old.name.as_str()).is_none_or(|new| {
-            new.query != old.query
-                || old.function.is_some() && new.function.is_none()
-                || new.preserves_host() != old.preserves_host()
-                || has_other_urls(old, new)
-                || new.fallback_origin != old.fallback_origin
-                || describe_site_buckets(old) != describe_site_buckets(new)
-                || new.harmless_cookies != old.harmless_cookies
-                || !key_affecting_rules(&new.rule).eq(key_affecting_rules(&old.rule))
-        })
-    };
-    before.into_iter().filter(differs).map(|site| site.name.as_str()).collect()
-}
-
-/// Whether the primary origins were given as URLs, and none of them is left. Other servers have other content.
-fn has_other_urls(old: &SiteConfig, new: &SiteConfig) -> bool {
-    let mut both = old.primary_origins().chain(new.primary_origins());
-    both.any(|origin| matches!(origin, OriginRef::Url(_)))
-        && !old.primary_origins().any(|origin| new.ordered_origins().contains(&origin))
-}
-
-/// A fingerprint for each site, which changes whenever [`list_rekeyed_sites`] lists the site, and
-/// an entry for each of its hosts and origins.
-fn key_fingerprints<'s>(sites: impl IntoIterator<Item = &'s SiteConfig>) -> BTreeMap<String, u64> {
-    let mut entries = BTreeMap::from([(EFFECTIVE_KEYS.to_owned(), 0)]);
-    for site in sites {
-        let name = &site.name;
-        let rules = key_affecting_rules(&site.rule).collect::<Vec<&SiteRule>>();
-        // An IP address may change with each start while the content stays the same.
-        let is_name = |host: &&Address| !site.preserves_host() && !is_address(host.as_str());
-        let host = site.default_host.as_ref().filter(is_name);
-        let text = serde_json::to_vec(&(&site.query, site.preserves_host(), host, rules));
-        let mut text = text.unwrap_or_default();
-        text.extend(site.harmless_cookies.join(" ").bytes());
-        text.extend(site.tag_headers.iter().flat_map(|name| format!("\n{name}").into_bytes()));
-        text.extend(site.store_with_cookies.filter(|stores| !stores).map(|_| 0));
-        text.extend(describe_site_buckets(site).bytes());
-        text.extend(site.fallback_origin.iter().flat_map(|origin| origin.as_str().bytes()));
-        entries.insert(name.to_string(), xxh3_64(&text));
-        // Without a function, URL purges skip custom keys, so these entries must not reappear with
-        // a later function.
-        entries.extend(site.function.as_ref().map(|_| (format!("{name} function"), 0)));
-        let hosts = site.hosts.iter().map(|host| host.as_str()).chain(site.default.then_some("*"));
-        entries.extend(hosts.map(|host| (format!("{name}{HOST_SEPARATOR}{host}"), 0)));
-        let origins = site.origin.iter().chain(&site.origins).chain(&site.backup_origins);
-        entries.extend(origins.map(|origin| (format!("{name}{ORIGIN_SEPARATOR}{origin}"), 0)));
-    }
-    entries
-}
-
-/// The sites whose cached responses must not be used after a change of [`key_fingerprints`]. Adding
-/// hosts or origins, or removing one of several origins, changes nothing: all serve the same
-/// content.
-fn list_outdated_sites<'k>(
-    before: &'k BTreeMap<String, u64>,
-    current: &BTreeMap<String, u64>,
-) -> BTreeSet<&'k str> {
-    let mut changed = BTreeSet::new();
-    let mut served = BTreeSet::new();
-    let mut moved = BTreeSet::new();
-    for (entry, rules) in before {
-        let is_same = current.get(entry) == Some(rules);
-        let group = match (entry.contains(ORIGIN_SEPARATOR), is_same) {
-            (false, true) => continue,
-            (false, false) => &mut changed,
-            (true, true) => &mut served,
-            (true, false) => &mut moved,
-        };
-        group.insert(entry.split(' ').next().unwrap_or_default());
-    }
-    changed.extend(moved.difference(&served));
-    changed
-}
-
-/// The sites for which an earlier release may have written a personal response to the disk under a shared key, or the
-/// response of the wrong origin.
-fn list_untrusted_sites<'s>(
-    before: &BTreeMap<String, u64>,
-    sites: &'s [SiteConfig],
-) -> Vec<&'s str> {
-    if before.contains_key(EFFECTIVE_KEYS) {
-        return Vec::new();
-    }
-    let has_risky_rule = |site: &SiteConfig| {
-        let mut rules = site.rule.iter();
-        rules.any(|rule| {
-            rule.origin.is_some() || !rule.key_headers.is_empty() || !rule.key_cookies.is_empty()
-        })
-    };
-    let existing = sites.iter().filter(|site| before.contains_key(site.name.as_str()));
-    let risky = existing.filter(|site| {
-        site.function.is_some() || site.default_ttl.is_some() || has_risky_rule(site)
-    });
-    risky.map(|site| site.name.as_str()).collect()
-}
-
-/// The rules that affect cache keys or the requests to origins.
-fn key_affecting_rules(rules: &[SiteRule]) -> impl Iterator<Item = &SiteRule> {
-    rules.iter().filter(|rule| {
-        let lists: [&[String]; 4] =
-            [&rule.key_headers, &rule.key_cookies, &rule.request_set, &rule.request_remove];
-        rule.affects_key()
-            || rule.cookies.is_some()
-            || rule.forward_auth.as_ref().is_some_and(|auth| !auth.copy_headers.is_empty())
-            || rule.query.is_some()
-            || rule.origin.is_some()
-            || lists.iter().any(|list| !list.is_empty())
-    })
+/// The sites in `sites` of which `others` has another version, or none.
+fn list_replaced_sites<'s>(
+    sites: &'s Sites,
+    others: &Sites,
+) -> impl Iterator<Item = &'s Arc<Site>> {
+    let all = sites.all().iter();
+    all.filter(|site| others.by_name(&site.name).is_none_or(|other| !Arc::ptr_eq(site, other)))
 }
 
 /// Which of the routes are `fail_closed`.

@@ -107,6 +107,7 @@ fn build_offline_site(config: &SiteConfig) -> Site {
     Site {
         name: config.name.to_string(),
         config: Box::new(config.clone()),
+        fingerprint: Box::default(),
         policy: site::build_policy(config),
         https: config.https,
         hsts: None,

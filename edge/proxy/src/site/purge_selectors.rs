@@ -276,6 +276,7 @@ mod tests {
         let site = Site {
             name: config.name.to_string(),
             config: Box::new(config.clone()),
+            fingerprint: Box::default(),
             policy: build_policy(&config),
             https: config.https,
             hsts: None,

@@ -52,6 +52,12 @@ pub(crate) use self::when::{RuleInput, When};
 const KEY_ENCODE_SET: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'/');
 
+/// Whether the cache key of a request that matches `rule` has the rule's name.
+pub(super) fn is_named_in_key(rule: &SiteRule) -> bool {
+    let origin = rule.origin.as_ref();
+    rule.affects_key() && CompiledRule::new(rule, origin.as_slice(), str::to_owned).in_key
+}
+
 /// The rules of one site.
 #[derive(Debug, Default)]
 pub struct SiteRules {

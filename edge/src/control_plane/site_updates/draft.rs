@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig, Upstream};
+use meridian_config::edge::{Edge as EdgeConfig, Site as SiteConfig};
 use meridian_config::load;
 use meridian_config::tls::CertificateSource;
 use meridian_config::units::{CODE_PREFIX, CodeName};
@@ -24,15 +24,16 @@ use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
 use meridian_edge_proxy::site::Sites;
+use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, SiteDigest};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::info;
 
 use crate::control_plane::function_updates::{self, FunctionNotReady};
-use crate::control_plane::site_builder::{SiteBuilder, Stages};
+use crate::control_plane::site_builder::{SiteBuilder, Stages, index_origins};
 use crate::control_plane::site_updates::{
     REJECTED, SITE_PREFIX, SiteRegistry, SiteUpdateError, classify_fail_closed, count_origins,
-    key_fingerprints, list_outdated_sites, list_rekeyed_sites, report_rejection,
+    report_rejection,
 };
 
 /// Pseudo host of the default site. No real host is empty.
@@ -44,7 +45,7 @@ pub(super) struct Draft<'d> {
     edge: &'d Edge,
     file: &'d EdgeConfig,
     file_sites: HashMap<&'d str, &'d SiteConfig>,
-    origins: HashMap<&'d str, &'d Upstream>,
+    origins: EdgeOrigins<'d>,
     live: &'d Sites,
     /// The sites of the control plane, with the accepted changes.
     managed: &'d mut BTreeMap<String, SiteConfig>,
@@ -55,7 +56,7 @@ pub(super) struct Draft<'d> {
     claims: HashMap<String, String>,
     /// The hosts that the purges among the frames so far have selected.
     purged_hosts: HashSet<String>,
-    /// Sites to purge after the swap.
+    /// Sites to purge with the swap.
     outdated: BTreeSet<String>,
     /// Code to remove after the swap. Running sites may use it until then.
     removed_code: BTreeSet<CodeName>,
@@ -100,7 +101,7 @@ impl SiteRegistry {
             edge,
             file: &file,
             file_sites: file.site.iter().map(|site| (site.name.as_str(), site)).collect(),
-            origins: file.origin.iter().map(|origin| (origin.name.as_str(), origin)).collect(),
+            origins: index_origins(&file),
             live: &live,
             managed: &mut managed,
             stages: Stages::clone(&self.stages.load()),
@@ -272,13 +273,10 @@ impl Draft<'_> {
 
     /// Whether the cached responses of a site must not be used after this change.
     fn is_outdated(&self, before: &SiteConfig, after: Option<&SiteConfig>) -> bool {
-        if !self.edge.journal.tracks_meta() {
-            return !list_rekeyed_sites([before], after).is_empty();
-        }
+        let digest = |site| SiteDigest::new(site, &self.origins);
         // While resuming, `end_resuming` compares with the journal instead.
         !self.registry.is_resuming.load(Ordering::Relaxed)
-            && !list_outdated_sites(&key_fingerprints([before]), &key_fingerprints(after))
-                .is_empty()
+            && after.is_none_or(|after| !digest(before).is_compatible(&digest(after)))
     }
 
     fn commit(mut self) {
@@ -308,7 +306,8 @@ impl Draft<'_> {
         let all = file_sites.chain(self.managed.values());
         let settings = edge.settings.load_full();
         let was_forced = registry.next_declaration().force_fail_closed;
-        registry.swap_sites(edge, classify_fail_closed(all.clone()), |force_fail_closed| {
+        let routes = classify_fail_closed(all.clone());
+        registry.swap_sites(edge, routes, &self.outdated, |force_fail_closed| {
             let is_same =
                 |name: &str| force_fail_closed == was_forced && !self.replaced.contains_key(name);
             let all = all.map(|site| (site, is_same(site.name.as_str())));
@@ -329,7 +328,6 @@ impl Draft<'_> {
             }
             .build_sites(all)
         })?;
-        self.outdated.iter().for_each(|name| edge.purger.purge_site(name));
         Ok(())
     }
 
@@ -342,7 +340,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Updates the certificates, the journal, the stored sites and the log after the swap.
+    /// Updates the certificates, the stored sites and the log after the swap.
     fn record_changes(&self) {
         let registry = self.registry;
         let edge = self.edge;
@@ -350,12 +348,9 @@ impl Draft<'_> {
             old.as_ref().or_else(|| self.file_sites.get(name.as_str()).copied())
         });
         let after = self.replaced.keys().filter_map(|name| self.find_site(name));
-        let mut both = before.clone().chain(after.clone());
+        let mut both = before.chain(after);
         if both.any(|site| site.certificate != CertificateSource::Files) {
             edge.refresh_certificates();
-        }
-        if edge.journal.tracks_meta() && !registry.is_resuming.load(Ordering::Relaxed) {
-            edge.journal.update_key_rules(&key_fingerprints(before), &key_fingerprints(after));
         }
         let names: Vec<&str> = self.replaced.keys().map(String::as_str).collect();
         edge.counters.site_changes.fetch_add(self.accepted, Ordering::Relaxed);

@@ -1,5 +1,8 @@
 //! The sites at the start, and which changes purge them.
 
+mod changes;
+mod upgrades;
+
 use std::path::Path;
 
 use meridian_edge_base::sys::clock::{SharedClock, SystemClock};
@@ -92,65 +95,6 @@ fn opens_with_valid_stored_sites_or_the_file() {
 }
 
 #[test]
-fn finds_sites_with_changed_keys() {
-    let base = "hosts = [\"h\"]\norigins = [\"o\"]";
-    let sites = |texts: &[String]| texts.iter().map(|text| site(text)).collect::<Vec<_>>();
-    let one = |name: &str, more: &str| format!("name = \"{name}\"\n{base}\n{more}");
-    let before = sites(&[one("a", ""), one("b", ""), one("c", ""), one("d", "")]);
-    let after = sites(&[
-        one("a", "query = { sort = true }"),
-        one("b", "preserve_host = true"),
-        one("c", "default_ttl = \"1m\""),
-    ]);
-    assert_eq!(list_rekeyed_sites(&before, &after), ["a", "b", "d"]);
-    assert_eq!(after_restart(&before, &after), ["a", "b", "d"]);
-    let rule = |does: &str| format!("rule = [{{ name = \"r\", {does} }}]");
-    let before = sites(&[one("a", ""), one("b", ""), one("c", "")]);
-    let after = sites(&[
-        one("a", &rule("key_cookies = [\"c\"]")),
-        one("b", &rule("request_set = [\"a: b\"]")),
-        one("c", &rule("ttl = \"1m\"")), // does not affect stored responses
-    ]);
-    assert_eq!(list_rekeyed_sites(&before, &after), ["a", "b"]);
-    assert_eq!(after_restart(&before, &after), ["a", "b"]);
-}
-
-/// The sites that a disk drops.
-fn after_restart(before: &[SiteConfig], after: &[SiteConfig]) -> Vec<String> {
-    let (before, after) = (key_fingerprints(before), key_fingerprints(after));
-    list_outdated_sites(&before, &after).into_iter().map(ToOwned::to_owned).collect()
-}
-
-#[test]
-fn only_a_disk_drops_sites_with_other_hosts_or_origins() {
-    let one = |text: &str| [site(&format!("name = \"a\"\n{text}"))];
-    let before = one("hosts = [\"h\", \"i\"]\ndefault = true\norigins = [\"o\", \"p\"]");
-    let rows = [
-        ("hosts = [\"i\", \"h\", \"j\"]\ndefault = true\norigins = [\"p\", \"q\"]", false),
-        (
-            "hosts = [\"h\", \"i\"]\ndefault = true\norigins = [\"q\"]\nbackup_origins = [\"o\"]",
-            false,
-        ),
-        ("hosts = [\"h\", \"i\"]\ndefault = true\norigins = [\"q\"]", true),
-        ("hosts = [\"h\"]\ndefault = true\norigins = [\"o\", \"p\"]", true),
-        ("hosts = [\"h\", \"i\"]\norigins = [\"o\", \"p\"]", true),
-    ];
-    for (after, is_dropped) in rows {
-        let after = one(after);
-        assert_eq!(after_restart(&before, &after).len(), usize::from(is_dropped), "{after:?}");
-        assert_eq!(list_rekeyed_sites(&before, &after), [""; 0]);
-    }
-    let with =
-        |host: &str| one(&format!("hosts = [\"h\"]\norigins = [\"o\"]\ndefault_host = \"{host}\""));
-    for (host, is_dropped) in [("a.example:80", false), ("b.example:80", true)] {
-        let dropped = after_restart(&with("a.example:80"), &with(host));
-        assert_eq!(dropped.len(), usize::from(is_dropped), "{host}");
-    }
-    // As `meridian up` has it, with other ports at each start.
-    assert_eq!(after_restart(&with("127.0.0.1:1"), &with("127.0.0.1:2")), [""; 0]);
-}
-
-#[test]
 fn sites_of_the_control_plane_outlive_a_changed_file() {
     let clock: SharedClock = Arc::new(SystemClock);
     let lag = Arc::new(ControlLag::new(clock.mono()));
@@ -195,18 +139,23 @@ fn sites_of_the_control_plane_outlive_a_changed_file() {
 }
 
 #[test]
-fn drops_once_what_an_earlier_release_may_have_cached_wrongly() {
-    let settings = [
-        ("plain", ""),
-        ("lifetime", "default_ttl = \"1m\""),
-        ("function", "function = { file = \"a.js\" }"),
-        ("origin", "rule = [{ name = \"r\", origin = \"o\" }]"),
-    ];
-    let sites =
-        settings.map(|(name, more)| site(&format!("name = \"{name}\"\norigins = [\"o\"]\n{more}")));
-    let mut journal = key_fingerprints(&sites);
-    assert_eq!(list_untrusted_sites(&journal, &sites), [""; 0]);
-    journal.remove(EFFECTIVE_KEYS);
-    assert_eq!(list_untrusted_sites(&journal, &sites), ["lifetime", "function", "origin"]);
-    assert!(list_outdated_sites(&journal, &key_fingerprints(&sites)).is_empty());
+fn remembers_that_a_site_had_an_incompatible_version() {
+    let clock: SharedClock = Arc::new(SystemClock);
+    let lag = Arc::new(ControlLag::new(clock.mono()));
+    let state = tempfile::tempdir().unwrap();
+    let file = config(state.path());
+    let registry = SiteRegistry::open(&file, 1, &lag);
+    let edge = build_edge(&file, &registry, 1, clock, lag).unwrap();
+    let put = |name: &str, ttl: &str, sort: bool| {
+        let value = serde_json::json!({
+            "hosts": [name], "origins": ["o"], "default_ttl": ttl, "query": {"sort": sort},
+        });
+        registry.apply_changes(&edge, [(format!("site/{name}").as_str(), Some(&value))]);
+        edge.sites.load().by_name(name).unwrap().fingerprint.has_changed()
+    };
+    assert!(!put("b", "1m", false) && !put("b", "2m", false));
+    assert!(put("b", "2m", true) && put("b", "3m", true));
+    assert!(!put("c", "1m", false));
+    registry.apply_changes(&edge, [("site/c", None)]);
+    assert!(put("c", "1m", true));
 }

@@ -111,10 +111,6 @@ impl Draft<'_> {
         if !has_passed {
             self.outdated.insert(name.to_owned());
             self.registry.reports.lock().reset_baseline(self.live, name);
-            // Purge before the swap too: right after it, this edge may act as a shield for edges
-            // that will not purge the site.
-            self.live.by_name(name).into_iter().for_each(|live| self.edge.retire_site(live));
-            self.edge.purger.purge_site(name);
         }
         Ok(())
     }
