@@ -12,6 +12,7 @@
 //! - [`guarded_url`] guards and origins read one URL · [`personal_data`] stays out of shared responses
 //! - [`presets`] with the responses of their applications · [`mismatches`] how table tests report
 //! - [`deltas`] who gets a delta, and from which dictionaries
+//! - [`origin_paths`] two URLs for one path of an origin · [`deleted_files`] before a `fallback_origin`
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
@@ -28,6 +29,7 @@ mod forward_auth;
 mod guarded_url;
 mod image_types;
 pub(crate) mod mismatches;
+mod origin_paths;
 mod origin_urls;
 mod passwords;
 mod personal_data;

@@ -10,11 +10,12 @@
 //! | `/a/` | `/a/index.html`, and the reverse | web servers |
 //! | `/a.html`, `/a.php` | `/a` | `try_files`, `MultiViews` |
 //! | `/a.php` | `/a.php/b` | `PATH_INFO` |
-//! | `/a` | `/index.php/a` | front controllers |
+//! | `/a/b` | `/index.php/a/b`, `/a/index.php/b` | front controllers |
 //!
 //! Paths are decoded and in lower case, as in [`crate::interpretations`]. Allocates only for
-//! regular expressions.
+//! regular expressions, and for a front controller in a directory.
 
+use std::borrow::Cow;
 use std::iter;
 
 /// Extensions of scripts that take the rest of a path as their `PATH_INFO`.
@@ -23,33 +24,33 @@ const SCRIPT_EXTENSIONS: [&[u8]; 8] =
 /// Extensions that web servers add to a path.
 const IMPLIED_EXTENSIONS: [&str; 3] = [".html", ".htm", ".php"];
 const INDEX: &str = "index.";
-const FRONT_CONTROLLER: &[u8] = b"/index.php";
+const FRONT_CONTROLLER: &[u8] = b"index.php/";
 
-/// The paths whose handlers may get a request for `path`, without trailing slashes. Match them against a pattern
-/// and its [`short_forms`].
-pub fn handler_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let stems = routed_paths(path).flat_map(|route| {
-        let (directory, name) = split_name(route);
-        let is_dot = |byte: &u8| *byte == b'.';
-        let dots = [name.iter().position(is_dot), name.iter().rposition(is_dot)];
-        let dots = dots.into_iter().flatten().filter(|dot| *dot > 0);
-        let stems = dots.filter_map(move |dot| route.get(..directory.len() + 1 + dot));
-        let index = name.starts_with(INDEX.as_bytes()).then_some(directory);
-        iter::once(route).chain(stems).chain(index)
-    });
-    stems.chain(find_script(path))
+/// The paths whose handlers may get a request for one of [`list_roots`], without trailing slashes.
+/// Match them against a pattern and its [`short_forms`].
+pub fn handler_paths(root: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let route = trim_end(root);
+    let (directory, name) = split_name(route);
+    let is_dot = |byte: &u8| *byte == b'.';
+    let dots = [name.iter().position(is_dot), name.iter().rposition(is_dot)];
+    let dots = dots.into_iter().flatten().filter(|dot| *dot > 0);
+    let stems = dots.filter_map(move |dot| route.get(..directory.len() + 1 + dot));
+    let index = name.starts_with(INDEX.as_bytes()).then_some(directory);
+    iter::once(route).chain(stems).chain(index).chain(find_script(root))
 }
 
-/// `path` with and without a front controller. Each of the [`handler_paths`] is a prefix of one of
-/// these.
-pub fn list_roots(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    iter::once(path).chain(path.strip_prefix(FRONT_CONTROLLER))
+/// `path` with and without a front controller. That may follow any prefix, since a route, a rewrite
+/// or the origin itself can put an application there.
+pub fn list_roots(path: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    iter::once(Cow::Borrowed(path)).chain(remove_front_controller(path))
 }
 
-/// The paths that a router may see for `path`, without trailing slashes. Match them against the
-/// [`directory`] of a pattern.
-pub fn routed_paths(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    list_roots(path).map(trim_end)
+fn remove_front_controller(path: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let at = path.windows(FRONT_CONTROLLER.len()).position(|part| part == FRONT_CONTROLLER)?;
+    match path.split_at_checked(at)? {
+        (b"/", _) => path.get(FRONT_CONTROLLER.len()..).map(Cow::Borrowed),
+        (prefix, rest) => Some([prefix, rest.strip_prefix(FRONT_CONTROLLER)?].concat().into()),
+    }
 }
 
 /// The shorter spellings of `pattern`, which must be in lower case.
@@ -92,7 +93,8 @@ pub fn directory(pattern: &str) -> Option<&str> {
     pattern.strip_suffix("/*")
 }
 
-fn trim_end(mut path: &[u8]) -> &[u8] {
+/// The path that a router may see. Match it against the [`directory`] of a pattern.
+pub fn trim_end(mut path: &[u8]) -> &[u8] {
     while let [rest @ .., b'/' | b'.' | b' '] = path {
         path = rest;
     }
@@ -123,7 +125,7 @@ mod tests {
 
     #[test]
     fn finds_the_handlers_of_a_path() {
-        let rows: [(&str, &[&str]); 7] = [
+        let rows: [(&str, &[&str]); 8] = [
             ("/a", &["/a"]),
             ("/a//", &["/a"]),
             ("/.env", &["/.env"]),
@@ -131,9 +133,14 @@ mod tests {
             ("/a/index.html", &["/a", "/a/index", "/a/index.html"]),
             ("/a.php/b", &["/a.php", "/a.php/b"]),
             ("/index.php/a/", &["/a", "/index.php", "/index.php/a"]),
+            ("/a/index.php/b", &["/a/b", "/a/index.php", "/a/index.php/b"]),
         ];
         for (path, want) in rows {
-            let found = handler_paths(path.as_bytes()).map(|path| str::from_utf8(path).unwrap());
+            let roots: Vec<_> = list_roots(path.as_bytes()).collect();
+            let found = roots
+                .iter()
+                .flat_map(|root| handler_paths(root))
+                .map(|path| str::from_utf8(path).unwrap());
             let mut found: Vec<&str> = found.collect();
             found.sort_unstable();
             found.dedup();

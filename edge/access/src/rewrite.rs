@@ -2,7 +2,7 @@
 
 use meridian_config::site_rule::When;
 
-use crate::target::{RequestUrl, Template, join_query, split_query};
+use crate::target::{PrefixMap, RequestUrl, Template, join_query, split_query};
 
 /// The rewrite of a rule.
 #[derive(Debug)]
@@ -18,6 +18,21 @@ impl Rewrite {
     /// The rewritten path and query.
     pub fn target(&self, url: &RequestUrl<'_>) -> String {
         self.0.expand(url)
+    }
+
+    /// The start of every rewritten path.
+    pub fn find_start(&self) -> &str {
+        self.0.find_start()
+    }
+
+    /// Whether the rewritten path depends on the query.
+    pub fn has_query_in_path(&self) -> bool {
+        self.0.has_query_in_path()
+    }
+
+    /// The prefixes that it replaces, for the patterns to which it does nothing else.
+    pub fn list_prefixes(&self) -> Vec<PrefixMap> {
+        self.0.list_prefixes()
     }
 
     /// Client request targets that may be rewritten to `target`, a link in the response to `url`;

@@ -21,6 +21,19 @@ pub struct RequestUrl<'a> {
     pub query: Option<&'a str>,
 }
 
+/// Paths that start with `client` become paths that start with `origin`, and keep their rest.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PrefixMap {
+    pub client: String,
+    pub origin: String,
+}
+
+impl PrefixMap {
+    pub fn unchanged() -> Self {
+        Self { client: "/".to_owned(), origin: "/".to_owned() }
+    }
+}
+
 /// A template with variables, and the path patterns whose wildcards it refers to.
 #[derive(Debug)]
 pub struct Template {
@@ -121,6 +134,36 @@ impl Template {
         parts
     }
 
+    /// The start of every expanded path.
+    pub(crate) fn find_start(&self) -> &str {
+        match self.pieces.first() {
+            Some(TemplatePart::Text(text)) => split_query(text).0,
+            _ => "/",
+        }
+    }
+
+    /// Whether `$query` is a part of the expanded path.
+    pub(crate) fn has_query_in_path(&self) -> bool {
+        let is_path = |piece: &&TemplatePart| !matches!(piece, TemplatePart::Text(text) if text.contains('?'));
+        self.pieces.iter().take_while(is_path).any(|piece| *piece == TemplatePart::Query)
+    }
+
+    /// What the template does to each pattern of which it only replaces the prefix.
+    pub(crate) fn list_prefixes(&self) -> Vec<PrefixMap> {
+        let [TemplatePart::Text(start), rest @ ..] = &*self.pieces else { return Vec::new() };
+        let map = |pattern: &PathPattern| {
+            let (client, end) = pattern.as_str().split_once('*').unwrap_or((pattern.as_str(), ""));
+            let origin = match rest {
+                [] if pattern.wildcard_count() == 0 => start.clone(),
+                [TemplatePart::Capture(0)] if end.is_empty() => start.clone(),
+                [TemplatePart::Path] => format!("{start}{client}"),
+                _ => return None,
+            };
+            Some(PrefixMap { client: client.to_owned(), origin })
+        };
+        self.paths.iter().filter(|_| !self.has_query).filter_map(map).collect()
+    }
+
     /// A target that [`Self::expand`] may expand to `target`. Wildcards that the template omits are
     /// taken from `url`.
     pub(crate) fn invert(&self, url: &RequestUrl<'_>, target: &str) -> Option<String> {
@@ -185,7 +228,7 @@ pub fn split_query(target: &str) -> (&str, Option<&str>) {
     target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)))
 }
 
-pub(crate) fn join_query(path: &str, query: Option<&str>) -> String {
+pub fn join_query(path: &str, query: Option<&str>) -> String {
     query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
 }
 

@@ -12,6 +12,7 @@
 //! - A rule that protects a path protects each spelling that an origin may read as this path.
 //! - Access rules apply to every URL of a request: the client's, the rewritten one, and each that a
 //!   function fetches. All are checked against the client's [`credentials`].
+//! - They also apply to the other URLs that read the same at the origin ([`Resolved`]).
 //! - After a layer has waited, the check resumes at the next layer, never at an earlier one.
 
 mod cors;
@@ -48,7 +49,7 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
 use crate::site::access_rules::AccessRules;
-use crate::site::evaluate::list_aliases;
+use crate::site::resolved::Resolved;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
 
@@ -163,7 +164,7 @@ pub(crate) fn is_unaffected(
         && !matched.indices().any(applies)
         && !site.rules.may_restrict(path, headers)
         && (!site.rules.has_access_rules()
-            || list_aliases(site, *matched, destination, headers).is_empty())
+            || Resolved::new(site, *matched, destination, headers).is_empty())
 }
 
 /// Runs the layers that a request has not passed yet. `None`: it has passed all.
@@ -212,9 +213,9 @@ fn check_url(
 ) -> Option<Halt> {
     let matched = progress.matched;
     let stage = progress.stage;
-    let AccessContext { passed, guards, .. } = &mut progress.access;
+    let AccessContext { passed, guards, auth_aliases, .. } = &mut progress.access;
     let required = *progress.required.get_or_insert_with(|| {
-        let all = AccessRules::select(
+        let (all, aliases) = AccessRules::select_with_aliases(
             site,
             matched,
             request.method(),
@@ -222,6 +223,7 @@ fn check_url(
             request.headers(),
             &state.visitor,
         );
+        *auth_aliases = aliases;
         add_guards(guards, site, &all, state);
         // A signature is for one path, so it is checked again.
         AccessRules { signed: all.signed, ..all.without(*passed) }
@@ -262,9 +264,14 @@ fn check_url(
             Step::Passwords(_, rule) => {
                 passwords::check_basic_auth(core, site, rule, request, state, credentials)
             }
-            Step::ForwardAuth(rule) => {
-                Some(forward_auth::check_request(core, site, rule, request, state, credentials))
-            }
+            Step::ForwardAuth(rule) => Some(forward_auth::check_request(
+                core,
+                site,
+                rule,
+                request,
+                state,
+                &progress.access,
+            )),
             Step::Redirect => redirect::check_redirect(core, site, matched, request, state),
             Step::Respond(index, rule) => Some(respond::build_response(
                 core,

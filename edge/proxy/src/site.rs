@@ -12,8 +12,10 @@ pub(crate) mod identity;
 pub mod languages;
 pub(crate) mod origin_links;
 pub mod outcome;
+mod overlaps;
 pub mod purge_selectors;
 pub mod resilience;
+pub(crate) mod resolved;
 pub mod response_counters;
 pub mod rewrite;
 pub mod routes;
@@ -60,7 +62,7 @@ use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
 use crate::site::languages::SiteLanguages;
 use crate::site::resilience::SiteResilience;
-use crate::site::routes::{Route, normalize_paths};
+use crate::site::routes::{Route, Routes, normalize_paths};
 use crate::site::rules::{RuleSet, SiteRules};
 use crate::site::stage::RolloutStage;
 use crate::site::traffic::site_traffic::SiteTraffic;
@@ -116,8 +118,7 @@ pub struct Site {
     pub shielded: bool,
     /// The primary origins in order of preference, then the backups, then all others.
     pub origins: Vec<Arc<Upstream>>,
-    /// The route of each rule; empty if no rule has one.
-    pub routes: Box<[Option<Route>]>,
+    pub routes: Routes,
     pub resilience: SiteResilience,
     /// One set of counters per core. A `RequestRecord` holds the set of its core.
     pub counters: Arc<[Arc<SiteCounters>]>,
@@ -208,14 +209,14 @@ impl Site {
     /// The route for requests that match these rules: the route of the last rule with an origin,
     /// unless a later rule cancels it.
     pub(crate) fn find_route(&self, matched: RuleSet) -> Option<&Route> {
-        if self.routes.is_empty() {
+        if self.routes.by_rule.is_empty() {
             return None;
         }
         let sets_route =
             |rule: &SiteRule| rule.origin.is_some() || rule.rewrite.as_deref() == Some("");
         let last =
             matched.indices().rfind(|index| self.config.rule.get(*index).is_some_and(sets_route));
-        self.routes.get(last?)?.as_ref()
+        self.routes.by_rule.get(last?)?.as_ref()
     }
 
     /// The origins for requests that match these rules, in order of preference.

@@ -203,7 +203,8 @@ fn explain_function(
     headers: &HeaderMap,
 ) -> Option<(ExplainedFunction, Vec<FetchRecord>)> {
     let target = Destination::resolve(target);
-    let function = evaluate::find_function(site, &Method::GET, &target, headers)?;
+    let function =
+        evaluate::find_function(site, &Method::GET, &target, headers, &Visitor::UNKNOWN)?;
     let fetched = function.activity.fetches.get(&target.format_target());
     let urls = fetched.as_ref().map(|all| all.iter().map(|fetch| fetch.url.clone()).collect());
     let version = function.main_version().map(|version| version.name.to_string());

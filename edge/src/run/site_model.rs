@@ -135,7 +135,7 @@ fn build_offline_site(config: &SiteConfig) -> Site {
         shows_key: false,
         shielded: false,
         auth: SiteAuth::default(),
-        routes: Box::default(),
+        routes: Default::default(),
         origins: Vec::new(),
         resilience: SiteResilience::from_config(config),
         counters: Arc::default(),

@@ -134,6 +134,11 @@ impl Bucket {
         Ok(format!("{}{}", self.root, encode_name(&name)))
     }
 
+    /// The bucket's name and prefix as one path, not encoded.
+    pub fn format_location(&self) -> String {
+        format!("/{}/{}", self.config.bucket.as_deref().unwrap_or_default(), self.directory)
+    }
+
     /// The encoded name of the index object, which is appended to paths that end with a slash.
     pub fn encode_index(&self) -> Option<String> {
         Some(encode_name(self.config.index.as_deref()?).to_string())

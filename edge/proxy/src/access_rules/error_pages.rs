@@ -112,8 +112,9 @@ impl ErrorPages {
         let miss_auth = RuleSet::NONE;
         let auth = required.auth;
         let missing = AccessRules { limits, miss_auth, auth, ..required.without(self.passed) };
-        let is_guarded = evaluate::find_function(site, &Method::GET, target, headers)
-            .is_some_and(SiteFunction::may_guard);
+        let is_guarded =
+            evaluate::find_function(site, &Method::GET, target, headers, &self.visitor)
+                .is_some_and(SiteFunction::may_guard);
         missing == AccessRules::default() && !is_guarded
     }
 

@@ -2,11 +2,13 @@
 //!
 //! # Invariants
 //! - Only a 2xx lets a request pass, or a failure with `on_error = "pass"`, which is for misses only.
-//! - The service is asked about the URL that the origin will get, and about each method that the origin may use.
+//! - The service is asked about each URL of the site that reads the same at the origin, and about each
+//!   method that the origin may use.
 //! - The service gets the client's end-to-end headers, but none that could pass for the edge's own.
 //! - Verdicts are never reused: any header may decide, and a logout takes effect at once.
 
 use std::borrow::Cow;
+use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,6 +16,7 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use meridian_config::site_rule::forward_auth::{OnAuthError, UrlHeader};
+use meridian_edge_access::target::{join_query, split_query};
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::HeaderAction;
 use meridian_edge_base::message::unkeyed_input::{
@@ -29,17 +32,19 @@ use meridian_edge_upstream::shield_protocol::is_internal;
 use meridian_edge_upstream::subrequest::send_subrequest;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::access_rules::credentials::Credentials;
 use crate::access_rules::decision::{AccessDecision, Grant, client_address};
-use crate::access_rules::progress::AccessProgress;
+use crate::access_rules::progress::{AccessContext, AccessProgress};
 use crate::downstream::body::Body;
 use crate::downstream::client_request::is_range_or_condition;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
+use crate::site::access_rules::AuthAliases;
 use crate::site::forward_auth::AuthService;
 use crate::site::outcome::Outcome;
 use crate::state::Core;
+
+const AMBIGUOUS_PATH: &str = "the path is ambiguous, so the auth service cannot judge it";
 
 type AuthResult = Result<Grant, Box<Response<Body>>>;
 
@@ -50,10 +55,11 @@ pub(super) fn check_request(
     rule: usize,
     request: &Request<ClientBody>,
     state: &RequestState<'_>,
-    credentials: &Credentials,
+    access: &AccessContext,
 ) -> AccessDecision {
-    let headers = credentials.restore(request.headers());
-    let check = AuthCheck::new(core, site, Some(rule), request, &headers, state);
+    let headers = access.credentials.restore(request.headers());
+    let mut check = AuthCheck::new(core, site, Some(rule), request, &headers, state);
+    check.add_aliases(rule, &access.auth_aliases);
     AccessDecision::Wait(Box::pin(async move {
         check
             .run()
@@ -75,10 +81,15 @@ pub(crate) fn check_miss(
         Some(progress) => progress.access.credentials.restore(&headers),
         None => Cow::Borrowed(&*headers),
     };
-    AuthCheck::new(core, site, state.miss_auth.map(usize::from), request, &headers, state).run()
+    let rule = state.miss_auth.map(usize::from);
+    let mut check = AuthCheck::new(core, site, rule, request, &headers, state);
+    if let Some((rule, progress)) = rule.zip(progress) {
+        check.add_aliases(rule, &progress.access.auth_aliases);
+    }
+    check.run()
 }
 
-/// One request to an auth service.
+/// The requests to one auth service for one request of a client.
 struct AuthCheck {
     core: Arc<Core>,
     site: Arc<Site>,
@@ -87,7 +98,10 @@ struct AuthCheck {
     method: Method,
     /// The methods to check, or why the origin's behavior cannot be predicted.
     methods: Result<Vec<Method>, &'static str>,
-    url: String,
+    /// The scheme and host of all targets.
+    base_url: String,
+    target: String,
+    aliases: Vec<String>,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
@@ -105,26 +119,21 @@ impl AuthCheck {
         let scheme = state.scheme(request.headers());
         let client = client_address(core, request.headers(), state);
         let host = target.authority(request.headers()).unwrap_or_default();
-        let path = &*target.format_target();
         let methods = match target.is_ambiguous() {
-            true => Err("the path is ambiguous, so the auth service cannot judge it"),
+            true => Err(AMBIGUOUS_PATH),
             false => list_methods(method, request.headers()),
         };
-        let url = format!("{scheme}://{host}{path}");
+        let base_url = format!("{scheme}://{host}");
         let address = client.to_string();
         let service = rule.and_then(|rule| site.auth.find_service(rule)).cloned();
-        let url_header = service.as_ref().and_then(|service| service.url_header);
-        let reads = |header| url_header.is_none_or(|only| only == header);
         let forwarded = [
-            Some(("x-forwarded-proto", scheme)),
-            Some(("x-forwarded-host", host)),
-            Some(("x-forwarded-for", &address)),
-            Some(("x-real-ip", &address)),
-            reads(UrlHeader::ForwardedUri).then_some(("x-forwarded-uri", path)),
-            reads(UrlHeader::OriginalUri).then_some(("x-original-uri", path)),
-            reads(UrlHeader::OriginalUrl).then_some(("x-original-url", &url)),
+            ("x-forwarded-proto", scheme),
+            ("x-forwarded-host", host),
+            ("x-forwarded-for", &address),
+            ("x-real-ip", &address),
         ];
-        let forwarded = (forwarded.into_iter().flatten())
+        let forwarded = forwarded
+            .into_iter()
             .filter_map(|(name, value)| Some((HeaderName::from_static(name), value.parse().ok()?)));
         // An identity is from an earlier check, and cookies are joined below.
         let sent = client_headers.iter().filter(|(name, _)| {
@@ -140,7 +149,25 @@ impl AuthCheck {
         let core = Arc::clone(core);
         let site = Arc::clone(site);
         let method = method.clone();
-        Self { core, site, service, client, method, methods, url, headers }
+        let target = target.format_target();
+        let aliases = Vec::new();
+        Self { core, site, service, client, method, methods, base_url, target, aliases, headers }
+    }
+
+    fn add_aliases(&mut self, rule: usize, all: &AuthAliases) {
+        let mut is_ambiguous = all.is_unknown;
+        for alias in all.aliases.iter().filter(|alias| alias.rules.contains(rule)) {
+            let url = Destination::resolve(&alias.url);
+            is_ambiguous |= url.is_ambiguous();
+            self.aliases.push(if alias.has_same_query {
+                join_query(url.path(), split_query(&self.target).1)
+            } else {
+                url.format_target()
+            });
+        }
+        if is_ambiguous {
+            self.methods = Err(AMBIGUOUS_PATH);
+        }
     }
 
     async fn run(self) -> AuthResult {
@@ -152,16 +179,30 @@ impl AuthCheck {
             Box::new(self.core.count_response(&self.site, Outcome::Rejected, rejection))
         })?;
         let mut granted = Grant::default();
-        for method in methods {
-            let Grant { identity, effects } = self.check_method(service, method).await?;
-            granted.identity = identity;
-            granted.effects.merge(effects);
+        // The client's URL comes first, so that a login leads back to it.
+        for target in iter::once(&self.target).chain(&self.aliases) {
+            for method in methods {
+                let Grant { identity, effects } =
+                    self.check_target(service, method, target).await?;
+                // Services name no user for a public URL.
+                if granted.identity.is_empty()
+                    || identity.iter().any(|(_, lines)| !lines.is_empty())
+                {
+                    granted.identity = identity;
+                }
+                granted.effects.merge(effects);
+            }
         }
         Ok(granted)
     }
 
-    async fn check_method(&self, service: &AuthService, method: &Method) -> AuthResult {
-        let failure = match self.send(service, method).await {
+    async fn check_target(
+        &self,
+        service: &AuthService,
+        method: &Method,
+        target: &str,
+    ) -> AuthResult {
+        let failure = match self.send(service, method, target).await {
             Ok(response) if response.status().is_success() => {
                 return Ok(build_grant(service, response.headers()));
             }
@@ -182,15 +223,26 @@ impl AuthCheck {
         &self,
         service: &AuthService,
         method: &Method,
+        path: &str,
     ) -> Result<Response<Bytes>, String> {
         let core = &self.core;
-        let AuthService { upstream, target, config, .. } = service;
-        let asked = upstream.guard.call_key(self.client, &self.url);
+        let AuthService { upstream, target, config, url_header, .. } = service;
+        let url = format!("{}{path}", self.base_url);
+        let asked = upstream.guard.call_key(self.client, &url);
         let call = upstream.guard.admit(asked, self.site.resilience.is_enabled, true, core.mono());
         let call = call.map_err(|error| error.to_string())?;
         let mut headers = RequestHeaderLines::default();
         headers.push(&header::HOST, &upstream.authority);
         headers.extend(self.headers.iter().cloned());
+        for (header, name, value) in [
+            (UrlHeader::ForwardedUri, "x-forwarded-uri", path),
+            (UrlHeader::OriginalUri, "x-original-uri", path),
+            (UrlHeader::OriginalUrl, "x-original-url", &url),
+        ] {
+            if url_header.is_none_or(|only| only == header) {
+                headers.push_with(name, |into| into.extend(value.as_bytes()));
+            }
+        }
         for name in ["x-forwarded-method", "x-original-method"] {
             headers.push_with(name, |into| into.extend(method.as_str().as_bytes()));
         }
@@ -204,7 +256,8 @@ impl AuthCheck {
         let (mut head, mut body) = response.into_parts();
         let login =
             service.config.on_401.as_ref().filter(|_| head.status == StatusCode::UNAUTHORIZED);
-        let url = utf8_percent_encode(&self.url, NON_ALPHANUMERIC).to_string();
+        let url = format!("{}{}", self.base_url, self.target);
+        let url = utf8_percent_encode(&url, NON_ALPHANUMERIC).to_string();
         if let Some(login) = login.and_then(|login| login.replace("$url", &url).parse().ok()) {
             (head.status, body) = (StatusCode::FOUND, Bytes::new());
             head.headers.remove(header::CONTENT_ENCODING);

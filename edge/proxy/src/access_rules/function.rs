@@ -74,7 +74,7 @@ pub(super) fn select_function<'s>(
         .is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
     let has_url = target.path().starts_with('/'); // unlike OPTIONS *
     let may_run = state.child.is_none() && !has_run && has_url;
-    if may_run { find_function(site, method, target, headers) } else { None }
+    if may_run { find_function(site, method, target, headers, &state.visitor) } else { None }
 }
 
 /// Starts the site's function, if it applies to the request. `access`: the result of the access

@@ -8,7 +8,7 @@ use meridian_edge_cache::purge::client_targets::ClientTargets;
 
 use crate::access_rules::credentials::Credentials;
 use crate::access_rules::signed_link::SignedLink;
-use crate::site::access_rules::AccessRules;
+use crate::site::access_rules::{AccessRules, AuthAliases};
 use crate::site::rules::RuleSet;
 
 /// Which URL of a request is being checked.
@@ -49,6 +49,8 @@ pub(crate) struct AccessContext {
     pub(super) guards: RuleSet,
     /// The rule whose auth service decides on a miss.
     pub(crate) miss_auth: Option<u16>,
+    /// Those of the URL that was checked last.
+    pub(super) auth_aliases: AuthAliases,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
     pub(super) check: AccessCheck,

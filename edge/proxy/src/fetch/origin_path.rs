@@ -3,11 +3,12 @@
 //! Both happen at the edge that connects to the origin, so cached responses, shields and purges see
 //! only client paths.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::header::{Entry, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Response};
-use meridian_edge_access::rewrite::Rewrite;
-use meridian_edge_access::target::{RequestUrl, split_query};
+use meridian_edge_access::target::split_query;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::links::{LINK_HEADERS, Link, normalise_target, split_link};
 use meridian_edge_base::message::unkeyed_input::is_ambiguous;
@@ -17,6 +18,7 @@ use meridian_edge_upstream::server::Upstream;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
 use crate::site::origin_links::{is_origin_host, is_site_host};
+use crate::site::routes::{Route, route_target, split_url};
 
 const HOST_PREFIX: &[u8] = b"__Host-";
 
@@ -42,7 +44,7 @@ pub(super) struct OriginPath<'a> {
     site: &'a Site,
     client: &'a ClientRequest,
     origin: &'a Upstream,
-    route: Option<&'a Rewrite>,
+    route: Option<&'a Route>,
 }
 
 impl<'a> OriginPath<'a> {
@@ -52,21 +54,15 @@ impl<'a> OriginPath<'a> {
         client: &'a ClientRequest,
         origin: &'a Upstream,
     ) -> Option<Self> {
-        let route = site.find_route(client.matched).map(|route| &route.rewrite);
+        let route = site.find_route(client.matched);
         let differs = !origin.is_shield
             && client.target.starts_with('/')
             && (route.is_some() || !origin.base_path.is_empty());
         differs.then_some(Self { site, client, origin, route })
     }
 
-    fn url_parts<'t>(&'t self, target: &'t str) -> RequestUrl<'t> {
-        let (path, query) = split_query(target);
-        RequestUrl {
-            scheme: self.client.scheme,
-            host: self.client.authority.as_deref().unwrap_or_default(),
-            path,
-            query: query.filter(|_| self.origin.bucket.is_none()), // for a bucket, the query is not in the cache key
-        }
+    fn apply_route<'t>(&self, target: &'t str) -> Cow<'t, str> {
+        route_target(self.route, self.origin, self.client.authority.as_deref(), target)
     }
 
     /// The origin's target for the client's `target`.
@@ -74,9 +70,8 @@ impl<'a> OriginPath<'a> {
     /// # Errors
     /// If the origin might read it as a path outside of the prefix.
     pub(super) fn map_target(&self, target: &str) -> Result<String, FetchError> {
-        let routed = self.route.map(|route| route.target(&self.url_parts(target)));
-        let routed = routed.as_deref().unwrap_or(target);
-        let path = split_query(routed).0;
+        let routed = self.apply_route(target);
+        let path = split_query(&routed).0;
         let is_parent_segment =
             |segment: &str| normalise_target(&format!("/a/b/{segment}")) == "/a/";
         if is_ambiguous(path) || path.split('/').any(is_parent_segment) {
@@ -160,9 +155,9 @@ impl<'a> OriginPath<'a> {
         };
         let mapped = match self.route {
             Some(route) => {
-                route.guess_sources(&self.url_parts(target), &relative).into_iter().find(
-                    |source| normalise_target(&route.target(&self.url_parts(source))) == relative,
-                )?
+                let url = split_url(self.origin, client_host, target);
+                let mut sources = route.rewrite.guess_sources(&url, &relative).into_iter();
+                sources.find(|source| normalise_target(&self.apply_route(source)) == relative)?
             }
             None => relative,
         };

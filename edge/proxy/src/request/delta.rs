@@ -210,7 +210,8 @@ fn match_public(
 ) -> Option<RuleSet> {
     let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
     let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
-    let has_function = evaluate::find_function(site, &Method::GET, target, headers).is_some();
+    let has_function =
+        evaluate::find_function(site, &Method::GET, target, headers, visitor).is_some();
     let is_unrestricted =
         AccessRules { limits: RuleSet::NONE, ..required } == AccessRules::default();
     (is_unrestricted && !has_function).then_some(matched)

@@ -1,10 +1,12 @@
 //! Which access rules apply to a URL: `networks`, `limits`, `signed`, `basic_auth`, `forward_auth`, and
 //! `respond` with an error.
 
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, Uri};
 use meridian_edge_access::layers::Layers;
 use meridian_edge_base::message::destination::Destination;
+use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 
+use crate::site::resolved::{Alias, Resolved};
 use crate::site::rules::RuleSet;
 use crate::site::rules::access_matching::AccessMatches;
 use crate::site::visitor::Visitor;
@@ -22,6 +24,23 @@ pub(crate) struct AccessRules {
     pub(crate) blocks: RuleSet,
 }
 
+/// What auth services must allow besides the request's own URL, since they decide per URL.
+#[derive(Clone, Default)]
+pub(crate) struct AuthAliases {
+    pub(crate) aliases: Vec<AuthAlias>,
+    /// See [`Resolved::is_unknown`].
+    pub(crate) is_unknown: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct AuthAlias {
+    pub(crate) url: Uri,
+    /// Its query is the request's, from which an earlier layer may still remove a signature.
+    pub(crate) has_same_query: bool,
+    /// The rules with `forward_auth` for it.
+    pub(crate) rules: RuleSet,
+}
+
 impl AccessRules {
     /// The rules that a request must pass, under every way an origin may interpret its path.
     /// `matched`: the rules that match it literally.
@@ -33,24 +52,45 @@ impl AccessRules {
         headers: &HeaderMap,
         visitor: &Visitor,
     ) -> Self {
+        Self::select_with_aliases(site, matched, method, target, headers, visitor).0
+    }
+
+    pub(crate) fn select_with_aliases(
+        site: &Site,
+        matched: RuleSet,
+        method: &Method,
+        target: &Destination<'_>,
+        headers: &HeaderMap,
+        visitor: &Visitor,
+    ) -> (Self, AuthAliases) {
         if !site.rules.has_access_rules() {
-            return Self::default();
+            return Default::default();
         }
+        let Resolved { aliases, is_unknown } = Resolved::new(site, matched, target, headers);
+        let mut overridden = OverriddenParts::from_headers(headers);
+        overridden.path |= is_unknown;
         let select_for = |target: &Destination<'_>, matched| {
-            Self::from_matches(
-                site,
-                &evaluate::match_access_rules(site, matched, method, target, headers, visitor),
-            )
+            let input = evaluate::rule_input(method, target, headers, visitor);
+            Self::from_matches(site, &site.rules.match_access_rules(&input, matched, overridden))
         };
-        let mut rules = select_for(target, matched);
-        for alias in evaluate::list_aliases(site, matched, target, headers) {
-            let alias = Destination::resolve(&alias);
-            rules = rules.union(select_for(
-                &alias,
-                evaluate::match_rules(site, method, &alias, headers, visitor),
-            ));
+        let select_for_url = |url: &Uri| {
+            let url = &Destination::resolve(url);
+            select_for(url, evaluate::match_rules(site, method, url, headers, visitor))
+        };
+        let own = select_for(target, matched);
+        let mut all = own;
+        let mut auth = AuthAliases { aliases: Vec::new(), is_unknown };
+        for Alias { url, whole_route } in aliases {
+            let exempt = whole_route.as_ref().map(select_for_url).unwrap_or_default().without(own);
+            let required = select_for_url(&url).without(exempt);
+            all = all.union(required);
+            let rules = required.auth.union(required.miss_auth);
+            if !rules.is_empty() {
+                let has_same_query = url.query() == target.query();
+                auth.aliases.push(AuthAlias { url, has_same_query, rules });
+            }
         }
-        rules
+        (all, auth)
     }
 
     fn from_matches(site: &Site, matches: &AccessMatches) -> Self {

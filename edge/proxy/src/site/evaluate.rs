@@ -7,23 +7,18 @@ use meridian_config::loopback::is_address;
 use meridian_config::query::Query;
 use meridian_edge_access::target::RequestUrl;
 use meridian_edge_base::message::destination::Destination;
-use meridian_edge_base::message::unkeyed_input::OverriddenParts;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_semantics::decide::{
     Decision, Forward, Fwd, Lookup, decide, decide_with_validation,
 };
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
-use meridian_edge_upstream::s3::object_path::is_directory;
 
 use crate::site::Site;
 use crate::site::function::SiteFunction;
-use crate::site::rules::access_matching::AccessMatches;
+use crate::site::resolved::{Alias, Resolved};
 use crate::site::rules::{RuleInput, RuleSet};
 use crate::site::visitor::Visitor;
-
-/// The file that answers for a directory of an origin such as `./public`.
-const DIRECTORY_INDEX: &str = "index.html";
 
 /// The rules of `site` that match a request, before the response is known.
 pub fn match_rules(
@@ -37,22 +32,6 @@ pub fn match_rules(
         return RuleSet::NONE;
     }
     site.rules.match_request(&rule_input(method, target, headers, visitor))
-}
-
-/// The access rules that apply to a request, given the rules that match it literally.
-pub(crate) fn match_access_rules(
-    site: &Site,
-    matched: RuleSet,
-    method: &Method,
-    target: &Destination<'_>,
-    headers: &HeaderMap,
-    visitor: &Visitor,
-) -> AccessMatches {
-    site.rules.match_access_rules(
-        &rule_input(method, target, headers, visitor),
-        matched,
-        OverriddenParts::from_headers(headers),
-    )
 }
 
 pub(super) fn rule_input<'a>(
@@ -102,56 +81,31 @@ pub fn request_url<'a>(
     RequestUrl { scheme, host, path: target.path(), query: target.query() }
 }
 
-/// The other URLs of the site whose content a request for `target` reads: the path that a route
-/// sends to a server which clients also reach directly, and an index document. Their access
-/// rules apply to this request too.
-pub(crate) fn list_aliases(
-    site: &Site,
-    matched: RuleSet,
-    target: &Destination<'_>,
-    headers: &HeaderMap,
-) -> Vec<Uri> {
-    let mut aliases = list_indexes(site, matched, target);
-    let route = site.find_route(matched).filter(|route| route.shares_server);
-    let routed = route.map(|route| route.rewrite.target(&request_url("http", target, headers)));
-    // An invalid target is never sent upstream, so it needs no alias.
-    if let Some(routed) = routed.and_then(|routed| target.replace_target(&routed)) {
-        aliases.extend(list_indexes(site, matched, &Destination::resolve(&routed)));
-        aliases.push(routed);
-    }
-    aliases
-}
-
-fn list_indexes(site: &Site, matched: RuleSet, target: &Destination<'_>) -> Vec<Uri> {
-    if !is_directory(target.path()) {
-        return Vec::new();
-    }
-    let names = site.list_reachable_origins(matched).filter_map(|origin| match &origin.bucket {
-        Some(bucket) => bucket.encode_index(),
-        None => origin.directory.is_some().then(|| DIRECTORY_INDEX.to_owned()),
-    });
-    names.filter_map(|name| target.replace_target(&format!("{}{name}", target.path()))).collect()
-}
-
-/// The function of `site`, if its `when` matches the request or the index document that the
-/// request reads: the function may protect either.
+/// The function of `site`, if its `when` matches the request or another URL with the same content:
+/// the function may protect either.
 pub fn find_function<'s>(
     site: &'s Site,
     method: &Method,
     target: &Destination<'_>,
     headers: &HeaderMap,
+    visitor: &Visitor,
 ) -> Option<&'s SiteFunction> {
     let function = site.function.as_deref()?;
     let is_for = |target: &Destination<'_>| {
         function.matches(&rule_input(method, target, headers, &Visitor::UNKNOWN))
     };
-    let is_for_index = || {
-        let matched = match_rules(site, method, target, headers, &Visitor::UNKNOWN);
-        let indexes = list_indexes(site, matched, target);
-        indexes.iter().any(|index| is_for(&Destination::resolve(index)))
+    let is_for_url = |url: &Uri| is_for(&Destination::resolve(url));
+    let is_for_alias = || {
+        let matched = match_rules(site, method, target, headers, visitor);
+        let Resolved { aliases, is_unknown } = Resolved::new(site, matched, target, headers);
+        let guards = |alias: &Alias| {
+            is_for_url(&alias.url) && !alias.whole_route.as_ref().is_some_and(is_for_url)
+        };
+        is_unknown && function.may_guard() || aliases.iter().any(guards)
     };
-    let has_indexes = || site.origins.iter().any(|origin| origin.has_only_files());
-    (is_for(target) || has_indexes() && is_for_index()).then_some(function)
+    let has_aliases =
+        || site.routes.has_overlaps() || site.origins.iter().any(|origin| origin.has_only_files());
+    (is_for(target) || has_aliases() && is_for_alias()).then_some(function)
 }
 
 /// The host for a seed URL with `authority`. An IP address or a bare path names no host, and stands

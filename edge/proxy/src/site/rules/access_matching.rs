@@ -126,7 +126,7 @@ impl SiteRules {
         } else if index.has_only_path_starts() {
             interpretations
                 .iter()
-                .any(|path| aliases::list_roots(path).any(|root| index.has_candidate(root)))
+                .any(|path| aliases::list_roots(path).any(|root| index.has_candidate(&root)))
         } else {
             !self.find_access_candidates(&interpretations).is_empty()
         }
@@ -136,11 +136,20 @@ impl SiteRules {
         if self.access_index.is_flat() {
             return self.access_rules;
         }
-        let paths = interpretations.iter().flat_map(|path| {
-            iter::once(path).chain(aliases::handler_paths(path).filter(move |alias| *alias != path))
-        });
-        paths.fold(RuleSet::NONE, |all, path| {
-            all.union(self.access_index.find_candidates(path, b""))
+        let mut candidates = RuleSet::NONE;
+        for root in interpretations.iter().flat_map(aliases::list_roots) {
+            let handlers = aliases::handler_paths(&root).filter(|alias| **alias != *root);
+            for path in iter::once(&*root).chain(handlers) {
+                candidates = candidates.union(self.access_index.find_candidates(path, b""));
+            }
+        }
+        candidates
+    }
+
+    /// Whether an origin may read `decoded_path` as one of the paths of the rule at `index`.
+    pub(crate) fn may_match_path(&self, index: usize, decoded_path: &[u8]) -> bool {
+        self.rules.get(index).is_some_and(|rule| {
+            rule.when.matches_decoded(decoded_path) || rule.when.matches_alias(decoded_path)
         })
     }
 }

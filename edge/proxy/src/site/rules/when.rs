@@ -262,7 +262,7 @@ impl When {
         else {
             return false;
         };
-        let is_handler = |path| {
+        let is_handler = |path: &[u8]| {
             let has_regex = !matcher.regexes.is_empty();
             any_matches(decoded, path)
                 || any_matches(short_forms, path)
@@ -270,8 +270,10 @@ impl When {
                     && (matcher.matches_regex(path)
                         || aliases::is_short_form(path, |long| matcher.matches_regex(long)))
         };
-        aliases::handler_paths(decoded_path).any(is_handler)
-            || aliases::routed_paths(decoded_path).any(|route| any_matches(directories, route))
+        aliases::list_roots(decoded_path).any(|root| {
+            aliases::handler_paths(&root).any(is_handler)
+                || any_matches(directories, aliases::trim_end(&root))
+        })
     }
 
     /// Whether there is no path condition, or a pattern without `*` matches `path`.
