@@ -21,6 +21,7 @@ mod actions;
 mod around;
 mod conditions;
 mod cookies;
+mod deleted_files;
 pub(crate) mod deltas;
 mod effective_request;
 mod failing_closed;

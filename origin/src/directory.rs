@@ -261,7 +261,7 @@ fn open(path: PathBuf) -> io::Result<PathTarget> {
     Ok(PathTarget::File(OpenFile { path, file, version }))
 }
 
-fn to_problem(error: &io::Error) -> Problem {
+pub(crate) fn to_problem(error: &io::Error) -> Problem {
     if error.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) {
         tracing::warn!(%error, "could not open a file; raise the limit of open files");
         return Problem::new(Code::Overloaded, "too many files are open; try again");

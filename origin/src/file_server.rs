@@ -6,7 +6,9 @@
 //! - The directory's `404.html` is not sent for other paths, because an access rule may protect it.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -21,13 +23,13 @@ use meridian_config::origin::Limits;
 use meridian_control_node::problem::Problem;
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::body::Body;
+use crate::body::{Body, Source};
 use crate::caching::CacheHeaders;
-use crate::directory::Directory;
+use crate::directory::{Directory, to_problem};
 use crate::metrics::Metrics;
-use crate::representation::Lookup;
+use crate::representation::{Lookup, Representation};
 use crate::request_limits::to_usize;
 use crate::response::ContentRequest;
 use crate::serve::lookup_response;
@@ -39,6 +41,7 @@ const MAX_HEAD_SIZE: usize = 2 << 20;
 
 /// PHP applications keep their source code and passwords among their public files.
 const SCRIPT_EXTENSIONS: [&str; 3] = ["php", "phtml", "phar"];
+const SCRIPT_TAG: &[u8] = b"<?php";
 
 /// Opens an HTTP/1.1 connection, which the calling runtime serves. Dropping the connector closes
 /// all its connections.
@@ -95,11 +98,7 @@ impl FileServer {
             return Problem::not_allowed(method, "GET, HEAD").to_response();
         }
         let target = Target::from_uri(&head.uri);
-        let lookup = if is_script(&target.path) {
-            Lookup::Missing(None)
-        } else {
-            self.directory.find_file(&target).await.unwrap_or_else(Lookup::Failed)
-        };
+        let lookup = self.find_public_file(&target).await;
         let request = ContentRequest {
             method,
             headers: &head.headers,
@@ -108,13 +107,45 @@ impl FileServer {
         };
         lookup_response(&self.caching, &request, &target, lookup)
     }
+
+    async fn find_public_file(&self, target: &Target) -> Lookup {
+        if is_script(&target.path) {
+            return Lookup::Missing(None);
+        }
+        let lookup = self.directory.find_file(target).await.unwrap_or_else(Lookup::Failed);
+        let Lookup::Found(Representation { source: Source::File(file, _), .. }) = &lookup else {
+            return lookup;
+        };
+        let file = Arc::clone(file);
+        match spawn_blocking(move || has_script_tag(&file))
+            .await
+            .map_err(io::Error::other)
+            .flatten()
+        {
+            Ok(false) => lookup,
+            Ok(true) => Lookup::Missing(None),
+            Err(error) => Lookup::Failed(to_problem(&error)),
+        }
+    }
 }
 
-/// Whether the decoded `path` names a script, or a copy such as `config.php.bak` or `config.php~`.
+/// Whether the decoded `path` names a script, or a copy such as `config.php.bak`, `config.php_old` or
+/// `config.phpsave`. `logo.pharmacy.png` is none.
 fn is_script(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or_default();
-    name.split('.').skip(1).any(|extension| {
-        let extension = extension.trim_end_matches(|last: char| !last.is_ascii_alphabetic());
-        SCRIPT_EXTENSIONS.iter().any(|script| extension.eq_ignore_ascii_case(script))
+    let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let mut extensions = name.match_indices('.').filter_map(|(dot, _)| name.get(dot + 1..));
+    extensions.any(|extension| {
+        let mut rests =
+            SCRIPT_EXTENSIONS.iter().filter_map(|script| extension.strip_prefix(script));
+        rests.any(|rest| !rest.contains('.') || !rest.starts_with(char::is_alphabetic))
     })
+}
+
+/// Whether `file` starts like PHP, as a copy named `config.old` does. Blocks.
+fn has_script_tag(file: &File) -> io::Result<bool> {
+    let mut start = [0; 64];
+    let length = file.read_at(&mut start, 0)?;
+    let start = start.get(..length).unwrap_or_default();
+    let text = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start).trim_ascii_start();
+    Ok(text.get(..SCRIPT_TAG.len()).is_some_and(|tag| tag.eq_ignore_ascii_case(SCRIPT_TAG)))
 }

@@ -19,6 +19,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod disk_read;
 mod edge_headers;
 pub(crate) mod fallback;
+mod fallback_origin;
 mod for_function;
 pub(crate) mod last_resort;
 mod not_storable;

@@ -11,6 +11,8 @@ use crate::message::unkeyed_input::is_override;
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The prefix of headers that only nodes of this CDN may send.
 pub const INTERNAL: &str = "meridian-";
+/// Says whether `origin` or `fallback_origin` has made a response. The edge sets it.
+pub const SURROGATE_SOURCE: &str = "surrogate-source";
 
 /// A set of kinds of headers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,7 +28,7 @@ impl HeaderKinds {
     pub const PROXIED: Self = Self(1 << 3);
     /// `Access-Control-Allow-Origin`.
     pub const CORS: Self = Self(1 << 4);
-    /// Cache tag headers, and `Surrogate-Control`.
+    /// Cache tag headers, `Surrogate-Control` and [`SURROGATE_SOURCE`].
     pub const SURROGATE: Self = Self(1 << 5);
     pub const DATE: Self = Self(1 << 6);
     /// `Idempotency-Key`, and headers that override the method or the target.
@@ -48,9 +50,8 @@ impl HeaderKinds {
             "range" => Self::RANGE,
             "via" | "age" => Self::PROXIED,
             "access-control-allow-origin" => Self::CORS,
-            "surrogate-key" | "cache-tag" | "xkey" | "x-cache-tags" | "surrogate-control" => {
-                Self::SURROGATE
-            }
+            "surrogate-key" | "cache-tag" | "xkey" | "x-cache-tags" | "surrogate-control"
+            | SURROGATE_SOURCE => Self::SURROGATE,
             "date" => Self::DATE,
             "traceparent" | "tracestate" => Self::TRACE,
             _ if name == IDEMPOTENCY_KEY || is_override(name) => Self::REPEAT,

@@ -9,6 +9,7 @@ use std::str::from_utf8;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::tag::{InvalidTag, normalize_tag};
+use meridian_edge_base::message::header_kinds::SURROGATE_SOURCE;
 use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
 
 use crate::purge::epochs::{Epochs, Tags};
@@ -62,7 +63,7 @@ fn raw_tags(surrogate: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
 }
 
 fn list_tag_lines(surrogate: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-    surrogate.iter().filter(|(name, _)| *name != "surrogate-control")
+    surrogate.iter().filter(|(name, _)| *name != "surrogate-control" && *name != SURROGATE_SOURCE)
 }
 
 /// `Surrogate-Key` is separated by white space, `Cache-Tag` by commas, and other headers by both.

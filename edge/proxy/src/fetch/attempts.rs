@@ -2,12 +2,14 @@
 //!
 //! - [`exchange`] one attempt, with its [`request`] and [`response`]
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
+//! - [`next_origin`] what follows a response if there is a `fallback_origin`
 //!
 //! # Invariants
 //! - All attempts and waits share one deadline. That of `fallback_origin` has the same start.
 //! - As long as another attempt is possible, the client has received nothing.
 
 mod exchange;
+mod next_origin;
 mod request;
 mod response;
 mod retry;
@@ -30,9 +32,7 @@ use meridian_edge_upstream::server::Upstream;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
-use crate::fetch::upstream_order::{
-    UpstreamOrder, explain_empty_order, order_upstreams, select_fallback_origin,
-};
+use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
 use crate::site::Site;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
@@ -112,15 +112,15 @@ pub(super) async fn try_upstreams(
     let since = if had_body { core.mono() } else { priority.since };
     loop {
         let spare_body = attempts.keep_for_fallback(&mut body);
-        let reply = attempts.try_in_order(body, since).await?;
-        let status = reply.response.status();
-        let fallback = select_fallback_origin(site, client, purpose, &reply.upstream, status);
-        let Some(fallback) = fallback else { return Ok(reply) };
+        let mut reply = attempts.try_in_order(body, since).await?;
+        let Some(next) = attempts.select_next_origins(context, &mut reply) else {
+            return Ok(reply);
+        };
         // Passing the 404 on instead would withdraw the fallback's cached response.
         body = spare_body.ok_or(FetchError::HttpRequestError {
             reason: "its body is too large to send it to fallback_origin too",
         })?;
-        attempts.order = UpstreamOrder::from_elem(fallback, 1);
+        attempts.order = next;
     }
 }
 

@@ -10,6 +10,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use meridian_edge_cache::store::ticket::{NO_TICKET, Ticket};
 use meridian_edge_upstream::server::Upstream;
 
 use crate::collapse::{FetchPurpose, LeaderGuard};
@@ -35,7 +36,7 @@ pub(crate) struct Priority<'a> {
     pub(crate) timeout: Duration,
     /// The peer that is tried first.
     pub(crate) owner: Option<&'a Arc<Upstream>>,
-    /// The fetch's leader, set if the fetch may be preempted once no client waits for it.
+    /// The leader, if the fetch is shared.
     leader: Option<&'a LeaderGuard>,
 }
 
@@ -54,14 +55,18 @@ impl<'a> Priority<'a> {
             FetchPurpose::Clients if has_fallback => Urgency::HasFallback,
             FetchPurpose::Clients => Urgency::Client,
         };
-        let cancellable = (urgency == Urgency::Client).then_some(leader);
         Self {
             urgency,
             since: leader.flight.started_at(),
             timeout: Duration::MAX,
             owner: leader.flight.owner(),
-            leader: cancellable,
+            leader: Some(leader),
         }
+    }
+
+    /// The ticket with which the response will be cached.
+    pub(super) fn find_ticket(&self) -> &'a Ticket {
+        self.leader.map_or(&NO_TICKET, |leader| leader.flight.ticket())
     }
 
     /// Waits until no client needs the response any more, and another request waits for a permit of
@@ -69,7 +74,8 @@ impl<'a> Priority<'a> {
     ///
     /// Cancel-safe.
     pub(crate) async fn wait_until_preempted(&self, upstream: &Upstream) {
-        let Some(leader) = self.leader else { return pending().await };
+        let cancellable = self.leader.filter(|_| self.urgency == Urgency::Client);
+        let Some(leader) = cancellable else { return pending().await };
         loop {
             leader.flight.wait_until_abandoned().await;
             upstream.bulkhead.wait_for_contention().await;

@@ -24,6 +24,7 @@ use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
 
 use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
+use crate::fetch::fallback_origin::confirms_deletion;
 use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
@@ -103,7 +104,9 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return RecheckResult::Failed;
         }
-        if !is_public(context, &received.response, &received.times(sent, core.now())) {
+        if confirms_deletion(context, key, received.response.headers())
+            || !is_public(context, &received.response, &received.times(sent, core.now()))
+        {
             store.drop_withdrawn(key);
             return RecheckResult::Confirmed;
         }

@@ -1,7 +1,7 @@
 //! Turns a received head and body into a cached response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use meridian_edge_base::message::header_kinds::HeaderKinds;
+use meridian_edge_base::message::header_kinds::{HeaderKinds, SURROGATE_SOURCE};
 use meridian_edge_cache::purge::epochs::PurgeMark;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::commit::NewEntry;
@@ -17,12 +17,13 @@ use crate::respond::negotiate::init_encodings;
 use crate::site::Site;
 
 /// Purge tags and surrogate directives: these are for the edge, not for clients.
-const SURROGATE_HEADERS: [HeaderName; 5] = [
+const SURROGATE_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("surrogate-key"),
     HeaderName::from_static("cache-tag"),
     HeaderName::from_static("xkey"),
     HeaderName::from_static("x-cache-tags"),
     SURROGATE_CONTROL,
+    HeaderName::from_static(SURROGATE_SOURCE),
 ];
 
 /// The surrogate and tag headers that a response of `site` may have.
