@@ -13,6 +13,7 @@
 //! - [`presets`] with the responses of their applications · [`mismatches`] how table tests report
 //! - [`deltas`] who gets a delta, and from which dictionaries
 //! - [`origin_paths`] two URLs for one path of an origin · [`deleted_files`] before a `fallback_origin`
+//! - [`report_samples`] what traffic reports request again, and show
 //! - [`run_time`] rules that change while edges run; front doors, seeds
 
 #![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
@@ -36,6 +37,7 @@ mod passwords;
 mod personal_data;
 mod plugin_purges;
 mod presets;
+mod report_samples;
 mod rewrites;
 mod rule_origins;
 mod run_time;

@@ -228,8 +228,11 @@ fn add_pair(context: &RequestContext, inputs: &str, is_equal: bool) {
     if is_equal {
         return findings.add_equal(inputs, strip_query(&client.target));
     }
-    // The request of a function cannot be repeated without it.
-    let authority = client.authority.as_deref().filter(|_| client.subrequest.is_none());
+    // The request of a function cannot be repeated without it, and the path of a private page may be
+    // a credential.
+    let is_repeatable =
+        client.subrequest.is_none() && !site.rules.overrides_no_store(client.matched);
+    let authority = client.authority.as_deref().filter(|_| is_repeatable);
     findings.add_differing(inputs, || {
         Some(format!("{}://{}{}", client.scheme, authority?, find_client_target(client)))
     });

@@ -2,7 +2,8 @@
 //! difference between two other requests proves nothing.
 //!
 //! # Invariants
-//! - A sample is from a response to a request without credentials, and omits the differing text.
+//! - A sample is from a public response to a request without credentials or a query, and omits the
+//!   differing text.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,12 +21,14 @@ const MAX_URL: usize = 2_048;
 pub struct Suspect {
     /// What the difference is recorded under.
     pub name: String,
-    /// With its query, so it must not be reported.
+    /// Without a query, which may be a visitor's credential or work only once.
     pub url: String,
 }
 
 impl Suspect {
-    pub(super) fn new(name: &str, url: String) -> Option<Self> {
+    pub(super) fn new(name: &str, mut url: String) -> Option<Self> {
+        // Servlet containers put the session after a `;`.
+        url.truncate(url.find(['?', ';']).unwrap_or(url.len()));
         (url.len() <= MAX_URL).then(|| Self { name: name.to_owned(), url })
     }
 }

@@ -41,11 +41,15 @@ pub(crate) struct ShadowResponse {
 }
 
 impl ShadowResponse {
-    /// Whether the origin forbids sharing it.
     pub(super) fn is_private(&self) -> bool {
-        let directives = CacheControl::from_headers(&self.headers);
-        directives.no_store || directives.private.is_unqualified()
+        is_private(&self.headers)
     }
+}
+
+/// Whether the origin forbids sharing a response with these headers.
+pub(crate) fn is_private(headers: &HeaderMap) -> bool {
+    let directives = CacheControl::from_headers(headers);
+    directives.no_store || directives.private.is_unqualified()
 }
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use meridian_control_wire::traffic::{OTHER_NAME, PARAMETER};
+use meridian_control_wire::traffic::OTHER_NAME;
 use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
 use meridian_edge_base::message::host;
 use parking_lot::{Mutex, RwLock};
@@ -56,8 +56,8 @@ struct Replay {
     report: TrialReport,
     /// A URL for each example that has not been checked yet.
     suspects: Vec<Suspect>,
-    /// A private response would go to a client with other credentials. Whether pages are stable is
-    /// then irrelevant.
+    /// A private response would go to another request. Its credential may be anywhere, even in its
+    /// path. Whether pages are stable is then irrelevant.
     shares_private: bool,
 }
 
@@ -193,10 +193,7 @@ impl Replay {
         // If the two requests share a response today, the content has only changed over time.
         if differs && (current_id.is_none() || current_id != entry.current_id) {
             let inputs = inputs.describe_difference(&entry.inputs);
-            let has_other_client = inputs.split_whitespace().any(|one| !one.starts_with(PARAMETER));
-            if has_other_client
-                && (entry.is_private || response.is_some_and(ShadowResponse::is_private))
-            {
+            if entry.is_private || response.is_some_and(ShadowResponse::is_private) {
                 self.shares_private = true;
                 self.suspects.clear();
                 self.report.examples.iter_mut().for_each(|example| example.difference = None);
@@ -225,7 +222,7 @@ impl Replay {
 
 fn format_url(request: &ShadowRequest) -> Option<String> {
     let authority = host::authority(&request.target, &request.headers)?;
-    Some(format!("{}://{authority}{}", request.scheme, request.target.path_and_query()?))
+    Some(format!("{}://{authority}{}", request.scheme, request.target.path()))
 }
 
 fn count_outcome(counts: &mut TrialCounts, outcome: &SimulatedOutcome) {
