@@ -54,6 +54,15 @@ pub(super) fn has_site_login(rules: &[Rule]) -> bool {
     rules.iter().any(|rule| rule.feature == "site-login")
 }
 
+/// A route from an area that the auth service opens to all users, to one that it does not.
+fn add_staff_route(rules: &mut Vec<Rule>) {
+    let rule = |feature, path, action| Rule { feature, path, condition: Condition::Always, action };
+    if !rules.iter().any(|rule| rule.action.uses_api() || rule.feature == "move") {
+        rules.push(rule("origin", "/staff/*", Action::Origin));
+        rules.push(rule("route", "/app/*", Action::Route("/staff/$1")));
+    }
+}
+
 fn generate_function(dice: &mut Dice, rules: &[Rule]) -> Function {
     let moved = rules.iter().find(|rule| rule.feature == "move").map(|rule| rule.path);
     let guards = dice.chance(if moved.is_some() { 0.6 } else { 0.15 });
@@ -92,6 +101,9 @@ pub(crate) fn generate_site(seed: u64, number: u64, cases: Range<u64>) -> Site {
     let mut general = Vec::new();
     add_rules(dice, SITE_RULES, 1.0, &mut general);
     rules.splice(0..0, general);
+    if has_site_login(&rules) && number.is_multiple_of(2) {
+        add_staff_route(&mut rules);
+    }
 
     let function = dice
         .chance(if has_site_login(&rules) { 0.7 } else { 0.3 })

@@ -49,7 +49,7 @@ fn list_hops(visit: &Visit<'_>, fetch: &Fetch) -> Vec<Hop> {
         None if fetch.origin == "bucket" => ("bucket", resolve_object(path)),
         None => ("origin", normalize_path(path)),
     };
-    // The paths of a server that is reached only by routes are not those of the site.
+    // authentication.md: the paths of a server that only one route reaches are not those of the site.
     if cause != "route"
         || site.backup == Some("api")
         || site.has_action(|one| one == Action::Origin)
@@ -95,8 +95,10 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
         };
         for (index, route) in routes[..count].iter().enumerate() {
             let route = Hop { path: route.clone(), ..hop.clone() };
-            let mut needs: Vec<_> = list_required(visit, &route)
+            // Only some origins obey a method override, so the rules for both methods apply.
+            let mut needs: Vec<_> = [visit.request.method, method]
                 .into_iter()
+                .flat_map(|method| list_required(visit, method, &route))
                 .map(|one| (one.key(), has_credential(visit, one, method, &route)))
                 .collect();
             let mut guarded = guard.iter().flat_map(|function| &function.paths);
@@ -123,11 +125,11 @@ fn check_hops(visit: &Visit<'_>, method: &str, hops: &[Hop], verdict: &mut Verdi
 }
 
 /// The credentials that the rules require for `route`: of each kind, that of the last rule.
-fn list_required(visit: &Visit<'_>, route: &Hop) -> Vec<Credential> {
+fn list_required(visit: &Visit<'_>, method: &str, route: &Hop) -> Vec<Credential> {
     let mut required: Vec<Credential> = Vec::new();
     // HEAD reveals the headers of a GET.
-    let is_get = visit.request.method == "HEAD" || route.cause == "error page";
-    let method = if is_get { "GET" } else { visit.request.method };
+    let is_get = method == "HEAD" || route.cause == "error page";
+    let method = if is_get { "GET" } else { method };
     for rule in match_rules(visit.site, route, method, &visit.request.headers) {
         if let Action::Require(credential) | Action::Open(credential) = rule.action {
             required.retain(|earlier| earlier.key() != credential.key());
@@ -143,16 +145,22 @@ fn has_credential(visit: &Visit<'_>, credential: Credential, method: &str, route
     match credential {
         Credential::Password(user) => header("authorization") == Some(USERS[user].authorization),
         Credential::Network => header("x-forwarded-for") == Some(OFFICE_ADDRESS),
-        Credential::Login { .. } => {
-            // The service knows the URLs of the site, and not the paths to which routes lead.
-            let url = if route.cause == "route" { visit.effective.last_hop() } else { route };
-            admits(&request.headers, method, &format!("{}/", url.path))
-        }
+        Credential::Login { .. } => admits(&request.headers, method, &format!("{}/", route.path)),
         Credential::Unobtainable => false,
         Credential::Signature(key) => request.signature.as_ref().is_some_and(|signature| {
             let path = split_target(&request.target).0;
-            let covers = signature.path.as_ref().is_none_or(|signed| signed == path);
-            signature.key == key && !signature.is_expired && covers && request.method != "POST"
+            let is_own_page = route.cause != "fetch" || fetches_own_url(visit);
+            let covers = signature.path.as_ref().is_none_or(|signed| signed == path && is_own_page);
+            let is_read = [request.method, method].iter().all(|one| ["GET", "HEAD"].contains(one));
+            signature.key == key && !signature.is_expired && covers && is_read
         }),
     }
+}
+
+/// Whether the function has fetched the client's URL or its rewrite. A signature opens no other.
+fn fetches_own_url(visit: &Visit<'_>) -> bool {
+    let (fetched, own): (Vec<_>, Vec<_>) =
+        visit.effective.hops.iter().partition(|hop| hop.cause == "fetch");
+    let resolve = |hop: &Hop| list_routes(&hop.path)[1].clone();
+    fetched.iter().all(|fetched| own.iter().any(|hop| resolve(hop) == resolve(fetched)))
 }

@@ -30,7 +30,7 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
     };
     if let Some(fetch) = delivered.filter(|fetch| fetch.answer.sets_cookie)
         && response.cookie_marks.is_empty()
-        && !site.strips_cookies()
+        && !is_stripped
     {
         verdict.add_violation(Cookies, format!("lost cookie of a {}", fetch.status));
     }

@@ -5,13 +5,12 @@ use crate::privacy::oracle::verdict::{Property, Verdict};
 use crate::privacy::oracle::visit::Visit;
 
 pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
-    // A rule's `ttl` replaces the origin's, and a collapsed request shares a fetch that is still
-    // running. function-cache.md: the TTL of an entry of the Cache API starts at `put`.
-    if visit.site.has_ttl_rule()
-        || visit.response.reports("collapsed")
-        || visit.response.reports("cache-api")
-        || visit.request.headers.get("cache-control") == Some("max-stale")
-    {
+    // caching.md: by default, the edge ignores a client's directives.
+    let accepts_stale = visit.request.headers.get("cache-control") == Some("max-stale")
+        && visit.site.settings.contains(&"honour_client_directives = true");
+    // A collapsed request shares a fetch that is still running. function-cache.md: the TTL of an
+    // entry of the Cache API starts at `put`.
+    if visit.response.reports("collapsed") || visit.response.reports("cache-api") || accepts_stale {
         return;
     }
     for source in visit.sources.iter().filter(|source| source.has_page()) {
@@ -30,9 +29,10 @@ pub(super) fn check(visit: &Visit<'_>, verdict: &mut Verdict) {
 
 fn may_reuse(visit: &Visit<'_>, fetch: &Fetch) -> bool {
     let page = &visit.history.pages[fetch.step];
-    // RFC 9111 §4.2.2: without directives, the cache chooses the TTL.
-    let is_expired =
-        page.has_directive("no-cache") || page.is_expired && page.has_directive("age=");
+    // RFC 9111 §4.2.2: without directives, the cache chooses the TTL. caching.md: a rule's `ttl`
+    // replaces the origin's, but not `no-cache`.
+    let is_expired = page.has_directive("no-cache")
+        || page.is_expired && page.has_directive("age=") && !visit.site.has_ttl_rule();
     fetch.step >= visit.exchange.first_step
         || !is_expired
         || page.has_directive("stale-while-revalidate")
