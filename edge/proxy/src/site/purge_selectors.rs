@@ -285,7 +285,7 @@ mod tests {
             client_roots: None,
             preserve_host: config.preserve_host,
             default_host: None,
-            routes: Box::default(),
+            routes: Default::default(),
             upgrade: Vec::new(),
             forwards_interims: false,
             auth: crate::site::forward_auth::SiteAuth::default(),
