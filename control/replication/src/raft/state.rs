@@ -6,6 +6,7 @@
 //! - Effects of an entry are on disk before the log may drop it.
 //! - A snapshot file gets its final name when it is completely on disk. It is installed in one
 //!   transaction, after its checksum was verified.
+//! - A snapshot never replaces a newer one: the log may have dropped the entries between them.
 //! - While the disk is full, work is retried until there is space: openraft would stop permanently
 //!   at an error. What the machine loses in an error is replayed from the log.
 
@@ -117,6 +118,8 @@ struct Shared {
     space: DiskSpace,
     dir: PathBuf,
     state: Mutex<State>,
+    /// Held while the snapshot is replaced: openraft builds and installs concurrently.
+    replacing: Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -146,7 +149,14 @@ impl StateMachine {
         };
         let state = State { applied, unsynced: 0, snapshot: None };
         let dir = dir.to_owned();
-        let shared = Shared { machine, log, space, dir, state: Mutex::new(state) };
+        let shared = Shared {
+            machine,
+            log,
+            space,
+            dir,
+            state: Mutex::new(state),
+            replacing: Mutex::new(()),
+        };
         let found = shared.load_snapshot()?;
         shared.state().snapshot = found;
         Ok(Self(Arc::new(shared)))
@@ -327,22 +337,29 @@ impl Shared {
         out.flush()?;
         drop(out);
         let applied = parse_applied(&notes)?.unwrap_or_default();
-        let file = self.persist_snapshot(file)?;
-        Ok(self.set_snapshot(applied.meta(), file))
+        Ok((applied.meta(), self.persist_snapshot(&applied, file)?))
     }
 
-    /// Syncs `file`, and renames it to the snapshot's final name.
-    fn persist_snapshot(&self, file: &SnapshotFile) -> io::Result<SnapshotFile> {
+    /// Syncs `file`, and makes it the current snapshot, unless that is newer. The result is
+    /// readable in both cases.
+    fn persist_snapshot(
+        &self,
+        applied: &AppliedState,
+        file: &SnapshotFile,
+    ) -> io::Result<SnapshotFile> {
         file.sync()?;
+        let _guard = self.replacing.lock();
+        let current = self.state().snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+        if current > applied.last {
+            fs::remove_file(file.path())?;
+            return Ok(file.clone());
+        }
         let path = self.path();
         fs::rename(file.path(), &path)?;
         fs::File::open(&self.dir)?.sync_all()?;
-        SnapshotFile::open(&path)
-    }
-
-    fn set_snapshot(&self, meta: Meta, file: SnapshotFile) -> (Meta, SnapshotFile) {
-        self.state().snapshot = Some((meta.clone(), file.clone()));
-        (meta, file)
+        let saved = SnapshotFile::open(&path)?;
+        self.state().snapshot = Some((applied.meta(), saved.clone()));
+        Ok(saved)
     }
 
     /// Verifies `file`, and renames it to the snapshot's final name. Blocks.
@@ -350,8 +367,11 @@ impl Shared {
         let notes = Machine::verify_copy(file.reader())?;
         let applied = parse_applied(&notes)?.unwrap_or_default();
         // Renamed before installing: after a crash in between, the installation is repeated.
-        let saved =
-            if file.path() == self.path() { file.clone() } else { self.persist_snapshot(file)? };
+        let saved = if file.path() == self.path() {
+            file.clone()
+        } else {
+            self.persist_snapshot(&applied, file)?
+        };
         Ok((applied, saved))
     }
 
@@ -359,7 +379,6 @@ impl Shared {
     fn install(&self, applied: &AppliedState, saved: &SnapshotFile) -> io::Result<()> {
         self.machine.install_copy(saved.reader()).map_err(to_io_error)?;
         let mut state = self.state();
-        state.snapshot = Some((applied.meta(), saved.clone()));
         (state.applied, state.unsynced) = (applied.clone(), 0);
         Ok(())
     }
@@ -501,5 +520,30 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let snapshot = self.0.state().snapshot.clone();
         Ok(snapshot
             .map(|(meta, snapshot)| SnapshotOf::<TypeConfig, SnapshotFile> { meta, snapshot }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::RaftSnapshotBuilder;
+    use openraft::storage::RaftStateMachine;
+
+    use crate::raft::tests::{apply, entry, id, state_in};
+
+    #[tokio::test]
+    async fn a_late_build_does_not_replace_a_newer_snapshot() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [mut leader, mut follower] = folders.each_ref().map(|folder| state_in(folder.path()));
+        apply(&mut leader, (1..=5).map(|index| entry(1, index)).collect()).await;
+        apply(&mut follower, vec![entry(1, 1)]).await;
+        let newer = leader.build_snapshot().await.unwrap();
+
+        // The two halves of `install_snapshot`, with a build between them.
+        let (applied, saved) = follower.0.verify_snapshot(&newer.snapshot).unwrap();
+        assert_eq!(follower.build_snapshot().await.unwrap().meta.last_log_id, Some(id(1, 1)));
+        follower.0.install(&applied, &saved).unwrap();
+
+        assert_eq!(follower.get_current_snapshot().await.unwrap().unwrap().meta, newer.meta);
+        assert_eq!(follower.0.load_snapshot().unwrap().unwrap().0, newer.meta, "on disk");
     }
 }

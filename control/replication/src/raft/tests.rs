@@ -74,7 +74,7 @@ pub(super) fn id(term: u64, index: u64) -> LogId {
     LogId { leader_id: leader, index }
 }
 
-fn entry(term: u64, index: u64) -> Entry {
+pub(super) fn entry(term: u64, index: u64) -> Entry {
     let orders = vec![Command::Begin { life: index, cluster: [1; 16] }];
     let batch = Batch { at_ms: index, date_ms: None, bounds: BOUNDS, orders, agreed: 0 };
     Entry::new(id(term, index), openraft::EntryPayload::Normal(batch))
@@ -212,7 +212,7 @@ async fn detects_disks_that_do_not_sync() {
     assert!(losses.iter().any(|loss| loss.starts_with("the file")), "{losses:?}");
 }
 
-async fn apply(state: &mut StateMachine, entries: Vec<Entry>) {
+pub(super) async fn apply(state: &mut StateMachine, entries: Vec<Entry>) {
     state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
 }
 
