@@ -480,25 +480,29 @@ fn parse_observer(found: Option<&GetResponse>) -> Result<Option<(Observer, i64)>
     Ok(Some((observer, pair.mod_revision())))
 }
 
-/// Classifies an error by whether the request may have had an effect. Only errors that etcd reports
-/// before it proposes anything, or after undoing it, rule that out.
-fn classify_error(error: &Error) -> EtcdError {
-    const NO_EFFECT_ERRORS: [&str; 7] = [
+/// Whether etcd reports this error only before it proposes anything, or after undoing it. That is
+/// not true of "database space exceeded": etcd applies the write that crosses its quota.
+fn proves_no_effect(message: &str) -> bool {
+    const NO_EFFECT_ERRORS: [&str; 6] = [
         "etcdserver: no leader",
         "etcdserver: too many requests",
-        "etcdserver: mvcc: database space exceeded",
         "etcdserver: permission denied",
         "etcdserver: invalid auth token",
         "etcdserver: user name is empty",
         "etcdserver: requested lease not found",
     ];
+    NO_EFFECT_ERRORS.iter().any(|certain| message.contains(certain))
+}
+
+/// Classifies an error by whether the request may have had an effect.
+fn classify_error(error: &Error) -> EtcdError {
     match error {
         Error::GRpcStatus(status) => {
             let message = status.message();
             if message.contains("request is too large") || message.contains("larger than max") {
                 return EtcdError::TooLarge;
             }
-            if NO_EFFECT_ERRORS.iter().any(|certain| message.contains(certain)) {
+            if proves_no_effect(message) {
                 return EtcdError::NoEffect(message.to_owned());
             }
             EtcdError::Unknown(status.to_string())
@@ -507,5 +511,17 @@ fn classify_error(error: &Error) -> EtcdError {
             EtcdError::NoEffect(error.to_string())
         }
         _ => EtcdError::Unknown(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::proves_no_effect;
+
+    #[test]
+    fn a_write_beyond_the_quota_may_have_happened() {
+        assert!(!proves_no_effect("etcdserver: mvcc: database space exceeded"));
+        assert!(!proves_no_effect("etcdserver: request timed out"));
+        assert!(proves_no_effect("etcdserver: no leader"));
     }
 }
