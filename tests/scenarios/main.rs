@@ -7,6 +7,7 @@
     reason = "a failing helper fails its test"
 )]
 
+mod ap_purges;
 mod api;
 mod available;
 mod bad_input;

@@ -4,11 +4,13 @@
 //! - [`purges`] each selector, while the edge runs, is away, and is back
 //! - [`rollback`] what a bad revision of a site has cached · [`rollouts`] the same in stages
 //! - [`alone`] edges that do not know of all purges, behind a shield, and with a folder from a copy
+//! - [`isolated_replica`] an edge whose only replica lacks a purge
 //!
 //! While an edge is away, `up` is stopped: it would start the edge again within a second.
 
 mod alone;
 mod content;
+mod isolated_replica;
 mod purges;
 mod rollback;
 mod rollouts;

@@ -122,7 +122,14 @@ impl FoldedPurges {
             let selectors = vec![target.selector.clone()];
             let soft = target.soft;
             let site = target.site.clone();
-            let operation = Operation { id: String::new(), selectors, soft, site, at_ms: 0 };
+            let operation = Operation {
+                id: String::new(),
+                selectors,
+                soft,
+                site,
+                at_ms: 0,
+                retry_window_ms: 0,
+            };
             edits.extend(self.fold(&operation, seq, max));
         }
         edits
@@ -212,7 +219,14 @@ mod tests {
     fn operation(tag: u8, soft: bool) -> Operation {
         let selector =
             if tag == 0 { Selector::All } else { Selector::Tag(format!("t{}", tag % 8)) };
-        Operation { id: "i".into(), selectors: vec![selector], soft, site: None, at_ms: 0 }
+        Operation {
+            id: "i".into(),
+            selectors: vec![selector],
+            soft,
+            site: None,
+            at_ms: 0,
+            retry_window_ms: 0,
+        }
     }
 
     /// Whether applying `items` has at least the effect of `operation`.

@@ -502,7 +502,9 @@ impl Machine {
 /// The frame for an edge. Every entry has one, so that edges learn its cursor.
 pub fn build_frame(entry: Entry, cursor: Cursor) -> Frame {
     match entry.row.what {
-        EntryChange::Purge(operation) => Frame::Op { cursor, operation },
+        EntryChange::Purge(operation) | EntryChange::RepeatedPurge(operation) => {
+            Frame::Op { cursor, operation }
+        }
         EntryChange::Config { key, value } if is_sent_to_edges(&key) => {
             Frame::Config { cursor, key, value }
         }

@@ -52,6 +52,10 @@ pub struct LogRow {
 #[serde(rename_all = "snake_case")]
 pub enum EntryChange {
     Purge(Operation),
+    /// A purge whose id is in the history already, because another AP replica accepted it too. That
+    /// replica may have forgotten the key, so edges get it, and decide whether it is a retry.
+    #[serde(skip)]
+    RepeatedPurge(Operation),
     Config {
         key: String,
         /// `None` if it was deleted. `null` is a normal value.

@@ -223,11 +223,18 @@ mod tests {
 
     use http::{HeaderMap, HeaderValue};
     use meridian_control_replication::ap::store::WriteLevel;
-    use meridian_control_replication::store::{Barrier, ReadLevel};
+    use meridian_control_replication::store::{Barrier, OperationError, ReadLevel};
     use meridian_control_wire::frame::Mode;
     use meridian_control_wire::problem::ErrorCode;
 
-    use super::Level;
+    use super::{Level, store_error};
+
+    #[test]
+    fn a_gap_in_the_log_is_a_temporary_error() {
+        let error = store_error(OperationError::Incomplete);
+        assert_eq!(error.code(), ErrorCode::NotReady);
+        assert_eq!(error.into_response().status(), 503);
+    }
 
     #[test]
     fn reports_the_level_of_an_answer() {

@@ -49,6 +49,9 @@ use crate::{disk_histories, seeding};
 /// How late a heartbeat may be, if that leaves an interval of more than a quarter of the timeout.
 const HEARTBEAT_MARGIN: Duration = Duration::from_secs(2);
 
+/// How long a registration waits for the purges of other replicas: well within the edge's timeout.
+const PURGE_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// `GET /v1/edges`.
 pub(super) fn get_edges(context: &Context, request: &Request<ClientBody>) -> ApiResponse {
     let now = sys::now();
@@ -135,6 +138,11 @@ pub(super) async fn register_edge(call: Call<'_>) -> Result<ApiResponse, ApiErro
     };
     disk_histories::save(context, id.as_str(), history).await;
     wait_for_quorum(context, &id).await;
+    if let Some(store) = context.ap_store(DataClass::Purges).filter(|_| disk.is_some()) {
+        // The edge revalidates what is on its disk until a ping covers the time of its absence.
+        let syncing = store.exchange.sync_with_all(sys::now());
+        drop(tokio::time::timeout(PURGE_SYNC_TIMEOUT, syncing).await);
+    }
     context.broadcaster.remove_edge(id.as_str(), ByeReason::Replaced); // the edge will report its position again
     context.registry.rejections.lock().forget(&id);
     context.metrics.registrations.inc();

@@ -47,6 +47,10 @@ const FIRST_WINDOW: usize = 64;
 /// Default timeout of the wait for edges.
 const DEFAULT_WAIT: Duration = Duration::from_secs(2);
 
+/// How long an AP purge waits for a majority to confirm the list of edges. Clients expect its
+/// response within a second, also without one.
+const MEMBERS_TIMEOUT: Duration = Duration::from_millis(800);
+
 const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
 pub(super) const ACK: Parameter =
@@ -167,9 +171,7 @@ pub(super) async fn submit_purge(
     tracing::info!(token = by, purge = id, selectors, soft, replayed, "purge accepted");
     wait_durable(context, level, position).await?;
     let deadline = sys::now() + timeout;
-    if wait != PurgeWait::None {
-        fetch_members(context).await?;
-    }
+    let partial = wait != PurgeWait::None && !fetch_members(context, seq).await;
     let members = || context.registry.table().members();
     let edges = loop {
         let remaining = deadline.saturating_duration_since(sys::now());
@@ -179,7 +181,7 @@ pub(super) async fn submit_purge(
         // number.
         let numbering = context.store(DataClass::Purges).numbering();
         if numbering == position.numbering {
-            break edges;
+            break Delivery { partial, ..edges };
         }
         let seq =
             context.store(DataClass::Purges).purge_position(&id).await.map_err(store_error)?;
@@ -194,13 +196,22 @@ pub(super) async fn submit_purge(
     Ok(PurgeReceipt { id, position: Position::from_seq(position.seq), replayed, edges })
 }
 
-/// Syncs the edge registrations with a majority. If registrations are not in `cp` mode, this
-/// replica may have missed an edge that registered before the purge.
-async fn fetch_members(context: &Context) -> Result<(), ApiError> {
-    if context.config.consistency.is_ap_with_cp_purges(DataClass::Health) {
-        context.store(DataClass::Health).catch_up().await.map_err(store_error)?;
+/// Fetches the edges that were registered when the purge at `seq` was accepted. Returns `false` if
+/// some may be missing, because other replicas are unreachable.
+async fn fetch_members(context: &Context, seq: u64) -> bool {
+    let since = context.broadcaster.progress().logged_at(seq).unwrap_or_else(sys::now);
+    let classes = context.config.consistency;
+    let catch_up = || context.store(DataClass::Health).catch_up();
+    let Some(store) = context.ap_store(DataClass::Health) else {
+        // If both are in one log, the purge follows the registrations.
+        return classes.purges == classes.health
+            || matches!(tokio::time::timeout(MEMBERS_TIMEOUT, catch_up()).await, Ok(Ok(())));
+    };
+    if classes.is_ap_with_cp_purges(DataClass::Health) && catch_up().await.is_err() {
+        return false;
     }
-    Ok(())
+    // A majority is not enough: an AP replica registers edges on its own.
+    store.exchange.sync_with_all(since).await
 }
 
 /// Gives each site-scoped token its own idempotency keys, so that two teams can both use
@@ -241,9 +252,9 @@ pub(super) async fn get_purge(call: Call<'_>) -> Result<ApiResponse, ApiError> {
     {
         return Err(grant.deny("it can read only its own purges").into());
     }
-    fetch_members(context).await?;
+    let partial = !fetch_members(context, seq).await;
     let members = context.registry.table().members();
-    let edges = context.broadcaster.delivery(seq, &members);
+    let edges = Delivery { partial, ..context.broadcaster.delivery(seq, &members) };
     let mut delivery = context.broadcaster.progress().by_edge(seq, &members);
     let unhealthy = unhealthy_edges(context);
     for status in delivery.iter_mut().filter(|status| status.state == DeliveryState::Pending) {
@@ -326,7 +337,7 @@ async fn list_newest(
             cursor = last.seq;
             scanned += entries.len();
             window.extend(
-                entries.into_iter().filter(|entry| entry.seq < end).filter_map(to_purge_entry),
+                entries.into_iter().filter(|entry| entry.seq < end).filter_map(to_history_entry),
             );
         }
         collected.extend(window.into_iter().rev());
@@ -362,7 +373,7 @@ async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiRespons
             .map_err(store_error)?;
         let Some(last) = entries.last() else { break };
         cursor = last.seq;
-        purges.extend(entries.into_iter().filter_map(to_purge_entry));
+        purges.extend(entries.into_iter().filter_map(to_history_entry));
     }
     let has_more = purges.len() > PAGE_SIZE;
     purges.truncate(PAGE_SIZE);
@@ -371,8 +382,19 @@ async fn list_oldest(context: &Context, after: Option<u64>) -> Result<ApiRespons
     Ok(json(StatusCode::OK, &PurgeHistory { purges, next }))
 }
 
+/// The history lists a purge once, however many replicas have accepted it.
+fn to_history_entry(entry: Entry) -> Option<PurgeEntry> {
+    if matches!(entry.row.what, EntryChange::RepeatedPurge(_)) {
+        return None;
+    }
+    to_purge_entry(entry)
+}
+
 fn to_purge_entry(entry: Entry) -> Option<PurgeEntry> {
-    let EntryChange::Purge(operation) = entry.row.what else { return None };
+    let (EntryChange::Purge(operation) | EntryChange::RepeatedPurge(operation)) = entry.row.what
+    else {
+        return None;
+    };
     let at = timestamp::format_millis(Duration::from_millis(operation.at_ms));
     Some(PurgeEntry {
         id: operation.id,

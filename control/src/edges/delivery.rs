@@ -144,7 +144,7 @@ impl DeliveryTracker {
             .collect();
         let total = members.len();
         let acked = members.len() - pending.len();
-        Delivery { total, acked, pending, lapsed: Vec::new() }
+        Delivery { total, acked, pending, ..Delivery::default() }
     }
 
     /// The delivery state of the entry `seq` at each edge.

@@ -13,7 +13,8 @@ pub const MAX_ID: usize = 64;
 /// A purge. It is immutable, so its ID identifies its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Its id: 1 to [`MAX_ID`] URL-safe characters. Applying it again has no further effect.
+    /// Its id: 1 to [`MAX_ID`] URL-safe characters. In `ap` mode, an idempotency key that is
+    /// used again after it has expired gives the same id: see `retry_window_ms`.
     #[serde(deserialize_with = "id")]
     pub id: String,
     /// The responses to purge; at least one selector.
@@ -25,8 +26,12 @@ pub struct Operation {
     /// The name of the site that its tags are limited to. Older edges ignore it, and purge more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
-    /// Milliseconds since 1970, only for display.
+    /// When it was accepted, in milliseconds since 1970.
     pub at_ms: u64,
+    /// An operation with the same id is a retry at another replica only if their `at_ms` differ by
+    /// at most this. Otherwise both must be applied.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub retry_window_ms: u64,
 }
 
 /// `POST /v1/edge/{id}/ack`: the edge's position in the stream. Answered by 204.

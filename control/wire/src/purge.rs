@@ -146,6 +146,10 @@ pub struct Delivery {
     /// content.
     #[serde(default)]
     pub lapsed: Vec<NodeName>,
+    /// More edges may be registered at replicas that this one cannot reach. Not checked with
+    /// `ack=none`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// `GET /v1/purges/{id}`: one purge, and its state at each edge.

@@ -33,7 +33,7 @@ function order(ordered, url) {
     const value = text.value.trim(), is = kind === "url" && value.endsWith("*") ? "prefix" : kind; // as the command reads it
     const what = is === "all" ? { all: true } : { [is]: is === "tag" ? value : typed(is === "prefix" ? value.replace(/\*+$/, "") : value) };
     const { id, edges } = await send("POST", `${at("control", "v1/purges")}?ack=effective`, { ...what, soft: soft.checked });
-    told.textContent = `Applied by ${edges.acked} of ${many(edges.total, "edge")}.`;
+    told.textContent = `Applied by ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.`;
     ordered(id);
   };
   const form = h("form", { submit: (event) => event.preventDefault() }, choice("Purge by", "kind", KINDS, kind, turn),
@@ -88,8 +88,8 @@ export function purgesPage(page, { path: [url], signal }) {
   });
   const show = (purge) => {
     const { edges } = purge, last = Math.max(...purge.delivery.map(({ latency_ms: late }) => late ?? 0));
-    title.replaceChildren("Purge ", h("code", {}, selected(purge)), " ", edges.acked === edges.total ? `applied at ${many(edges.total, "edge")}${last > 0 ? ` in ${ms(last)}` : ""}`
-      : h("span", { class: "fail" }, `applied at ${edges.acked} of ${many(edges.total, "edge")}`));
+    title.replaceChildren("Purge ", h("code", {}, selected(purge)), " ", edges.acked === edges.total && !edges.partial ? `applied at ${many(edges.total, "edge")}${last > 0 ? ` in ${ms(last)}` : ""}`
+      : h("span", { class: "fail" }, `applied at ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}`));
     drawn.replaceChildren(arrivals(purge));
   };
   watch(signal, "/v1/purges", ({ purges }) => {

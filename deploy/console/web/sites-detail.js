@@ -47,7 +47,7 @@ async function purgeSite(name) {
       state = await readState(name);
     }
     const { edges } = await call("POST", at("control", "v1/purges?ack=effective&timeout=5s"), { selectors: [{ host: state.purge_host }] });
-    return `Purged at ${edges.acked} of ${many(edges.total, "edge")}.${isBehind() ? " Purge again once all edges use the site." : ""}`;
+    return `Purged at ${edges.acked} of ${edges.partial ? "at least " : ""}${many(edges.total, "edge")}.${isBehind() ? " Purge again once all edges use the site." : ""}`;
   } catch (error) {
     return `✕ The purge failed: ${Object(error).message}`;
   }

@@ -226,6 +226,9 @@ impl Registrar {
                 }
                 Err(error) => error,
             };
+            if !state.has_succeeded {
+                self.edge.lag.record_absence(self.edge.clock.mono());
+            }
             heartbeats.set_contact(replica, Contact::default());
             self.edge.counters.control_reachable.store(0, Ordering::Relaxed);
             self.edge.counters.rotations.fetch_add(1, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{Conditions, World, first, get, is_hit, loaded};
 
 /// Changes the links of a cluster.
-async fn net(cluster: &Cluster, words: &[&str]) {
+pub(super) async fn net(cluster: &Cluster, words: &[&str]) {
     let dir = cluster.dir().to_str().unwrap();
     let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
     assert_eq!(ended.status.code(), Some(0), "{ended:?}");

@@ -43,7 +43,10 @@ fn to_record(id: &str, Entry { seq, row }: Entry) -> LogRecord {
             let seen = Vector(before.map(|before| (id.to_owned(), before)).into_iter().collect());
             Mutation::Write { key, value, seen, rank: seq, fork: None }
         }
-        EntryChange::Config { .. } | EntryChange::Purge(_) | EntryChange::Other => Mutation::Other,
+        EntryChange::Config { .. }
+        | EntryChange::Purge(_)
+        | EntryChange::RepeatedPurge(_)
+        | EntryChange::Other => Mutation::Other,
     };
     LogRecord { dot: Dot { at: id.to_owned(), n: seq }, by: row.by, at_ms: 0, what }
 }

@@ -3,7 +3,8 @@
 //! # Invariants
 //! - The effect of an operation depends only on it and on the operations before it in causal order.
 //!   So replicas with the same operations have the same state, whatever the order of arrival.
-//! - The same request with the same key may have several dots; only the first has an effect.
+//! - The same request with the same key may have several dots. The history lists only the first,
+//!   but all reach the edges: each replica forgets a key at its own time.
 //! - An operation leaves the log when every replica has it, or when the log exceeds the retention
 //!   limit for absent replicas.
 
@@ -84,7 +85,11 @@ pub(crate) enum LocalChange {
         by: String,
     },
     Enrol(Box<Registration>, Fingerprint),
-    Remove(NodeName),
+    Remove {
+        edge: NodeName,
+        /// If set, the edge stays if it has registered again, with another secret.
+        secret: Option<Fingerprint>,
+    },
     Drain {
         region: Region,
         intent: Intent,
@@ -101,7 +106,7 @@ impl LocalChange {
                 version::for_purge(&request.order.selectors, request.order.site.as_deref())
             }
             Self::Write { key, value, .. } => version::for_value(key, value.as_ref()),
-            Self::Enrol(..) | Self::Remove(_) | Self::Drain { .. } => version::FIRST_VERSION,
+            Self::Enrol(..) | Self::Remove { .. } | Self::Drain { .. } => version::FIRST_VERSION,
         }
     }
 }
@@ -191,9 +196,12 @@ impl Draft {
                 )?;
                 Ok(ChangeResult::Existed(existed))
             }
-            LocalChange::Remove(edge) => {
+            LocalChange::Remove { edge, secret } => {
                 let before = self.data.edges.get(&edge).map(Vec::as_slice).unwrap_or_default();
                 let Some(last) = before.last() else { return Ok(ChangeResult::Removed(None)) };
+                if secret.is_some_and(|secret| secret != last.secret) {
+                    return Ok(ChangeResult::Removed(None));
+                }
                 let removed = Some(Box::new(last.registration.clone()));
                 let seen = vector_from_dots(before.iter().map(|one| &one.dot));
                 self.append_local(disk, params, String::new(), Mutation::Remove { edge, seen })?;
@@ -246,7 +254,9 @@ impl Draft {
         let selectors = order.selectors;
         let soft = order.soft;
         let at_ms = params.date_ms;
-        let operation = Operation { id: id.clone(), selectors, soft, site: order.site, at_ms };
+        let retry_window_ms = if key.is_some() { compute_retry_window(disk, params)? } else { 0 };
+        let operation =
+            Operation { id: id.clone(), selectors, soft, site: order.site, at_ms, retry_window_ms };
         let seq = self.append_local(disk, params, by, Mutation::Purge(operation))?;
         Ok(ChangeResult::Purged(AcceptedPurge { id, seq, replayed: false }))
     }
@@ -409,8 +419,12 @@ impl Draft {
         if parse_key_part(&id).is_none() {
             return Ok((false, EntryChange::Purge(operation)));
         }
-        if disk.get_key(id.as_bytes())?.is_some_and(|row| row.at_ms >= params.keys_since_ms()) {
-            return Ok((true, EntryChange::Other));
+        if let Some(row) = disk.get_key(id.as_bytes())?
+            && row.at_ms >= params.keys_since_ms()
+        {
+            // Clients that wait for this id now wait for its latest use.
+            disk.move_key(id.as_bytes(), row, seq)?;
+            return Ok((true, EntryChange::RepeatedPurge(operation)));
         }
         if let Some(other) = find_conflicting_purge(disk, params.keys_since_ms(), &id)? {
             record_mismatches(
@@ -562,7 +576,7 @@ impl Draft {
                 self.data.base.insert(&Dot { at: source.id.clone(), n: arrival.n });
             }
             match LogRecord::parse(&arrival.line).map(|record| record.what) {
-                Ok(Mutation::Purge(operation)) if !arrival.is_duplicate => {
+                Ok(Mutation::Purge(operation)) => {
                     let edits = folded.fold(&operation, seq, to_usize(params.bounds.folded));
                     disk.edit_folded(&edits)?;
                 }
@@ -597,6 +611,13 @@ impl Draft {
         }
         Ok(())
     }
+}
+
+/// Half the time for which this replica remembers idempotency keys. A use of a key that it has
+/// forgotten is outside this window, even if clocks differ by nearly as much.
+fn compute_retry_window(disk: &WriteTables<'_>, params: &BatchParams) -> Result<u64, TxnError> {
+    let cutoff_ms = disk.find_key_cutoff(params.bounds.keys.into())?.unwrap_or_default();
+    Ok(params.now_ms.saturating_sub(cutoff_ms.max(params.keys_since_ms())) / 2)
 }
 
 /// The smallest vector that includes `dots`.

@@ -428,6 +428,22 @@ impl Exchange {
         }
     }
 
+    /// Fetches everything that the other replicas had at `since`, and returns whether that
+    /// succeeded. Does not wait for a replica whose last exchange has failed.
+    pub async fn sync_with_all(&self, since: Instant) -> bool {
+        let is_settled = |table: &PeerTable| {
+            table
+                .peers()
+                .all(|(_, peer)| peer.synced_at >= Some(since) || peer.reachable == Some(false))
+        };
+        if !is_settled(&self.peer_table()) {
+            self.sync_now();
+            self.wait_until(is_settled, self.limits.quorum_timeout.get()).await;
+        }
+        let table = self.peer_table();
+        table.count_synced_since(since) == table.replica_count()
+    }
+
     /// Waits until this replica has everything that `count` replicas, including itself, had at
     /// `since`.
     pub(crate) async fn wait_for_sync(&self, since: Instant, count: usize) -> bool {

@@ -540,9 +540,10 @@ impl Log {
                 OperationError::Unreadable
             })?;
             let what = match record.what {
-                Mutation::Purge(operation) if !arrival.is_duplicate => {
-                    EntryChange::Purge(operation)
+                Mutation::Purge(operation) if arrival.is_duplicate => {
+                    EntryChange::RepeatedPurge(operation)
                 }
+                Mutation::Purge(operation) => EntryChange::Purge(operation),
                 Mutation::Write { key, .. } if is_sent_to_edges(&key) => {
                     // The current value: edges do not need earlier ones.
                     let register = registers.get(&key);
@@ -640,3 +641,6 @@ fn map_read_error<T>(
     };
     read.map_err(|error| log_error(&error))?.map_err(|error| log_error(&error))
 }
+
+#[cfg(test)]
+mod tests;

@@ -171,6 +171,7 @@ mod tests {
             soft: false,
             site: None,
             at_ms: 1,
+            retry_window_ms: 2,
         };
         let write = |value| Mutation::Write {
             key: "a".to_owned(),

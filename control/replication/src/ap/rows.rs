@@ -136,7 +136,7 @@ impl ReplicaData {
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogEntry {
-    /// The same purge was already logged under another dot, so this entry has no effect.
+    /// A purge with this id was already logged under another dot, so the history omits this one.
     pub(crate) is_duplicate: bool,
     /// The index of the originating replica. `n` is the operation's sequence number there.
     pub(crate) source: u16,

@@ -207,7 +207,7 @@ impl ControlStore for ApStore {
                 EdgeChange::Enrol { registration, secret } => {
                     LocalChange::Enrol(registration, secret)
                 }
-                EdgeChange::Remove(name) => LocalChange::Remove(name),
+                EdgeChange::Remove(edge) => LocalChange::Remove { edge, secret: None },
                 EdgeChange::Intend { region, intent, ahead } => {
                     self.submit(LocalChange::Drain { region, intent, ahead }).await?;
                     return Ok(Outcome::Intended);
@@ -219,9 +219,11 @@ impl ControlStore for ApStore {
                         return Ok(Outcome::Kept(Vec::new())); // other replicas may receive their heartbeats
                     }
                     let mut evicted = Vec::new();
-                    for (name, _) in expired {
-                        self.submit(LocalChange::Remove(name.clone())).await?;
-                        evicted.push(name);
+                    for (edge, secret) in expired {
+                        let change = LocalChange::Remove { edge, secret: Some(secret) };
+                        if let ChangeResult::Removed(Some(removed)) = self.submit(change).await? {
+                            evicted.push(removed.name);
+                        }
                     }
                     return Ok(Outcome::Kept(evicted));
                 }
@@ -374,5 +376,57 @@ impl ControlStore for ApStore {
             snapshot: state.low_water,
             is_healthy: state.is_healthy,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use meridian_config::control::Control;
+    use meridian_config::load::parse;
+    use meridian_config::units::NodeName;
+    use meridian_control_node::identity::Identity;
+    use meridian_control_node::tokens::Fingerprint;
+    use serde_json::json;
+
+    use super::*;
+    use crate::ap::open::open;
+    use crate::edge_observer::Unwatched;
+    use crate::machine::tests::BOUNDS;
+    use crate::net::replica_client::ReplicaClient;
+
+    #[tokio::test]
+    async fn an_edge_that_has_registered_again_does_not_expire() {
+        let folder = tempfile::tempdir().unwrap();
+        let text = format!(
+            "name = 'c'\nregion = 'iad'\nlisten = '127.0.0.1:0'\ndata = '{}'\n\
+             consistency.health = 'ap'\n",
+            folder.path().display()
+        );
+        let config: Control = parse(&text, Path::new("/x.toml")).unwrap();
+        let peers =
+            ReplicaClient::new(config.peers.clone(), Identity::default(), Duration::from_secs(1));
+        let (store, writer) =
+            open(&config, Arc::new(Unwatched), Arc::new(peers), None, BOUNDS).await.unwrap();
+        let name: NodeName = "fra-1".parse().unwrap();
+        let edge = json!({
+            "name": name, "region": "fra", "city": "Frankfurt", "location": [50.0, 8.6],
+            "url": "http://127.0.0.1:1", "admin": "http://127.0.0.1:2",
+        });
+        let [old, new] = ["old", "new"].map(Fingerprint::from_secret);
+        let check = async {
+            for secret in [old, new] {
+                let registration = serde_json::from_value(edge.clone()).unwrap();
+                store.change_edges(EdgeChange::Enrol { registration, secret }).await.unwrap();
+            }
+            for (secret, removed) in [(old, vec![]), (new, vec![name.clone()]), (new, vec![])] {
+                let change =
+                    EdgeChange::Keep { states: Vec::new(), expired: vec![(name.clone(), secret)] };
+                assert_eq!(store.change_edges(change).await, Ok(Outcome::Kept(removed)));
+            }
+            store.exchange.inbox.shutdown().await;
+        };
+        tokio::join!(writer.run(), check);
     }
 }

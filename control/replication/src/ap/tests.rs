@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use meridian_config::units::NodeName;
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::frame::Frame;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector;
 use proptest::prelude::{ProptestConfig, Strategy, proptest};
@@ -21,6 +22,7 @@ use crate::command::{AcceptedPurge, IdempotencyKey, PurgeRequest, StateLimits};
 use crate::disk::faulty::FaultyDisk;
 use crate::edge_observer::Unwatched;
 use crate::log_retention::LogSize;
+use crate::machine::build_frame;
 use crate::machine::engine::Engine;
 use crate::store::{CursorState, EntryChange, OperationError};
 
@@ -44,9 +46,9 @@ fn limits(keep: u32) -> Limits {
     Limits { bounds, absent, rules: Arc::default() }
 }
 
-struct Replica {
+pub(super) struct Replica {
     disk: FaultyDisk,
-    log: Log,
+    pub(super) log: Log,
     reach: PeerTable,
 }
 
@@ -69,7 +71,7 @@ impl Replica {
         }
     }
 
-    fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<AcceptedPurge> {
+    pub(super) fn purge(&self, tag: &str, key: Option<(u8, u8)>) -> Option<AcceptedPurge> {
         let order = PurgeSpec::new(vec![Selector::Tag(tag.to_owned())], false);
         let key =
             key.map(|(key, order)| IdempotencyKey { key: [key; 32], fingerprint: [order; 32] });
@@ -217,7 +219,7 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().build().unwrap()
 }
 
-fn opened(keep: u32) -> Vec<Replica> {
+pub(super) fn opened(keep: u32) -> Vec<Replica> {
     let life = |at| 7 + 10 * at as u64; // each disk has its own
     let open = |at| Replica::open(at, FaultyDisk::default(), life(at), keep);
     (0..REPLICAS).map(open).collect()
@@ -299,6 +301,29 @@ fn reused_keys_are_executed_once_or_reported() {
         assert_eq!(edge.purged, ["x".to_owned(), "y".to_owned()].into());
         let mismatches = replica.log.mismatches();
         assert_eq!(mismatches.len(), 1, "{mismatches:?}");
+    }
+}
+
+#[test]
+fn a_key_that_only_one_replica_has_forgotten_reaches_all_edges() {
+    let mut replicas = opened(1_000);
+    let limits =
+        Limits { bounds: StateLimits { keys: 1, ..limits(1_000).bounds }, ..limits(1_000) };
+    let id = replica_id(&name(0), 1);
+    replicas[0].log =
+        Log::open(&FaultyDisk::default(), Engine::Ap, &id, |_| false, limits, Arc::new(Unwatched))
+            .unwrap();
+    let [first, _, again] = [1, 2, 1].map(|key| replicas[0].purge("x", Some((key, 0))).unwrap());
+    assert_eq!((&again.id, again.replayed), (&first.id, false));
+    heal(&mut replicas, Gone::Copied);
+    for Replica { log, .. } in &replicas {
+        let entry = runtime().block_on(log.entries(2, 1)).unwrap().remove(0);
+        let frame = build_frame(entry, log.cursor(3));
+        assert!(
+            matches!(&frame, Frame::Op { operation, .. } if operation.id == first.id),
+            "{frame:?}"
+        );
+        assert_eq!(runtime().block_on(log.purge_position(&first.id)), Ok(Some(3)));
     }
 }
 

@@ -144,7 +144,14 @@ impl Draft {
         let selectors = purge.selectors;
         let soft = purge.soft;
         let at_ms = params.date_ms;
-        let operation = Operation { id: id.clone(), selectors, soft, site: purge.site, at_ms };
+        let operation = Operation {
+            id: id.clone(),
+            selectors,
+            soft,
+            site: purge.site,
+            at_ms,
+            retry_window_ms: 0,
+        };
         self.append(disk, by, EntryChange::Purge(operation))?;
         if let Some(key) = key {
             let fingerprint = key.fingerprint.to_vec();
@@ -218,7 +225,7 @@ impl Draft {
             let folded = Arc::make_mut(&mut self.folded);
             let max = to_usize(bounds.folded);
             match row.map(|row| row.what) {
-                Some(EntryChange::Purge(operation)) => {
+                Some(EntryChange::Purge(operation) | EntryChange::RepeatedPurge(operation)) => {
                     disk.edit_folded(&folded.fold(&operation, seq, max))?;
                 }
                 Some(EntryChange::Config { .. } | EntryChange::Other) => {} // registers keep their own latest value

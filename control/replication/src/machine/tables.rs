@@ -455,6 +455,12 @@ impl<'t> WriteTables<'t> {
         Ok(())
     }
 
+    /// Points the existing `row` of an idempotency key to the entry `seq`.
+    pub(crate) fn move_key(&mut self, key: &[u8], row: KeyRow, seq: u64) -> Result<(), TxnError> {
+        self.key_times.remove((row.at_ms, row.seq))?;
+        self.put_key(key, &KeyRow { seq, ..row })
+    }
+
     /// Removes idempotency keys older than `since_ms` and those beyond `max`: oldest first, and at
     /// most `steps`. Returns whether any were removed.
     pub(crate) fn expire_keys(
@@ -479,6 +485,15 @@ impl<'t> WriteTables<'t> {
             }
         }
         Ok(true)
+    }
+
+    /// The time of the oldest idempotency key, if there are at least `max`: older ones may then
+    /// have been removed before they expired.
+    pub(crate) fn find_key_cutoff(&self, max: u64) -> Result<Option<u64>, TxnError> {
+        if self.key_times.len()? < max {
+            return Ok(None);
+        }
+        Ok(self.key_times.first()?.map(|(at, _)| at.value().0))
     }
 
     /// Number of edges.

@@ -15,7 +15,14 @@ fn cursor(text: &str) -> Cursor {
 
 fn operation() -> Operation {
     let selectors = vec![Selector::Tag("a".into()), Selector::Url("http://a/b".into())];
-    Operation { id: "k1".into(), selectors, soft: false, site: None, at_ms: 1_700_000_000_000 }
+    Operation {
+        id: "k1".into(),
+        selectors,
+        soft: false,
+        site: None,
+        at_ms: 1_700_000_000_000,
+        retry_window_ms: 0,
+    }
 }
 
 /// One frame of every kind, with its bytes.

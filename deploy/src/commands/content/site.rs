@@ -14,6 +14,7 @@ use meridian_config::edge::Site;
 use meridian_config::edge::site_json::{site_from_json, without_defaults};
 use meridian_config::load::parse_site;
 use meridian_config::units::SiteName;
+use meridian_control_wire::purge::PurgeReceipt;
 use meridian_control_wire::register::{Register, Registers};
 use meridian_control_wire::selector::Selector;
 use meridian_control_wire::site_purge::pick_host;
@@ -32,6 +33,7 @@ use crate::commands::content::config::{
 use crate::commands::content::site::confirm::Confirmation;
 use crate::commands::content::site::site_file::{LoadedSite, format_site, read_site};
 use crate::commands::node::run::runtime;
+use crate::commands::start::purge::list_pending;
 use crate::error::CommandError;
 use crate::numbers::format_count;
 use crate::output::{Format, print_notice, write_result};
@@ -133,7 +135,12 @@ async fn write_site(
 /// Purges all responses of `site`, and waits for the edges.
 pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
     let request = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
-    control.post::<Value>("/v1/purges?ack=effective&timeout=5s", &request).await?;
+    let receipt: PurgeReceipt =
+        control.post("/v1/purges?ack=effective&timeout=5s", &request).await?;
+    let pending = list_pending(&receipt.edges);
+    if !pending.is_empty() {
+        print_notice(&format!("the purge is saved, but not yet applied by {}", pending.join(", ")));
+    }
     Ok(())
 }
 

@@ -58,6 +58,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const NO_EDGE: &str = "the purge reached no edge: none is registered";
 
+/// Stands for the edges that a partial list may lack, in a list of names.
+const UNKNOWN_EDGES: &str = "any edges that only unreachable replicas know";
+
 /// Purges, or shows past purges.
 pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
     match &args.command {
@@ -167,6 +170,31 @@ pub(crate) fn random_key() -> String {
     format!("meridian-{:032x}", rand::random::<u128>())
 }
 
+/// The edges that may still serve the purged content.
+pub(crate) fn list_pending(edges: &Delivery) -> Vec<String> {
+    let unknown = edges.partial.then(|| UNKNOWN_EDGES.to_owned());
+    edges.pending.iter().map(ToString::to_string).chain(unknown).collect()
+}
+
+/// Updates `receipt` while its list of edges is partial, which one lost message between replicas
+/// can cause.
+pub(crate) async fn wait_for_full_list(
+    control: &Client,
+    receipt: &mut PurgeReceipt,
+    limit: Duration,
+) {
+    let polling = async {
+        while receipt.edges.partial {
+            sleep(POLL_INTERVAL).await;
+            if let Ok(view) = control.get::<PurgeView>(&format!("/v1/purges/{}", receipt.id)).await
+            {
+                receipt.edges = view.edges;
+            }
+        }
+    };
+    drop(timeout(limit, polling).await);
+}
+
 /// The edges that must apply the purge.
 #[derive(Debug)]
 struct AckGoal {
@@ -178,7 +206,7 @@ struct AckGoal {
 impl AckGoal {
     /// The edges that are still missing; none if the goal is reached.
     fn missing_edges(&self, edges: &Delivery) -> Vec<String> {
-        let pending = || edges.pending.iter().map(ToString::to_string);
+        let pending = || list_pending(edges).into_iter();
         // An edge with an expired lease serves no purged response, but it has not applied the
         // purge.
         let unapplied = || pending().chain(edges.lapsed.iter().map(ToString::to_string));
@@ -186,7 +214,9 @@ impl AckGoal {
             PurgeWait::None => Vec::new(),
             PurgeWait::Quorum if edges.acked * 2 > edges.total => Vec::new(),
             PurgeWait::Quorum => unapplied().collect(),
-            PurgeWait::Region(_) => unapplied().filter(|name| self.region.contains(name)).collect(),
+            PurgeWait::Region(_) => unapplied()
+                .filter(|name| self.region.contains(name) || name == UNKNOWN_EDGES)
+                .collect(),
             PurgeWait::Effective => pending().collect(),
         }
     }
@@ -318,9 +348,11 @@ fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
     let purge = if request.soft { "soft purge" } else { "purge" };
     // Without `--wait`, pending edges are normal, unless they are unreachable.
     let is_under_way = outcome.wait == PurgeWait::None.to_string()
+        && !edges.partial
         && outcome.delivery.iter().all(|edge| edge.state != DeliveryState::Unreachable);
     let progress = format!("at {} of {} edges", edges.acked, edges.total);
-    let mut lines = if edges.pending.is_empty() {
+    let pending = list_pending(edges);
+    let mut lines = if pending.is_empty() {
         let verb = if request.soft { "soft-purged" } else { "purged" };
         vec![format!("{verb} {what}, {progress}{}", format_latency(&outcome.delivery))]
     } else if is_under_way {
@@ -328,7 +360,7 @@ fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
     } else {
         vec![
             format!("{purge} accepted: {what}; applied {progress} so far"),
-            format!("pending: {}", format_pending(&edges.pending, &outcome.delivery)),
+            format!("pending: {}", format_pending(&pending, &outcome.delivery)),
         ]
     };
     if let Some(count) = outcome.removed {
@@ -357,14 +389,14 @@ fn join_names(names: &[NodeName]) -> String {
 }
 
 /// Lists the pending edges, and marks those that are unreachable.
-fn format_pending(pending: &[NodeName], delivery: &[EdgeDelivery]) -> String {
-    let unreachable = |name: &NodeName| {
+fn format_pending(pending: &[String], delivery: &[EdgeDelivery]) -> String {
+    let unreachable = |name: &str| {
         let lost = |entry: &EdgeDelivery| entry.state == DeliveryState::Unreachable;
-        delivery.iter().any(|entry| entry.edge == *name && lost(entry))
+        delivery.iter().any(|entry| entry.edge.as_str() == name && lost(entry))
     };
-    let names = pending.iter().map(|name| {
-        if unreachable(name) { format!("{name} (unreachable)") } else { name.to_string() }
-    });
+    let names = pending
+        .iter()
+        .map(|name| if unreachable(name) { format!("{name} (unreachable)") } else { name.clone() });
     names.collect::<Vec<_>>().join(", ")
 }
 

@@ -10,7 +10,8 @@
 //! - A `fail_closed` route stops using stored responses before the leader that granted the lease
 //!   considers it expired.
 //! - No route is within its limit before the first sync of this process: an edge that has stopped
-//!   is not registered, so purges do not wait for it.
+//!   is not registered, so purges do not wait for it. A partitioned AP replica may report a sync
+//!   from that time, which does not count.
 //! - A check costs two loads and a comparison, and only for edges with a control plane.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,7 +44,9 @@ pub struct ControlLag {
     lease: AtomicU64,
     /// Another process of this edge now follows the purge stream and acknowledges purges.
     is_replaced: AtomicBool,
-    /// The last sync of the previous process, like `synced_at`. It is only reported.
+    /// The last time at which the edge is known to have been absent, like `synced_at`.
+    absent_at: AtomicU64,
+    /// The last sync from before `absent_at`, like `synced_at`. It is only reported.
     inherited_sync: AtomicU64,
     /// Responses with a lower stamp are unconfirmed; 0 after the first sync.
     first_stamp: AtomicU64,
@@ -85,15 +88,22 @@ impl ControlLag {
     /// `started_at` is the start of the process; there has been no sync yet.
     pub fn new(started_at: Instant) -> Self {
         // The last sync may be that of an earlier process.
-        let started_at = started_at.checked_sub(MAX_BACKDATE).unwrap_or(started_at);
-        Self {
-            started_at,
+        let lag = Self {
+            started_at: started_at.checked_sub(MAX_BACKDATE).unwrap_or(started_at),
+            absent_at: AtomicU64::new(0),
             synced_at: AtomicU64::new(0),
             lease: AtomicU64::new(NO_LEASE),
             is_replaced: AtomicBool::new(false),
             inherited_sync: AtomicU64::new(0),
             first_stamp: AtomicU64::new(0),
-        }
+        };
+        lag.record_absence(started_at);
+        lag
+    }
+
+    /// Records that this process has not registered by `now`, so no purge has waited for it.
+    pub fn record_absence(&self, now: Instant) {
+        self.absent_at.store(self.encode(now), Ordering::Release);
     }
 
     /// Records that the disk has responses of an earlier process, with stamps below `first_stamp`.
@@ -137,9 +147,15 @@ impl ControlLag {
 
     /// Records a newer sync.
     pub fn record_sync(&self, sync: SyncPoint) {
+        let at = self.encode(sync.at);
+        let has_unconfirmed = self.first_stamp.load(Ordering::Acquire) > 0;
+        if has_unconfirmed && at < self.absent_at.load(Ordering::Acquire) {
+            self.inherited_sync.fetch_max(at, Ordering::AcqRel);
+            return;
+        }
         let lease = sync.lease.map_or(NO_LEASE, |lease| LagLimit::new(lease).0);
         self.lease.store(lease, Ordering::Relaxed);
-        self.synced_at.store(self.encode(sync.at), Ordering::Release);
+        self.synced_at.store(at, Ordering::Release);
         self.first_stamp.store(0, Ordering::Release);
     }
 
@@ -264,6 +280,24 @@ mod tests {
         lag.reset();
         assert!(!lag.is_unconfirmed(6), "it has the purges from before the restart");
         assert_eq!(lag.upper_bound(now), None);
+    }
+
+    #[test]
+    fn a_sync_from_the_time_of_absence_confirms_nothing() {
+        let zero = start();
+        let lag = ControlLag::new(zero + ms(2_000));
+        let plan = LagPolicy { loss: ControlLoss::ServeStale, limit: LagLimit::new(ms(10_000)) };
+        let now = zero + ms(5_500);
+        let sync = |millis| lag.record_sync(SyncPoint { at: zero + ms(millis), lease: None });
+        lag.record_restart(7, Some(zero));
+        sync(1_000);
+        assert!(!lag.is_within(plan, now) && lag.is_unconfirmed(6), "before the start");
+        assert_eq!(lag.format_detail(now), "control-lag=5s");
+        lag.record_absence(zero + ms(4_000));
+        sync(3_000);
+        assert!(!lag.is_within(plan, now) && lag.is_unconfirmed(6), "before the registration");
+        sync(4_000);
+        assert!(lag.is_within(plan, now) && !lag.is_unconfirmed(6));
     }
 
     #[test]

@@ -7,8 +7,9 @@
 //! # Invariants
 //! - A repeated purge is ignored as long as its id is remembered (`purge.max_operations`). After
 //!   that it is applied again, which only costs fetches.
+//! - An id alone does not make a repetition: a reused idempotency key gives the same id.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -57,8 +58,22 @@ pub struct PurgeCounters {
 /// The last applied operations, oldest first.
 #[derive(Debug, Default)]
 struct RecentOperations {
-    ids: HashSet<Arc<str>>,
+    ids: HashMap<Arc<str>, AppliedOperation>,
     order: VecDeque<(u64, Arc<str>)>,
+}
+
+/// The last applied operation with some id.
+#[derive(Debug)]
+struct AppliedOperation {
+    epoch: u64,
+    at_ms: u64,
+    retry_window_ms: u64,
+}
+
+impl AppliedOperation {
+    fn is_repeated_by(&self, operation: &Operation) -> bool {
+        self.at_ms.abs_diff(operation.at_ms) <= self.retry_window_ms.min(operation.retry_window_ms)
+    }
 }
 
 /// A selector in terms of cache keys.
@@ -118,7 +133,8 @@ impl Purger {
     /// Applies `operation`, unless it was applied before.
     pub fn apply(&self, sites: &Sites, operation: &Operation) {
         let mut recent = self.lock_recent();
-        if recent.ids.contains(operation.id.as_str()) {
+        if recent.ids.get(operation.id.as_str()).is_some_and(|last| last.is_repeated_by(operation))
+        {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -126,10 +142,12 @@ impl Purger {
         let epoch = self.purge(sites, site.as_deref(), selectors, *soft);
         self.counters.applied.fetch_add(1, Ordering::Relaxed);
         let id: Arc<str> = operation.id.as_str().into();
-        recent.ids.insert(Arc::clone(&id));
+        let Operation { at_ms, retry_window_ms, .. } = *operation;
+        recent.ids.insert(Arc::clone(&id), AppliedOperation { epoch, at_ms, retry_window_ms });
         recent.order.push_back((epoch, id));
         if recent.order.len() > self.max_operations
-            && let Some((_, oldest)) = recent.order.pop_front()
+            && let Some((epoch, oldest)) = recent.order.pop_front()
+            && recent.ids.get(&oldest).is_some_and(|last| last.epoch == epoch)
         {
             recent.ids.remove(&oldest);
         }

@@ -10,6 +10,7 @@ use crate::commands::content::publish::deltas::Delta;
 use crate::commands::content::publish::origin::{ReleaseInfo, UploadStats};
 use crate::commands::content::publish::rollout::{OWN_CONTENT, RolloutResult};
 use crate::commands::content::publish::upload::Upload;
+use crate::commands::start::purge::list_pending;
 use crate::error::CommandError;
 use crate::table::Table;
 
@@ -158,7 +159,7 @@ pub(crate) fn format_rollout(rolled: &RolloutResult) -> String {
                 paths => format!("{paths} paths"),
             };
             let progress = format!("at {} of {} edges", edges.acked, edges.total);
-            if edges.pending.is_empty() {
+            if list_pending(edges).is_empty() {
                 format!("purged {what} {progress}\n")
             } else {
                 format!("purge accepted: {what}; applied {progress} so far\n")

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
 use crate::client::error::ClientError;
 use crate::commands::content::site::confirm::Confirmation;
+use crate::commands::start::purge::{list_pending, wait_for_full_list};
 use crate::error::CommandError;
 use crate::output::{Format, print_notice, write_result};
 use crate::table::Table;
@@ -115,7 +116,10 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
     let edges =
         confirmation.wait(&value, args.write.timeout.get()).await.inspect_err(|_| advise())?;
     // Purges again: where sites and purges use different engines, an edge may get the first purge before the site.
-    let RollbackReceipt { revision, purge, .. } = send().await?;
+    let RollbackReceipt { revision, mut purge, .. } = send().await?;
+    if let Some(receipt) = &mut purge {
+        wait_for_full_list(&control, receipt, args.write.timeout.get()).await;
+    }
     let result =
         json!({"site": name, "revision": revision, "restores": to, "edges": edges, "purge": purge});
     write_result(&result, Format::from_flag(args.write.target.json), |_| {
@@ -124,8 +128,7 @@ pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandErro
         });
         format!("site {name} is rolled back to revision {to}, as revision {revision}; {cache}")
     })?;
-    let pending: Vec<_> =
-        purge.iter().flat_map(|purge| &purge.edges.pending).map(ToString::to_string).collect();
+    let pending: Vec<_> = purge.iter().flat_map(|purge| list_pending(&purge.edges)).collect();
     if pending.is_empty() {
         return Ok(());
     }

@@ -141,7 +141,8 @@ fn format_history(past: &[PastPurge]) -> String {
 fn format_delivery(edges: &Delivery) -> String {
     let missing: Vec<_> =
         edges.pending.iter().chain(&edges.lapsed).map(ToString::to_string).collect();
-    let count = format!("{} of {}", edges.acked, edges.total);
+    let bound = if edges.partial { "at least " } else { "" };
+    let count = format!("{} of {bound}{}", edges.acked, edges.total);
     if missing.is_empty() { count } else { format!("{count}, missing {}", missing.join(" ")) }
 }
 

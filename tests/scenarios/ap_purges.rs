@@ -1,0 +1,88 @@
+//! With AP replicas, a purge does not report success and leave the page.
+
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::json;
+
+async fn run(cluster: &Cluster, command: &str) -> ProcessOutput {
+    let dir = ["--dir", cluster.dir().to_str().unwrap()];
+    Process::run(&command.split(' ').chain(dir).collect::<Vec<_>>()).await
+}
+
+#[tokio::test]
+async fn a_forgotten_key_purges_again() {
+    for setting in ["journal.key_expiry = '10ms'", "journal.max_keys = 1"] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("{setting}\nlimits.call_timeout = '60s'")).unwrap();
+        let origin = ScriptedOrigin::start().await;
+        let settings = file.path().to_str().unwrap();
+        let words = [&origin.url(), "--consistency", "ap", "--control-settings", settings];
+        let cluster = Cluster::with_default_timeouts(&words).await;
+        let control = Control::for_cluster(&cluster);
+        let url = format!("{}/page", cluster.edge("fra").url);
+        for version in ["one", "two"] {
+            origin.script_fn("/page", move |_| ok(version).header("cache-control", "max-age=600"));
+            eventually("the key is unknown", WAIT_TIMEOUT, async || {
+                control.purge(&json!({"tag": "other"}), "").await;
+                let query = "ack=effective&timeout=40s";
+                let reply =
+                    control.try_purge(&json!({"url": "/page"}), query, Some("deploy")).await;
+                (reply.unwrap().json()["replayed"] == false).then_some(())
+            })
+            .await;
+            assert_eq!(Client::get(&url).await.text(), version, "{setting}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_partitioned_replica_does_not_claim_to_know_all_edges() {
+    for classes in ["ap", "purges=ap"] {
+        let cluster =
+            Cluster::with_default_timeouts(&["--replicas", "2", "--consistency", classes]).await;
+        let control = Control::for_cluster(&cluster);
+        control.purge_everywhere(&json!({"tag": "first"})).await;
+        // The edge stays with control-1, which cannot see whether others register at control-2.
+        for command in ["net cut control-2 control-1", "net cut control-2 fra-1"] {
+            assert!(run(&cluster, command).await.status.success());
+        }
+        let receipt = control.purge_everywhere(&json!({"tag": "a"})).await;
+        let token = cluster.token();
+        let purge = async |wait: &str, timeout: &str| {
+            let words = [
+                "purge",
+                "--all",
+                "--control",
+                control.url(),
+                "--wait",
+                wait,
+                "--timeout",
+                timeout,
+            ];
+            Process::run_with(&[("MERIDIAN_TOKEN", &token)], &words).await
+        };
+        let waits: &[&str] = if classes == "ap" { &["effective", "region:fra"] } else { &[] };
+        for wait in waits {
+            let ended = eventually("the purge is accepted in time", WAIT_TIMEOUT, async || {
+                Some(purge(wait, "500ms").await).filter(|ended| !ended.stdout.is_empty())
+            })
+            .await;
+            assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+            assert!(ended.stderr.contains("only unreachable replicas know"), "{ended:?}");
+        }
+        assert_eq!(receipt["edges"]["partial"], true, "{classes}: {receipt}");
+        let ended = purge("quorum", "60s").await;
+        assert!(
+            ended.status.success() && ended.stdout.contains("unreachable replicas"),
+            "{ended:?}"
+        );
+
+        assert!(run(&cluster, "net heal").await.status.success());
+        let ended = purge("effective", "60s").await;
+        assert!(ended.status.success(), "{classes}: {ended:?}");
+    }
+}
