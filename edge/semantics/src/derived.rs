@@ -83,7 +83,7 @@ pub fn vary_by_dictionary(headers: &mut HeaderMap) {
     add_vary(headers, b"Available-Dictionary");
 }
 
-fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
+pub(crate) fn add_vary(headers: &mut HeaderMap, name: &[u8]) {
     let mut names: Vec<u8> = Vec::new();
     for member in headers.get_all(VARY).iter().flat_map(|line| list::split_members(line.as_bytes()))
     {

@@ -440,7 +440,9 @@ mod tests {
             ("", "Foo: 1", true),
             ("Vary: foo", "Foo: 1", true),
             ("Vary: Bar", "Foo: 1", false),
-            ("Vary: Bar", "Foo: 9\nBar: 2", true),
+            ("Vary: Bar", "Foo: 9\nBar: 2", false),
+            ("Vary: Bar", "Foo: 1\nBar: 2", true),
+            ("Vary: ,", "Foo: 9", false),
             ("Vary: Foo, Bar", "Foo: 1\nBar: 3", false),
             ("Vary: Foo\nVary: Bar", "Foo: 1\nBar: 2", true),
         ];

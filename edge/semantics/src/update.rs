@@ -7,6 +7,7 @@ use http::header::{
     CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, DATE, EXPIRES, HeaderMap, VARY,
 };
 
+use crate::derived::add_vary;
 use crate::exchange::{ExchangeTimes, ResponseView};
 use crate::hop_by_hop::remove_hop_by_hop;
 use crate::language::LanguagePolicy;
@@ -43,12 +44,7 @@ impl Update {
         }
         let mut vary = Ok(old.vary.clone());
         if changes.contains_key(VARY) {
-            let selection = Vary::from_headers(request, &changes, language);
-            match selection.map(|selection| selection.with_content_coding(request, &old.headers)) {
-                // Keep the cached `Vary`, which may also list headers that the edge has added.
-                Ok(same) if same.names().eq(old.vary.names()) => drop(changes.remove(VARY)),
-                other => vary = other,
-            }
+            vary = merge_vary(old, request, &mut changes, language);
         }
         let caching = [CACHE_CONTROL, EXPIRES, CDN_CACHE_CONTROL, SURROGATE_CONTROL];
         let inherits_ttl = !caching.iter().any(|name| changes.contains_key(name));
@@ -76,6 +72,31 @@ impl Update {
     pub fn view(&self) -> ResponseView<'_> {
         ResponseView { status: self.status, headers: &self.headers }
     }
+}
+
+/// Makes `Vary` in `changes` select by the cached headers too. The cached body was made for their
+/// values, and a 304 often skips the code that names `Cookie`.
+fn merge_vary(
+    old: &StoredHead,
+    request: &HeaderMap,
+    changes: &mut HeaderMap,
+    language: LanguagePolicy,
+) -> Result<Vary, VaryAny> {
+    let select = |changes: &HeaderMap| {
+        Ok(Vary::from_headers(request, changes, language)?
+            .with_content_coding(request, &old.headers))
+    };
+    let has = |vary: &Vary, name| vary.names().any(|own| own == name);
+    let newer = select(changes)?;
+    if newer.names().all(|name| has(&old.vary, name)) {
+        // Keep the cached `Vary`, which may also list headers that the edge has added.
+        changes.remove(VARY);
+        return Ok(old.vary.clone());
+    }
+    for name in old.vary.names().filter(|name| !has(&newer, name)) {
+        add_vary(changes, name.as_ref());
+    }
+    select(changes)
 }
 
 impl StoredHead {
