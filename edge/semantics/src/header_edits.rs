@@ -117,6 +117,12 @@ impl AppliedEdits {
         size_of::<Self>() + headers + browser + self.rules.len() * size_of::<Arc<str>>()
     }
 
+    /// The origin's values of a header; `None` if no rule has changed it.
+    pub(crate) fn find_original(&self, name: &HeaderName) -> Option<&[HeaderValue]> {
+        let (_, values) = self.original.iter().find(|(changed, _)| changed == name)?;
+        Some(values)
+    }
+
     /// Restores the original headers.
     pub fn undo(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.original {

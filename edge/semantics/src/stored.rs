@@ -10,7 +10,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use http::header::{AGE, DATE, HeaderMap, SET_COOKIE};
+use http::header::{AGE, DATE, HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
 
 use crate::age;
 use crate::cache_control::CacheControl;
@@ -118,6 +118,11 @@ impl<F> StoredHead<F> {
     pub fn map_headers<G>(self, convert: impl FnOnce(F) -> G) -> StoredHead<G> {
         let Self { headers, validators, lifetime, initial_age, arrived, meta } = self;
         StoredHead { headers: convert(headers), validators, lifetime, initial_age, arrived, meta }
+    }
+
+    /// The origin's values of a header that a rule has changed or removed for clients.
+    pub fn find_replaced(&self, name: &HeaderName) -> Option<&[HeaderValue]> {
+        self.edits.as_ref()?.find_original(name)
     }
 
     /// Requires validation before every use.

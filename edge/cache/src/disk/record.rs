@@ -32,7 +32,7 @@ use crate::store::CacheObject;
 use crate::store::body::{Rope, StoredBody};
 use crate::store::disk_body::DiskBody;
 use crate::store::encodings::{EncodedBody, Encodings};
-use crate::store::header_lines::{HeaderFormat as _, HeaderLines};
+use crate::store::header_lines::{HeaderLines, unpack_head};
 use crate::store::key::CacheKey;
 use crate::store::lower_tier::CopyState;
 
@@ -214,14 +214,22 @@ impl RecordDecoder<'_> {
         let now = self.timestamp.now;
         let elapsed = self.elapsed_since(record.arrived, boot);
         let lines = HeaderLines::from_bytes(self.key.as_str(), &record.fields, &record.surrogate)?;
-        // Most responses have no tags or groups, and need no header map.
-        let tags = if lines.surrogate_bytes().is_empty() && !lines.contains(&CACHE_GROUPS) {
-            Tags::default()
-        } else {
-            hash_labels(self.epochs, || self.key.resource(), &lines.surrogate(), &lines.to_map())
-        };
         let mut head =
             record.head.restore(lines, self.reading, elapsed.unwrap_or_default(), now)?;
+        let lines = &head.headers;
+        let has_groups =
+            lines.contains(&CACHE_GROUPS) || head.find_replaced(&CACHE_GROUPS).is_some();
+        // Most responses have no tags or groups, and need no header map.
+        let tags = if lines.surrogate_bytes().is_empty() && !has_groups {
+            Tags::default()
+        } else {
+            hash_labels(
+                self.epochs,
+                || self.key.resource(),
+                &lines.surrogate(),
+                &unpack_head(&head),
+            )
+        };
         if let Some(limit) = last_resort {
             head.last_resort = limit.into();
         }
@@ -352,8 +360,7 @@ pub(super) mod tests {
         fields.insert("etag", "\"a\"".parse().unwrap());
         surrogate.insert("surrogate-key", "red blue".parse().unwrap());
         let head = judge_page(&HeaderMap::new(), &fields, now);
-        let mark =
-            PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head.headers));
+        let mark = PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head));
         CacheObject::new(&key, &head, &surrogate, body, mark)
     }
 

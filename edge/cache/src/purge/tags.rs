@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::tag::{InvalidTag, normalize_tag};
 use meridian_edge_base::message::header_kinds::SURROGATE_SOURCE;
 use meridian_edge_semantics::groups::{CACHE_GROUPS, parse_groups};
+use meridian_edge_semantics::stored::StoredHead;
 
 use crate::purge::epochs::{Epochs, Tags};
 use crate::purge::selector::Resource;
@@ -25,14 +26,43 @@ const MAX_HEADERS: usize = 128;
 /// Max total size of those tag headers: half the response head size that another edge accepts.
 const MAX_BYTES: usize = 32 * 1024;
 
-/// Hashed tags and groups of a response that will be stored for `resource`.
+/// Hashed tags and groups of a response that will be stored for `resource`. They include the groups
+/// that a rule hides from clients.
 pub fn hash_labels<'r>(
+    epochs: &Epochs,
+    resource: impl FnOnce() -> Resource<'r>,
+    surrogate: &HeaderMap,
+    head: &StoredHead,
+) -> Tags {
+    hash_all(epochs, resource, surrogate, &head.headers, &list_groups(head))
+}
+
+/// Like [`hash_labels`], for `headers` that no rule has edited.
+pub fn hash_received_labels<'r>(
     epochs: &Epochs,
     resource: impl FnOnce() -> Resource<'r>,
     surrogate: &HeaderMap,
     headers: &HeaderMap,
 ) -> Tags {
-    let groups = parse_groups(headers, &CACHE_GROUPS);
+    hash_all(epochs, resource, surrogate, headers, &parse_groups(headers, &CACHE_GROUPS))
+}
+
+/// The cache groups that the origin or a rule has given a response.
+pub fn list_groups(head: &StoredHead) -> Vec<String> {
+    let mut groups = parse_groups(&head.headers, &CACHE_GROUPS);
+    if head.find_replaced(&CACHE_GROUPS).is_some() {
+        groups.extend(parse_groups(&head.original_headers(), &CACHE_GROUPS));
+    }
+    groups
+}
+
+fn hash_all<'r>(
+    epochs: &Epochs,
+    resource: impl FnOnce() -> Resource<'r>,
+    surrogate: &HeaderMap,
+    headers: &HeaderMap,
+    groups: &[String],
+) -> Tags {
     let is_legacy = |name: &HeaderName| LEGACY_TAG_HEADERS.contains(&name.as_str());
     if groups.is_empty() && surrogate.is_empty() && !headers.keys().any(is_legacy) {
         return Tags::default();

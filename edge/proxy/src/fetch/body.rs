@@ -58,7 +58,7 @@ impl Fetch {
             return Box::pin(self.stream_body(upstream, head, body, times)).await;
         };
         let surrogate = prepare_head(site, &mut head, times);
-        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let tags = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head);
         let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
         let entry = build_entry(site, key, head, &surrogate, StoredBody::One(bytes), mark);
 
@@ -99,7 +99,7 @@ impl Fetch {
         let max_body = edge.settings().cache.max_body.get();
         let shared = SharedBody::new(&edge.memory, max_body, length);
         let _end_guard = EndGuard(&shared);
-        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
         let has_encodings = vary_if_compressible(site, head.status, &mut head.headers, length);
         if has_encodings {
             announce_dictionary(site, key, &mut head.headers);

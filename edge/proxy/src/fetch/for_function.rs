@@ -6,7 +6,7 @@ use http::{HeaderMap, Method, Response, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::purge::selector::Resource;
-use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::purge::tags::hash_received_labels;
 use meridian_edge_cache::store::key::widen_to_path;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
@@ -59,5 +59,5 @@ pub(super) fn tag_response<B>(
     }
     let host = client.authority.as_deref().filter(|_| site.preserve_host).unwrap_or_default();
     let resource = Resource { site: &site.name, host, target: &client.target };
-    sources.add_tags(&hash_labels(&core.edge.epochs, || resource, &surrogate, headers));
+    sources.add_tags(&hash_received_labels(&core.edge.epochs, || resource, &surrogate, headers));
 }

@@ -76,7 +76,7 @@ pub(crate) fn store_when_read(
         return;
     }
     let surrogate = prepare_head(&context.site, &mut head, times);
-    let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+    let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
     let mark = PurgeMark::new(leader.flight.fill_stamp(), tags);
     // The body outlives its `Flight`, so hold the stamp: purges since the fetch started must not be
     // forgotten.

@@ -200,7 +200,7 @@ impl Renewal {
         let empty_encodings = init_encodings(site, key, head, old.body());
         let encodings =
             empty_encodings.map(|empty| old.encodings().map_or(empty, Encodings::for_new_head));
-        let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let labels = hash_labels(&core.edge.epochs, || key.resource(), &surrogate, head);
         let max_stamp = site.retired.get().map_or(u64::MAX, |retired| retired.epoch());
         let mark = PurgeMark::new(stamp.max(old.mark().stamp()).min(max_stamp), labels);
         Self { surrogate, encodings, mark }

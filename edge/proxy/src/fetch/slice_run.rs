@@ -44,7 +44,7 @@ impl SliceHead {
     /// Keeps validators, `Vary` and the headers with purge tags, from which the disk restores the tags.
     pub(crate) fn new(fetch: &Fetch, mut head: Storable, surrogate: HeaderMap) -> Self {
         let epochs = &fetch.context.core.edge.epochs;
-        let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head.headers);
+        let tags = hash_labels(epochs, || fetch.key.resource(), &surrogate, &head);
         let groups = head.headers.get_all(CACHE_GROUPS).iter();
         head.headers = groups.map(|value| (CACHE_GROUPS, value.clone())).collect();
         Self { head, surrogate, tags }

@@ -47,6 +47,9 @@ pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeT
             head.headers.remove(&name);
         }
     }
+    if head.edits.is_some() {
+        add_replaced_tags(site, head, &mut surrogate);
+    }
     if !kinds.contains(HeaderKinds::DATE) {
         // RFC 9110 §6.6.1: a cache adds a missing Date.
         let date = httpdate::fmt_http_date(times.received.wall);
@@ -55,6 +58,22 @@ pub(crate) fn prepare_head(site: &Site, head: &mut StoredHead, times: &ExchangeT
         }
     }
     surrogate
+}
+
+/// Adds the origin's tags that a rule has removed or replaced for clients: purges must still find
+/// the response by them. Tags that a rule has set stay.
+fn add_replaced_tags(site: &Site, head: &StoredHead, surrogate: &mut HeaderMap) {
+    for name in list_surrogate_headers(site, HeaderKinds::SURROGATE) {
+        let Some(original) = head.find_replaced(&name) else { continue };
+        if name == SURROGATE_CONTROL {
+            surrogate.remove(&name); // only the origin's directives control caching
+        }
+        for value in original {
+            if !surrogate.get_all(&name).iter().any(|known| known == value) {
+                surrogate.append(name.clone(), value.clone());
+            }
+        }
+    }
 }
 
 /// Sets `Content-Length`, or removes it for a 204, which must not have one (RFC 9110 §8.6).

@@ -214,7 +214,7 @@ impl RangeFetch {
         let max_body = edge.settings().cache.max_body.get();
         let shared = SharedBody::new(&edge.memory, max_body, length);
         let _end_guard = EndGuard(&shared);
-        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
         // Combined with other parts, this one may become a complete response, which can be
         // compressed.
         vary_if_compressible(
@@ -311,11 +311,14 @@ impl RangeFetch {
         // Keeps the tags and groups of all parts, for later parts and for other edges.
         let surrogate = tags::merge_tags(&prepare_head(site, &mut head, times), &old.surrogate())?;
         set_length(&mut head, content_range.complete_length);
+        if head.find_replaced(&groups::CACHE_GROUPS)
+            != old.head().find_replaced(&groups::CACHE_GROUPS)
+        {
+            return None; // a rule hides the groups, so the old ones cannot be added to the header
+        }
         groups::merge_groups(&mut head.headers, &old.head().headers.to_map())?;
-        let mark = PurgeMark::new(
-            stamp,
-            hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers),
-        );
+        let mark =
+            PurgeMark::new(stamp, hash_labels(&edge.epochs, || key.resource(), &surrogate, &head));
         head.lifetime = head.lifetime.min(new.head().lifetime); // a shield may have shortened it
         let encodings = init_encodings(site, key, &mut head, &body);
         Some(MergeAction::Combine(

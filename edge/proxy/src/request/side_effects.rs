@@ -12,7 +12,7 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_cache::purge::epochs::Stamp;
-use meridian_edge_cache::purge::tags::hash_labels;
+use meridian_edge_cache::purge::tags::hash_received_labels;
 use meridian_edge_cache::store::key::{CacheKey, widen_to_path};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::coding::has_keyed_codings;
@@ -211,7 +211,7 @@ fn build_post_entry(
     if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {
         return None;
     }
-    let tags = hash_labels(&core.edge.epochs, || key.resource(), headers, headers);
+    let tags = hash_received_labels(&core.edge.epochs, || key.resource(), headers, headers);
     Some((Spared { key, tags, sent: stamp }, head))
 }
 

@@ -158,7 +158,7 @@ impl CacheSlot<'_> {
             return Err("its body exceeds cache.max_body");
         }
         let surrogate = prepare_head(site, &mut head, &times);
-        let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head.headers);
+        let own_tags = hash_labels(&edge.epochs, || key.resource(), &surrogate, &head);
         let mark = self.sources.build_mark(
             &edge.epochs,
             &edge.store,
