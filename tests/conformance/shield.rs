@@ -3,7 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
 
+mod decisions;
 mod failures;
+mod mismatch;
 mod race;
 mod uncounted;
 
@@ -129,7 +131,7 @@ async fn edges_share_the_shields_responses() {
     let seen = &tiers.origin.requests("/a")[..];
     assert_eq!(seen.len(), 1);
     assert_eq!(seen[0].headers.get_all("via").iter().count(), 2);
-    assert_eq!(seen[0].header("x-forwarded-for"), Some("127.0.0.1, 127.0.0.1"));
+    assert_eq!(seen[0].header("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(count(&tiers.child, "edge_shield_fetches_total", "current").await, 1.0);
     assert_eq!(count(&tiers.shield, "edge_shield_needs_total", "met").await, 1.0);
     let explained = format!("{}/v1/explain?url=/a", tiers.child.admin());
@@ -169,7 +171,13 @@ async fn only_edges_get_internal_fields() {
     // With the secret it gets everything, but nothing if the required purges are unknown.
     let claims = [&claims[..3], &[("meridian-secret", SECRET)]].concat();
     let reply = ask(&tiers.shield, "/a", &claims).await;
-    let want = ["meridian-fill-cursor", "meridian-lifetime", "meridian-node", "surrogate-key"];
+    let want = [
+        "meridian-fill-cursor",
+        "meridian-lifetime",
+        "meridian-node",
+        "meridian-verdict",
+        "surrogate-key",
+    ];
     let mut reported = internal(&reply);
     reported.sort();
     assert_eq!(reported, want, "{reply:?}");

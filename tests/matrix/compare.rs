@@ -10,7 +10,7 @@ use crate::matrix::nodes::Route;
 use crate::matrix::origin::OriginProtocol;
 
 /// Headers that describe the connection, the route or the time, and so differ by design.
-const IGNORED: [&str; 12] = [
+const IGNORED: [&str; 11] = [
     "connection",
     "transfer-encoding",
     "alt-svc",
@@ -18,7 +18,6 @@ const IGNORED: [&str; 12] = [
     "cdn-loop",
     "cache-status",
     "forwarded",
-    "x-forwarded-for",
     "x-forwarded-host",
     "x-forwarded-proto",
     "date",
@@ -153,6 +152,8 @@ fn describe_headers(prefix: &str, headers: &[(String, String)]) -> Vec<String> {
     for (name, value) in headers.iter().filter(|header| !IGNORED.contains(&header.0.as_str())) {
         values.entry(name.as_str()).or_default().push(value.as_str());
     }
+    // Every route adds the client's address, and no other.
+    values.retain(|name, all| *name != "x-forwarded-for" || *all != ["127.0.0.1"]);
     values.iter().map(|(name, all)| format!("{prefix} {name}: {}", all.join(" | "))).collect()
 }
 

@@ -33,6 +33,7 @@ mod load;
 mod lost_replies;
 mod memory;
 mod operating;
+mod ownership;
 mod pacelc;
 mod pings;
 mod purge_delivery;

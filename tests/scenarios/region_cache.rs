@@ -284,7 +284,8 @@ async fn edges_that_take_each_other_for_the_owner_make_no_loop() {
     // Holds the first edge's fetch, like an owner whose own fetch goes back to that edge.
     let owner = ScriptedOrigin::start().await;
     let gate = Gate::closed();
-    owner.script("/crossed", public("late").header("meridian-node", "owner").wait_for(&gate));
+    let late = public("late").header("meridian-node", "owner").header("meridian-verdict", "shared");
+    owner.script("/crossed", late.wait_for(&gate));
     owner.script_default(status(204)); // answers probes
     let (first, _replica) = start_with_owner(&origin, "first", &owner.url(), None).await;
     let (second, _replica) = start_with_owner(&origin, "second", first.url(), Some(&first)).await;

@@ -54,6 +54,9 @@ pub enum FetchError {
     /// The origin's circuit breaker is open after too many failures.
     #[error("{upstream} is unavailable: its breaker is open")]
     DestinationUnavailable { upstream: String, retry_after: Duration },
+    /// An owner or a shield has declined the request, and sent nothing upstream.
+    #[error("{upstream} has another version of the site")]
+    SiteMismatch { upstream: String },
     /// The response is invalid for this request.
     #[error("{upstream} violated the protocol: {reason}")]
     HttpProtocolError { upstream: String, reason: &'static str },
@@ -95,7 +98,9 @@ impl FetchError {
             Self::HttpResponseHeaderSectionSize { .. } => "http_response_header_section_size",
             Self::HttpResponseIncomplete { .. } => "http_response_incomplete",
             Self::ConnectionLimitReached { .. } => "connection_limit_reached",
-            Self::DestinationUnavailable { .. } => "destination_unavailable",
+            Self::DestinationUnavailable { .. } | Self::SiteMismatch { .. } => {
+                "destination_unavailable"
+            }
             Self::BucketRejected { .. } | Self::HttpProtocolError { .. } => "http_protocol_error",
             Self::RequestTooLarge { .. } | Self::HttpRequestError { .. } => "http_request_error",
             Self::SharedFailure { .. } => "destination_unavailable",
@@ -132,6 +137,7 @@ impl FetchError {
             | Self::HttpResponseTimeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
+            | Self::SiteMismatch { .. }
             | Self::ProxyInternalError
             | Self::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
             Self::RequestTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
@@ -165,6 +171,7 @@ impl FetchError {
             | Self::BucketRejected { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
+            | Self::SiteMismatch { .. }
             | Self::RequestTooLarge { .. }
             | Self::HttpRequestError { .. }
             | Self::SharedFailure { .. }
@@ -177,7 +184,8 @@ impl FetchError {
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::DestinationUnavailable { retry_after, .. } => Some(*retry_after),
-            Self::ConnectionTimeout { .. }
+            Self::SiteMismatch { .. }
+            | Self::ConnectionTimeout { .. }
             | Self::ConnectionRefused { .. }
             | Self::DnsError { .. }
             | Self::TlsHandshake { .. }
@@ -211,6 +219,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { upstream, .. }
             | Self::ConnectionLimitReached { upstream, .. }
             | Self::DestinationUnavailable { upstream, .. }
+            | Self::SiteMismatch { upstream }
             | Self::HttpProtocolError { upstream, .. }
             | Self::BucketRejected { upstream, .. }
             | Self::SharedFailure { upstream, .. } => Some(upstream),
@@ -248,6 +257,7 @@ impl FetchError {
             }
             Self::RequestTooLarge { limit } => Some(format!("over accept.body_size ({limit})")),
             Self::DestinationUnavailable { .. } => Some("its breaker is open".to_owned()),
+            Self::SiteMismatch { .. } => Some("it has another version of the site".to_owned()),
             Self::SharedFailure { .. } => {
                 Some("the request that this one waited for failed".to_owned())
             }
@@ -277,6 +287,7 @@ impl FetchError {
             | Self::HttpResponseIncomplete { .. }
             | Self::ConnectionLimitReached { .. }
             | Self::DestinationUnavailable { .. }
+            | Self::SiteMismatch { .. }
             | Self::HttpProtocolError { .. }
             | Self::BucketRejected { .. }
             | Self::RequestTooLarge { .. }
@@ -312,6 +323,7 @@ impl FetchError {
                 | Self::TlsHandshake { .. }
                 | Self::ConnectionLimitReached { .. }
                 | Self::DestinationUnavailable { .. }
+                | Self::SiteMismatch { .. }
         )
     }
 }

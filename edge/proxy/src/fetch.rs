@@ -17,7 +17,6 @@ pub(crate) mod attempts;
 pub(crate) mod body;
 pub(crate) mod diagnosis;
 pub(crate) mod disk_read;
-mod edge_headers;
 pub(crate) mod fallback;
 mod fallback_origin;
 mod for_function;
@@ -38,6 +37,7 @@ pub(crate) mod waiting_request;
 
 use std::sync::Arc;
 
+use http::header::SET_COOKIE;
 use http::response::Parts;
 use http::{Response, StatusCode};
 use http_body::Body as _;
@@ -51,11 +51,12 @@ use meridian_edge_semantics::age::age_value;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::verdict::{Draft, Source, Storable, Verdict};
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::shield_protocol::ChildEdge;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
+use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::fetch::apply::{Uncacheable, apply_uncached};
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::request_head::Purpose;
@@ -65,7 +66,6 @@ use crate::fetch::task::{Fetch, ReceivedHead};
 use crate::respond::negotiate::vary_if_compressible;
 use crate::respond::{forbid_caching, shield_headers};
 use crate::site::Site;
-use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
 
@@ -99,7 +99,7 @@ pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
     let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } =
         received;
     let fill = ShieldFill::from_response(&response);
-    if fill.is_some_and(|fill| fill.is_last_resort) {
+    if fill.is_some_and(ShieldFill::is_last_resort) {
         return not_storable::deliver_to_leader(
             task,
             &upstream,
@@ -233,34 +233,41 @@ pub(crate) fn check_size(core: &Core, body: &UpstreamBody) -> Result<(), NotStor
     }
 }
 
-/// Prepares a response for the only client that gets it.
-pub(crate) fn prepare_for_client(
+/// Prepares a response that this edge does not cache for its only recipient.
+pub(crate) fn prepare_uncached(
     site: &Site,
-    matched: RuleSet,
-    child: Option<&ChildEdge>,
+    client: &ClientRequest,
     mut response: Response<UpstreamBody>,
 ) -> Response<UpstreamBody> {
+    let affinity_cookie = affinity::take_cookie(&mut response);
+    if let Recipient::Edge(child) = client.recipient() {
+        shield_headers::add_for_origin(child, affinity_cookie, &mut response);
+        return response;
+    }
+    if ShieldFill::from_response(&response).is_some_and(|fill| fill.verdict == HopVerdict::Error) {
+        return response; // like an error of this edge
+    }
     let status = response.status();
+    let matched = client.matched;
     let effects = (!matched.is_empty())
         .then(|| site.rules.response_effects(matched, &site.policy, status, response.headers()));
-    if !site.expose_surrogate_headers && child.is_none() {
+    if !site.expose_surrogate_headers {
         for name in list_surrogate_headers(site, HeaderKinds::classify(response.headers())) {
             response.headers_mut().remove(name);
         }
     }
-    shield_headers::add_for_origin(child, &mut response);
-    // Another edge applies the rules for clients itself.
-    if let Some(effects) = effects.filter(|_| child.is_none()) {
+    if let Some(effects) = effects {
         effects.strip_headers(response.headers_mut());
         let age = age_value(response.headers());
         effects.edits.apply(response.headers_mut(), age);
-        if ShieldFill::from_response(&response).is_some_and(|fill| fill.is_last_resort) {
+        if ShieldFill::from_response(&response).is_some_and(ShieldFill::is_last_resort) {
             forbid_caching(response.headers_mut());
         }
     }
-    affinity::set_cookie(&mut response);
+    if let Some(cookie) = affinity_cookie {
+        response.headers_mut().append(SET_COOKIE, cookie);
+    }
     let length = response.body().size_hint().exact();
-    let status = response.status();
     vary_if_compressible(site, status, response.headers_mut(), length);
     response
 }

@@ -15,7 +15,8 @@
 //! - [`revalidate`]: background revalidation
 //! - [`upgrade`](mod@upgrade): tunnels, such as WebSockets
 //! - [`trial`]: copies requests for `site try`
-//! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: also at peers
+//! - [`side_effects`]: how uncached responses change the cache; [`invalidation`]: after unsafe
+//!   requests; [`parent_invalidation`]: also at shields and owners
 //! - [`span`]: what traces record
 
 mod check_access;
@@ -29,6 +30,7 @@ mod https;
 mod invalidation;
 mod lookup;
 mod markers;
+mod parent_invalidation;
 mod prepare;
 mod purge_method;
 mod reject;

@@ -22,7 +22,7 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_value_cache;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines};
+use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines, unpack_head};
 use meridian_edge_http::header_pool::take_map;
 use meridian_edge_http::http1::writer::MAX_COPY;
 use meridian_edge_semantics::cache_status::CacheStatus;
@@ -41,7 +41,7 @@ use meridian_edge_upstream::body::UpstreamBody;
 use crate::collapse::flight::ArrivingResponse;
 use crate::collapse::shared_body::SharedBodyReader;
 use crate::downstream::body::Body;
-use crate::downstream::client_request::ClientRequest;
+use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::downstream::disk_body::{self, disk_ranges_body};
 use crate::respond::error_page::error_page;
 use crate::respond::negotiate::Representation;
@@ -145,7 +145,7 @@ pub(crate) fn evaluate_conditions(
 
 /// Whether a status rejects the range of one client. It must not get the TTL of the cached
 /// response.
-pub(crate) fn is_range_error(status: StatusCode) -> bool {
+fn is_range_error(status: StatusCode) -> bool {
     matches!(status, StatusCode::PRECONDITION_FAILED | StatusCode::RANGE_NOT_SATISFIABLE)
 }
 
@@ -171,22 +171,24 @@ pub fn can_satisfy(request: &RequestView<'_>, stored: &CacheObject) -> bool {
 pub(crate) fn from_stored(
     core: &Core,
     site: &Site,
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     stored: &CacheObject,
     age: Duration,
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
-    let selected = negotiate::select_cached(core, site, request, stored);
+    let selected = negotiate::select_cached(core, site, recipient, request, stored);
     let selected = selected.map(|selected| Representation {
         head: selected.head,
         body: BodySource::Stored(selected.body),
         allows_ranges: selected.allows_ranges,
     });
-    serve_representation(request, selected, age, status)
+    serve_representation(recipient, request, selected, age, status)
 }
 
 /// Shares a response that is still arriving.
 pub(crate) fn from_arriving(
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     arriving: &ArrivingResponse,
     reader: SharedBodyReader,
@@ -199,7 +201,7 @@ pub(crate) fn from_arriving(
         body: BodySource::Arriving(reader, arriving.length, arriving.part),
         allows_ranges: selected.allows_ranges,
     });
-    serve_representation(request, selected, age, status)
+    serve_representation(recipient, request, selected, age, status)
 }
 
 /// Shares a response that arrived complete. As for an arriving one, only its original encoding is used.
@@ -222,6 +224,7 @@ pub(crate) fn from_complete(
     }
     let body = BodySource::Stored(stored.body());
     serve_representation(
+        client.recipient(),
         &request,
         selected.map(|Representation { head, allows_ranges, .. }| Representation {
             head,
@@ -255,6 +258,7 @@ pub(crate) fn write_head<F>(
 
 /// Reuses a response that is stored in slices.
 pub(crate) fn from_slices(
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     stored: &CacheObject,
     assemble: &dyn Fn(Vec<BodySegment>) -> Body,
@@ -262,11 +266,18 @@ pub(crate) fn from_slices(
     status: &CacheStatus<'_>,
 ) -> Response<Body> {
     let source = BodySource::Sliced(stored.body().len(), assemble);
-    serve_representation(request, Some(negotiate::original(stored.head(), source)), age, status)
+    serve_representation(
+        recipient,
+        request,
+        Some(negotiate::original(stored.head(), source)),
+        age,
+        status,
+    )
 }
 
-/// Serves a request from a reusable response, with the browser TTL that a rule sets.
+/// Serves a request from a reusable response, with the head that `recipient` gets.
 fn serve_representation(
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     selected: Option<Representation<'_, BodySource<'_>, impl HeaderFormat>>,
     age: Duration,
@@ -275,6 +286,11 @@ fn serve_representation(
     let Some(Representation { head, body: source, allows_ranges }) = selected else {
         return not_acceptable(request.method, status);
     };
+    if matches!(recipient, Recipient::Edge(_)) && head.edits.is_some() {
+        let mut original = unpack_head(&head);
+        original.undo_edits();
+        return apply_conditions(request, &original, source, allows_ranges, age, status);
+    }
     let mut response = apply_conditions(request, &head, source, allows_ranges, age, status);
     if let Some(amended) = &head.edits
         && let Some(cache_control) = amended.cache_control(age)
@@ -500,6 +516,9 @@ pub(crate) fn upstream_error(
     let code = format!("upstream_{}", error.token());
     let detail = match error.status() {
         StatusCode::GATEWAY_TIMEOUT => "the origin did not answer in time",
+        _ if matches!(error, FetchError::SiteMismatch { .. }) => {
+            "the site is being changed; try again later"
+        }
         _ if error.retry_after().is_some() => {
             "the origin has failed too often: its circuit breaker is open"
         }

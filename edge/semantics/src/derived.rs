@@ -142,6 +142,12 @@ fn derive_head(
     head
 }
 
+/// Whether a rule has edited a header that differs between the encodings of `head`. Such an edit
+/// has to come before the compression.
+pub fn has_edited_coding_headers<F>(head: &StoredHead<F>) -> bool {
+    [VARY, ETAG].iter().chain(&DIGEST_HEADERS).any(|name| head.find_replaced(name).is_some())
+}
+
 /// Number of hex digits of the digest in a derived tag.
 const DIGEST_LEN: usize = 16;
 /// Number of hex digits of the checksum in a derived tag.

@@ -48,6 +48,8 @@ pub enum NotStorable {
     VaryAny,
     /// The response varies by a request header that the edge sets itself.
     VaryByEdge,
+    /// An owner or a shield has marked it for one client.
+    NotShared,
     /// No lifetime, no basis for a heuristic, and no validator.
     NoLifetime,
     /// Needs validation before reuse, but has no validator.
@@ -74,6 +76,7 @@ impl NotStorable {
             Self::SetCookie => "set-cookie",
             Self::VaryAny => "vary-any",
             Self::VaryByEdge => "vary-by-edge",
+            Self::NotShared => "not-shared",
             Self::NoLifetime => "no-lifetime",
             Self::NoValidator => "no-validator",
         }

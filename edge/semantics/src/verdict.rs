@@ -127,6 +127,16 @@ pub struct Verdict {
     pub personal_headers: Option<Box<HeaderMap>>,
 }
 
+impl Verdict {
+    /// Applies the decision of an earlier cache that the response is for one client.
+    pub fn restrict_to_client(&mut self) {
+        self.last_resort = None;
+        if self.new.is_ok() {
+            self.new = Err(NotStorable::NotShared);
+        }
+    }
+}
+
 /// Decides whether a response may be cached. `policy` includes the overrides of the site's rules.
 pub fn judge(
     request: &Request<'_>,

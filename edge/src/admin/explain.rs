@@ -22,7 +22,7 @@ use meridian_edge_cache::purge::selector_table::NewestEpochs;
 use meridian_edge_cache::purge::tags::{invalid_tags, list_groups, valid_tags};
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
-use meridian_edge_cache::store::header_lines::unpack_head;
+use meridian_edge_cache::store::header_lines::{HeaderFormat as _, unpack_head};
 use meridian_edge_cache::store::key::{CacheKey, resource};
 use meridian_edge_cache::store::not_stored::NotStoredEntry;
 use meridian_edge_proxy::access_rules::describe::describe_layers;
@@ -96,7 +96,7 @@ pub(crate) async fn explain(edge: &Edge, probe: &mut ProbeRequest) -> Option<Exp
         ),
         kept_apart: edge.collapse.is_uncacheable(&CacheKey::from(key.as_str()), now.mono),
         owner: name_owner(edge, site, &key),
-        origins: list_shields(edge, site, probe, now)
+        origins: list_shields(edge, site, &key)
             .iter()
             .chain(site.list_reachable_origins(matched))
             .map(|upstream| explain_origin(upstream, site, now))

@@ -162,7 +162,7 @@ impl OutageContext<'_> {
         if let Some(page) = page.filter(|_| query.assets) {
             verdict.assets = list_assets(edge, site, &target, page).await;
         }
-        let shields = list_shields(edge, resolved.site, &probe, edge.clock.now());
+        let shields = list_shields(edge, resolved.site, &resolved.key);
         let shield = shields.first().map(|shield| shield.name.clone());
         let owner = find_owner(edge, resolved.site, &resolved.key).map(|owner| owner.name.clone());
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {

@@ -20,7 +20,7 @@ use meridian_edge_proxy::site::signatures::without_signature;
 use meridian_edge_proxy::site::visitor::Visitor;
 use meridian_edge_proxy::site::{Site, Sites, evaluate};
 use meridian_edge_proxy::state::Edge;
-use meridian_edge_semantics::time::Now;
+use meridian_edge_proxy::state::owner::rank_shields;
 use meridian_edge_upstream::server::Upstream;
 
 /// The URL and headers of the request to explain.
@@ -271,18 +271,12 @@ fn find_key_and_variants(
 }
 
 /// The shields that are tried before the origins.
-pub(super) fn list_shields(
-    edge: &Edge,
-    site: &Site,
-    probe: &ProbeRequest,
-    now: Now,
-) -> Vec<Arc<Upstream>> {
-    if !site.shielded {
+pub(super) fn list_shields(edge: &Edge, site: &Site, key: &str) -> Vec<Arc<Upstream>> {
+    if !site.may_use_edges() {
         return Vec::new();
     }
-    let target = Destination::resolve(&probe.target).format_target();
     let settings = edge.settings();
     let peers = edge.peers.load();
     let shields = peers.select_shields(&settings.shields);
-    shields.rank_for(&site.name, &target, now.mono).into_iter().cloned().collect()
+    rank_shields(edge, shields, key).into_iter().cloned().collect()
 }

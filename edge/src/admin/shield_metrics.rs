@@ -32,7 +32,7 @@ pub(crate) fn encode(
         "edge_shield_fetches",
         "Responses of shields and peers by the purges that they include: all required ones, fewer, \
          unknown (not cached), or none because the other edge does not recognize this one (refused: \
-         compare the secrets and the names of the sites)",
+         compare the secrets and the sites)",
         "fill",
         &[
             ("current", &counters.filled),
@@ -57,8 +57,8 @@ pub(crate) fn encode_peers(edge: &Edge, encoder: &mut DescriptorEncoder<'_>) -> 
     encode_family(
         encoder,
         "edge_peer_invalidations",
-        "Invalidations sent to owners after unsafe requests, by whether they were confirmed within \
-         shield.catch_up",
+        "Invalidations for owners and shields after unsafe requests, by whether they were confirmed \
+         before the response",
         "result",
         &[
             ("confirmed", &counters.invalidations_confirmed),

@@ -12,19 +12,26 @@
 //! - [`idempotency`] which requests are idempotent · [`subrequest`] the edge's own requests
 //! - [`resilience`] breaker, retries, limits, deadlines · [`health_check`] active health checks
 //! - [`stale_timeout`] how long a client waits before it gets a stale response
-//! - [`shields`], [`shield_response`] other edges as upstreams · [`shield_protocol`] headers
-//!   between edges · [`peers`] the region cache
+//! - [`shields`], [`shield_response`] other edges as upstreams · [`peers`] the region cache ·
+//!   [`owner_key`] the hash of both
+//! - [`shield_protocol`] authenticates edges · [`hop_request`], [`hop_response`] their messages
+//! - [`bypasses`] parents whose cache is not used · [`backlog`] invalidations that they lack
 
+pub mod backlog;
 pub mod body;
+pub mod bypasses;
 mod connect;
 pub mod directory;
 pub mod exchange;
 pub mod health_check;
+pub mod hop_request;
+pub mod hop_response;
 mod http1;
 mod http2;
 pub mod idempotency;
 pub mod networks;
 mod origin_tls;
+pub mod owner_key;
 pub mod peers;
 pub mod pin_key;
 pub mod pinned;

@@ -6,7 +6,6 @@
 //! - Edges with the same list and the same view of its health choose the same owner.
 //! - When a member is added or removed, only its own URLs change their owner.
 
-use std::cmp::Reverse;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,18 +16,22 @@ use meridian_config::edge::resilience::FirstByte;
 use meridian_config::edge::{Edge as EdgeConfig, Upstream as UpstreamConfig};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_node::identity::Identity;
-use meridian_control_wire::peers::{MAX_PEERS, Peer, PeerList, rendezvous_score};
+use meridian_control_wire::peers::{MAX_PEERS, Peer, PeerList};
 use meridian_edge_base::sys::clock::SharedClock;
 use meridian_edge_base::sys::open_files;
-use meridian_edge_cache::purge::selector::Resource;
 use tracing::warn;
 
+use crate::backlog::Backlogs;
+use crate::owner_key::OwnerKey;
 use crate::server::{Discovered, LocalEdge, Upstream};
 use crate::shields::Shields;
 
 /// An edge stores one in this many hits of owners. So a popular URL is soon at every edge, while
 /// rare ones take up memory only at their owner.
 const HITS_PER_COPY: u64 = 10;
+
+/// How long invalidations are kept for an edge that has left the lists.
+const MAX_ABSENCE: Duration = Duration::from_secs(3_600);
 
 /// The current lists, and what is needed to connect to their edges.
 pub struct PeerTable {
@@ -39,6 +42,7 @@ pub struct PeerTable {
     /// Responses that were candidates for a copy.
     candidates: AtomicU64,
     pub counters: PeerCounters,
+    pub backlogs: Backlogs,
 }
 
 /// Counters of this edge's requests to owners.
@@ -62,6 +66,16 @@ pub struct Peers {
     pub others: Vec<Arc<Upstream>>,
     /// The announced shields.
     pub shields: Shields,
+    /// The edges of earlier lists, the latest first.
+    departed: Vec<DepartedEdge>,
+}
+
+/// An edge that is stopped or drained, and may return with its cache.
+#[derive(Debug, Clone)]
+struct DepartedEdge {
+    name: String,
+    role: Discovered,
+    left_at: Instant,
 }
 
 impl PeerTable {
@@ -85,6 +99,7 @@ impl PeerTable {
             },
             candidates: AtomicU64::new(0),
             counters: PeerCounters::default(),
+            backlogs: Backlogs::default(),
         }
     }
 
@@ -109,11 +124,32 @@ impl PeerTable {
         };
         let is_member = members.iter().any(|member| member.name.as_str() == own_name);
         let shields = connect(shields, Discovered::Shield, old.shields.all());
+        let others = connect(members, Discovered::Peer, &old.others);
+
+        let left_at = self.local.clock.mono();
+        let former = old.others.iter().chain(old.shields.all()).filter_map(|edge| {
+            Some(DepartedEdge { name: edge.name.clone(), role: edge.discovered?, left_at })
+        });
+        let mut departed: Vec<_> = former.chain(old.departed.iter().cloned()).collect();
+        departed.retain(|gone| !others.iter().chain(&shields).any(|edge| edge.name == gone.name));
+        departed.truncate(MAX_PEERS);
         self.current.store(Arc::new(Peers {
             own_name: is_member.then(|| own_name.to_owned()),
-            others: connect(members, Discovered::Peer, &old.others),
+            others,
             shields: Shields::from_upstreams(&shields),
+            departed,
         }));
+    }
+
+    /// The names of the edges that have recently left a list.
+    pub fn list_departed(&self, role: Discovered) -> Vec<String> {
+        let now = self.local.clock.mono();
+        let peers = self.load();
+        let recent = peers
+            .departed
+            .iter()
+            .filter(|edge| edge.role == role && now < edge.left_at + MAX_ABSENCE);
+        recent.map(|edge| edge.name.clone()).collect()
     }
 
     fn find_or_build(
@@ -172,33 +208,22 @@ impl Peers {
         if configured.is_empty() { &self.shields } else { configured }
     }
 
-    /// The owner of `resource`; `None`: this edge, or one that may have missed an invalidation.
-    pub fn find_owner(&self, resource: Resource<'_>, now: Instant) -> Option<&Arc<Upstream>> {
-        // The client's own target, which a front door hashes too, comes after any rewritten one.
-        let target = resource.split_targets().last()?.target;
-        let owner = self.rank_for(target).into_iter().find(|member| member.guard.is_up(now));
-        owner.filter(|owner| owner.late_invalidations.load(Ordering::Relaxed) == 0)
+    /// Whether there is an owner or a shield, or one may return.
+    pub fn has_parents(&self, configured: &Shields) -> bool {
+        !(self.others.is_empty()
+            && self.departed.is_empty()
+            && self.select_shields(configured).is_empty())
     }
 
-    /// The other edges that may have `target` as its owner: the current one, and those that are
-    /// down and will take it back.
-    pub fn list_owners(&self, target: &str, now: Instant) -> Vec<&Arc<Upstream>> {
-        let mut ranked = self.rank_for(target);
-        if let Some(current) = ranked.iter().position(|member| member.guard.is_up(now)) {
-            ranked.truncate(current + 1);
-        }
-        ranked
+    /// Whether this edge owns URLs.
+    pub fn is_member(&self) -> bool {
+        self.own_name.is_some()
     }
 
-    /// The members that come before this edge in the order of preference for `target`.
-    fn rank_for(&self, target: &str) -> Vec<&Arc<Upstream>> {
-        let own = self.own_name.as_deref().map(|name| (rendezvous_score(name, target), name));
-        let scored = self
-            .others
-            .iter()
-            .map(|member| ((rendezvous_score(&member.name, target), member.name.as_str()), member));
-        let mut better: Vec<_> = scored.filter(|(score, _)| Some(*score) > own).collect();
-        better.sort_unstable_by_key(|(score, _)| Reverse(*score));
-        better.into_iter().map(|(_, member)| member).collect()
+    /// The owner of `key`; `None`: this edge.
+    pub fn find_owner(&self, key: OwnerKey<'_>, now: Instant) -> Option<&Arc<Upstream>> {
+        let own = self.own_name.as_deref().map(|name| key.rank(name));
+        let better = self.others.iter().filter(|member| Some(key.rank(&member.name)) > own);
+        better.filter(|member| member.guard.is_up(now)).max_by_key(|&member| key.rank(&member.name))
     }
 }

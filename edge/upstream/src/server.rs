@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue};
@@ -24,6 +24,7 @@ use meridian_edge_http::http1::limits::HeadLimits;
 use meridian_edge_http::http1::pool::Pools;
 use tracing::{info, warn};
 
+use crate::bypasses::Bypasses;
 use crate::directory::{Connector, open_directory};
 use crate::http2::pool::Http2Pool;
 use crate::networks::AllowedNetworks;
@@ -43,8 +44,8 @@ pub struct Upstream {
     pub is_shield: bool,
     /// Set if that edge is known from the control plane, not from the configuration.
     pub discovered: Option<Discovered>,
-    /// The invalidations that this peer has not confirmed in time, and may still lack.
-    pub late_invalidations: AtomicUsize,
+    /// The sites for which that edge does not use its cache.
+    pub bypasses: Bypasses,
     /// `host:port`, or the path of a Unix socket.
     pub address: String,
     pub(crate) is_unix: bool,
@@ -350,7 +351,7 @@ impl Upstream {
             name: name.to_owned(),
             is_shield,
             discovered: None,
-            late_invalidations: AtomicUsize::new(0),
+            bypasses: Bypasses::default(),
             address: address.to_owned(),
             is_unix,
             base_path: if bucket.is_some() { "" } else { base_path }.to_owned(),

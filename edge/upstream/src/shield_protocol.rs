@@ -1,17 +1,9 @@
-//! The headers between an edge and its shield.
+//! Authenticates the requests between edges.
 //!
-//! A child is an edge that fetches from this one, its shield, instead of the origin. A shared
-//! secret authenticates both; without it, the headers of this module are dropped. The request
-//! contains its site, the last purge that the child has applied (`Meridian-Need-Cursor`), the
-//! client's URL if it was rewritten (`Meridian-Seen-As`), and its timeout in milliseconds
-//! (`Meridian-Time`), so that the shield responds in time and is not considered down. The response
-//! contains the name of the shield, the last purge that it had applied at the fetch
-//! (`Meridian-Fill-Cursor`), and the remaining lifetime there (`Meridian-Lifetime`), so that a
-//! second tier does not double the lifetime.
-//!
-//! The owner of a URL in a region cache is a shield for its peers. Their requests add
-//! `Meridian-Peer` and the client's address (`Meridian-Client`), so that the origin sees no further
-//! hop. The owner reports how it served the request (`Meridian-Outcome`, `Meridian-Cause`).
+//! A child is an edge that fetches from a parent instead of the origin. The parent is a shield, or
+//! the owner of the URL in a region cache. A shared secret authenticates both; without it, the
+//! headers of a [`HopRequest`] and a [`HopResponse`] are dropped. The child also sends its timeout
+//! (`Meridian-Time`), so that the parent responds in time and is not considered down.
 //!
 //! A front door that proxies requests sends the same secret, but no site. Its `X-Forwarded-For`,
 //! `-Proto` and `-Host` are treated as if the client had connected directly.
@@ -24,63 +16,31 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::Response;
+use http::header::{HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
 use meridian_config::edge::shield::Shield;
 use meridian_control_node::tokens::read_secret;
-use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::RunError;
 use meridian_edge_base::message::header_kinds::INTERNAL;
-use meridian_edge_cache::purge::client_targets::ClientTargets;
 use meridian_edge_http::connection_auth::DEDICATED;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
+
+use crate::hop_request::{HopRequest, NEED_CURSOR, SITE};
+use crate::hop_response::{HopResponse, HopVerdict};
 
 /// The secret, in requests.
 const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 /// The name of the sender, in both directions.
 const NODE: HeaderName = HeaderName::from_static("meridian-node");
-/// The site of the request.
-pub const SITE: HeaderName = HeaderName::from_static("meridian-site");
-/// The id of the rollout whose version of that site the child uses.
-pub const ROLLOUT: HeaderName = HeaderName::from_static("meridian-rollout");
-/// The last purge that the child has applied.
-const NEED_CURSOR: HeaderName = HeaderName::from_static("meridian-need-cursor");
-/// The client-facing URL, if a rule has rewritten the path.
-const SEEN_AS: HeaderName = HeaderName::from_static("meridian-seen-as");
-/// The last purge that the shield had applied when it fetched the response.
-pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
-/// The remaining lifetime at the shield, in seconds, counted like `Age`.
-pub const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
-/// Marks a shield's last-resort copy, which the child must not cache.
-pub const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
 /// Marks a request as part of an outage rehearsal. Between edges, any value is valid.
 pub const REHEARSAL: HeaderName = HeaderName::from_static(meridian_control_wire::outage::MARK);
 
-/// Marks a request of a member of the region cache: [`FETCH`] or [`INVALIDATE`].
-pub const PEER: HeaderName = HeaderName::from_static("meridian-peer");
-/// A peer requests a response.
-pub const FETCH: HeaderValue = HeaderValue::from_static("fetch");
-/// A peer reports URLs that an unsafe request has changed.
-pub const INVALIDATE: HeaderValue = HeaderValue::from_static("invalidate");
-/// The address of the peer's client.
-pub const PEER_CLIENT: HeaderName = HeaderName::from_static("meridian-client");
-
 /// The child's timeout for the response head, in milliseconds.
 pub(crate) const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("meridian-time");
-
-/// The cache key component for headers that a function has set or changed at the child.
-const FUNCTION_KEY: HeaderName = HeaderName::from_static("meridian-said");
-
-/// Marker in the `FUNCTION_KEY` header: the function has set cache options that only the child
-/// knows, so the shield's cache is bypassed.
-pub const BYPASSES_SHIELD: char = '!';
-
-/// The child's information about its client, for rules.
-pub const VISITOR: HeaderName = HeaderName::from_static("meridian-visitor");
 
 /// The HTTPS port of a front door, at which its client can reconnect.
 const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
@@ -120,7 +80,7 @@ pub struct ShieldCounters {
     pub older: AtomicU64,
     /// Responses that were not stored because their purge cursor is unknown.
     pub unknown: AtomicU64,
-    /// Responses that were discarded because the node did not accept the secret.
+    /// Responses that were discarded because the node did not accept the secret or the site.
     pub rejected: AtomicU64,
 }
 
@@ -131,6 +91,8 @@ pub struct ShieldProtocol {
     pub digest: [u8; 32],
     /// How long a child's request waits for missing purges.
     pub catch_up_timeout: Duration,
+    /// How long a parent may be silent.
+    pub probe_timeout: Duration,
     pub counters: ShieldCounters,
 }
 
@@ -144,32 +106,20 @@ pub struct FrontClient {
     pub is_dedicated: bool,
 }
 
-/// An authenticated edge that uses this one as its shield.
+/// An authenticated edge that uses this one as its parent.
 #[derive(Debug, Clone)]
 pub struct ChildEdge {
-    /// The name of the site of the request.
-    pub site: String,
-    /// The last purge that this edge must have applied.
-    pub required_cursor: Option<Cursor>,
-    /// The request bypasses the cache, because this edge lacks that purge or has another version of
-    /// the site.
-    pub bypass: bool,
-    /// This edge has another version of the site.
+    pub hop: HopRequest,
+    /// This edge lacks the purges that the child requires.
+    pub is_behind: bool,
+    /// This edge is at another stage of a rollout of the site.
     pub has_other_version: bool,
-    /// The client-facing URL, if it was rewritten.
-    pub client_targets: Option<Arc<ClientTargets>>,
     /// The child's response timeout minus the return margin; `Duration::MAX` if not given.
     pub timeout: Duration,
-    /// The cache key component for headers that a function has set or changed at the child.
-    pub function_key: Option<Arc<str>>,
-    /// The child is a member of this edge's region cache.
-    pub is_peer: bool,
-    /// The address of a peer's client.
-    pub client: Option<IpAddr>,
-    /// The required cursor as received, to be echoed in the response.
-    cursor_header: Option<HeaderValue>,
+    /// The required cursor as received. In a response, it confirms all purges up to it.
+    pub cursor_header: Option<HeaderValue>,
     /// The name of this edge.
-    shield: HeaderValue,
+    parent: HeaderValue,
 }
 
 impl ShieldProtocol {
@@ -195,6 +145,7 @@ impl ShieldProtocol {
             secret: secret_header,
             digest,
             catch_up_timeout,
+            probe_timeout: config.probe_timeout.get(),
             counters,
         })
     }
@@ -205,24 +156,18 @@ impl ShieldProtocol {
         if !bool::from(self.digest.ct_eq(&digest)) {
             return None;
         }
-        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+        let hop = HopRequest::read(headers)?;
         let cursor_header = headers.get(NEED_CURSOR).cloned();
-        let required_cursor = text(NEED_CURSOR).and_then(|text| text.parse().ok());
+        let timeout =
+            headers.get(TIMEOUT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
         Some(ChildEdge {
-            site: text(SITE)?.to_owned(),
             // An unreadable cursor counts as unknown: the request goes to the origin.
-            bypass: cursor_header.is_some() && required_cursor.is_none(),
-            client_targets: text(SEEN_AS).and_then(ClientTargets::parse),
-            timeout: text(TIMEOUT_HEADER)
-                .and_then(|text| text.parse().ok())
-                .map_or(Duration::MAX, subtract_return_margin),
-            required_cursor,
+            is_behind: cursor_header.is_some() && hop.required_cursor.is_none(),
             has_other_version: false,
-            function_key: text(FUNCTION_KEY).map(Arc::from),
-            is_peer: headers.contains_key(PEER),
-            client: text(PEER_CLIENT).and_then(|text| text.parse().ok()),
+            timeout: timeout.map_or(Duration::MAX, subtract_return_margin),
+            hop,
             cursor_header,
-            shield: self.name.clone(),
+            parent: self.name.clone(),
         })
     }
 
@@ -247,73 +192,51 @@ impl ShieldProtocol {
         Some(FrontClient { address: client, https_port: port, is_dedicated })
     }
 
-    /// Turns a request into one for a shield of this CDN.
-    pub fn add_shield_headers(
+    /// Turns a request into one for a parent.
+    pub fn write_request(
         &self,
+        hop: &HopRequest,
         headers: &mut impl Extend<(HeaderName, HeaderValue)>,
-        site: &str,
-        required_cursor: Option<&Cursor>,
-        client_targets: Option<&ClientTargets>,
-        function_key: Option<&str>,
     ) {
         headers.extend([(SECRET, self.secret.clone()), (NODE, self.name.clone())]);
-        headers.extend(HeaderValue::from_str(site).ok().map(|site| (SITE, site)));
-        let required_cursor = required_cursor
-            .and_then(|required_cursor| HeaderValue::from_str(required_cursor.as_str()).ok());
-        headers.extend(required_cursor.map(|required_cursor| (NEED_CURSOR, required_cursor)));
-        let client_targets =
-            client_targets.and_then(|targets| HeaderValue::from_str(targets.as_str()).ok());
-        headers.extend(client_targets.map(|targets| (SEEN_AS, targets)));
-        // A shield of an older release caches the response anyway, so give it a unique key that is
-        // never requested again.
-        let unique = function_key
-            .filter(|function_key| function_key.contains(BYPASSES_SHIELD))
-            .map(|_| format!("{BYPASSES_SHIELD}{:x}", rand::random::<u128>()));
-        let function_key = unique
-            .as_deref()
-            .or(function_key)
-            .and_then(|function_key| HeaderValue::from_str(function_key).ok());
-        headers.extend(function_key.map(|function_key| (FUNCTION_KEY, function_key)));
+        hop.write(headers);
     }
 }
 
 impl ChildEdge {
+    /// Whether the cache of this edge may have responses that the child must not use.
+    pub fn is_out_of_step(&self) -> bool {
+        self.is_behind || self.has_other_version
+    }
+
     pub fn bypasses_cache(&self) -> bool {
-        self.bypass
-            || self
-                .function_key
-                .as_ref()
-                .is_some_and(|function_key| function_key.contains(BYPASSES_SHIELD))
+        self.is_out_of_step() || self.hop.has_cache_options()
     }
 
     /// Whether the request may continue to a shield. That needs a cursor to pass on, unless this
     /// edge has the child's purges and sends its own.
     pub fn may_use_shields(&self) -> bool {
-        self.is_peer && (!self.bypass || self.required_cursor.is_some())
+        self.hop.is_peer() && (!self.is_out_of_step() || self.hop.required_cursor.is_some())
     }
 
-    /// Makes the request bypass the cache.
-    pub fn with_bypass(self) -> Self {
-        Self { bypass: true, ..self }
-    }
-
-    /// Returns a bypassing copy if the rollout in `headers` differs from this edge's rollout
-    /// `local`.
-    pub fn check_rollout(&self, headers: &HeaderMap, local: Option<u64>) -> Option<Self> {
-        let remote = headers.get(ROLLOUT).and_then(|id| id.to_str().ok()?.parse().ok());
-        (remote != local).then(|| Self { has_other_version: true, ..self.clone().with_bypass() })
-    }
-
-    /// Adds this shield's name to a response for the child edge.
-    pub fn mark_response(&self, headers: &mut HeaderMap) {
-        headers.insert(NODE, self.shield.clone());
-    }
-
-    /// States that a response includes every purge that the child requires.
-    pub fn confirm_cursor(&self, headers: &mut HeaderMap) {
-        if let Some(required_cursor) = &self.cursor_header {
-            headers.insert(FILL_CURSOR, required_cursor.clone());
+    /// Turns a response into one for the child, with the [`HopResponse`] in its extensions. Without
+    /// one, this edge has made the response itself.
+    pub fn write_response<B>(&self, response: &mut Response<B>) {
+        let hop = response.extensions_mut().remove();
+        let mut hop = hop.unwrap_or(HopResponse::uncacheable(HopVerdict::Error));
+        hop.is_behind = self.is_behind;
+        let headers = response.headers_mut();
+        if self.hop.is_legacy() {
+            if let Some(cookie) = hop.affinity_cookie.take() {
+                headers.append(SET_COOKIE, cookie);
+            }
+            // It ignores the verdict, but not an unknown cursor and a TTL of zero.
+            if hop.verdict != HopVerdict::Shared {
+                hop = HopResponse::uncacheable(hop.verdict);
+            }
         }
+        headers.insert(NODE, self.parent.clone());
+        hop.write(headers);
     }
 }
 
@@ -331,7 +254,10 @@ pub fn is_from_shield(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use meridian_edge_cache::purge::client_targets::ClientTargets;
+
     use super::*;
+    use crate::hop_request::HopKind;
 
     fn nodes(secret: &str) -> ShieldProtocol {
         let dir = tempfile::tempdir().unwrap();
@@ -344,24 +270,26 @@ mod tests {
     #[test]
     fn recognizes_edges_by_the_secret() {
         let (ours, theirs) = (nodes("0123456789abcdef\n"), nodes("0123456789abcdeF"));
-        let need: Cursor = "c7".parse().unwrap();
+        let hop = HopRequest {
+            kind: HopKind::ToOwner,
+            site: "shop".to_owned(),
+            fingerprint: Some(HeaderValue::from_static("f1")),
+            rollout: Some(3),
+            required_cursor: Some("c7".parse().unwrap()),
+            is_shared: Some(false),
+            client_targets: Some(ClientTargets::prepend("/a", None)),
+            function_key: Some("a1".into()),
+            visitor: Some("visitor".to_owned()),
+            client: Some([192, 0, 2, 7].into()),
+        };
         let shown = |nodes: &ShieldProtocol| {
             let mut fields = HeaderMap::new();
-            let seen_as = ClientTargets::prepend("/a", None);
-            nodes.add_shield_headers(&mut fields, "shop", Some(&need), Some(&seen_as), Some("a1"));
+            nodes.write_request(&hop, &mut fields);
             fields
         };
         let child = ours.authenticate_child(&shown(&ours)).unwrap();
-        assert_eq!(child.client_targets, Some(ClientTargets::prepend("/a", None)));
-        assert_eq!(
-            (
-                child.site.as_str(),
-                child.required_cursor,
-                child.bypass,
-                child.function_key.as_deref()
-            ),
-            ("shop", Some(need.clone()), false, Some("a1"))
-        );
+        assert_eq!(child.hop, hop);
+        assert!(!child.bypasses_cache());
         assert!(ours.authenticate_child(&shown(&theirs)).is_none());
         let mut without = shown(&ours);
         without.remove(SECRET);
@@ -401,7 +329,7 @@ mod tests {
             assert_eq!(fields, sent, "without the secret nothing changes");
         }
         let mut shield = HeaderMap::new();
-        ours.add_shield_headers(&mut shield, "shop", None, None, None);
+        ours.write_request(&HopRequest::for_invalidation("shop"), &mut shield);
         shield.insert(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
         assert!(ours.take_front_client(&mut shield).is_none(), "an edge that asks its shield");
     }
@@ -410,11 +338,11 @@ mod tests {
     fn a_need_that_cannot_be_read_is_one_that_is_not_met() {
         let nodes = nodes("0123456789abcdef");
         let mut fields = HeaderMap::new();
-        nodes.add_shield_headers(&mut fields, "shop", None, None, None);
+        nodes.write_request(&HopRequest::for_invalidation("shop"), &mut fields);
         let child = nodes.authenticate_child(&fields).unwrap();
-        assert!(child.required_cursor.is_none() && !child.bypass);
+        assert!(child.hop.required_cursor.is_none() && !child.is_behind);
         fields.insert(NEED_CURSOR, HeaderValue::from_static("no cursor!"));
         let child = nodes.authenticate_child(&fields).unwrap();
-        assert!(child.required_cursor.is_none() && child.bypass);
+        assert!(child.hop.required_cursor.is_none() && child.is_behind);
     }
 }

@@ -12,12 +12,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::{HeaderMap, Response};
+use http::Response;
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_semantics::stored::StoredHead;
 
-use crate::shield_protocol::{FILL_CURSOR, LAST_RESORT, LIFETIME, ShieldCounters};
+use crate::hop_response::{HopResponse, HopVerdict};
+use crate::shield_protocol::ShieldCounters;
 
 /// A shield's metadata for a response. A response from an origin has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,22 +27,22 @@ pub struct ShieldFill {
     stamp: Option<u64>,
     /// The remaining lifetime at the shield.
     lifetime: Option<Duration>,
-    /// The response is a last-resort copy, because the shield's origin has failed.
-    pub is_last_resort: bool,
+    pub verdict: HopVerdict,
 }
 
 impl ShieldFill {
-    /// Reads the headers of a response to a request that required the cursor `required`.
-    pub fn from_headers(
-        headers: &HeaderMap,
+    /// Interprets the response to a request that required the cursor `required`.
+    pub fn new(
+        hop: &HopResponse,
         required: Option<&Cursor>,
         cursors: &Cursors,
         counters: &ShieldCounters,
     ) -> Self {
-        if headers.contains_key(LAST_RESORT) {
-            return Self { stamp: None, lifetime: None, is_last_resort: true };
+        let &HopResponse { verdict, lifetime, .. } = hop;
+        if verdict == HopVerdict::LastResort {
+            return Self { stamp: None, lifetime, verdict };
         }
-        let cursor = headers.get(FILL_CURSOR).and_then(|value| value.to_str().ok());
+        let cursor = hop.fill_cursor.as_ref().and_then(|value| value.to_str().ok());
         let (stamp, counter) = match (cursor, required) {
             // An edge that requires no cursor has not caught up yet, and drops everything when it
             // does.
@@ -57,8 +58,7 @@ impl ShieldFill {
             }
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        let seconds = headers.get(LIFETIME).and_then(|value| value.to_str().ok()?.parse().ok());
-        Self { stamp, lifetime: seconds.map(Duration::from_secs), is_last_resort: false }
+        Self { stamp, lifetime, verdict }
     }
 
     /// The information from a shield, if the response came through one.
@@ -83,7 +83,12 @@ impl ShieldFill {
 
     /// Whether the response may be stored.
     pub fn may_be_stored(self) -> bool {
-        self.stamp.is_some()
+        self.stamp.is_some() && self.verdict == HopVerdict::Shared
+    }
+
+    /// Whether the response is a last-resort copy, because the shield's origin has failed.
+    pub fn is_last_resort(self) -> bool {
+        self.verdict == HopVerdict::LastResort
     }
 
     /// Limits the lifetime to that at the shield.
@@ -119,17 +124,12 @@ mod tests {
             (Some("c9"), None, None),
         ];
         for (cursor, need, want) in rows {
-            let mut answer = HeaderMap::new();
-            if let Some(cursor) = cursor {
-                answer.insert(FILL_CURSOR, cursor.parse().unwrap());
-            }
+            let fill_cursor = cursor.map(|cursor| cursor.parse().unwrap());
+            let answer =
+                HopResponse { fill_cursor, ..HopResponse::uncacheable(HopVerdict::Shared) };
             let need = need.map(place);
-            let fill = ShieldFill::from_headers(
-                &answer,
-                need.as_ref(),
-                &cursors,
-                &ShieldCounters::default(),
-            );
+            let fill =
+                ShieldFill::new(&answer, need.as_ref(), &cursors, &ShieldCounters::default());
             assert_eq!(fill.stamp, want, "{cursor:?} {need:?}");
             assert_eq!(fill.may_be_stored(), want.is_some());
         }

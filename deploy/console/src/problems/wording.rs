@@ -136,6 +136,12 @@ const WORDINGS: &[Wording] = &[
         "Other edges take over its URLs. The origin gets more requests.",
     ),
     warning(
+        "tier_bypassed",
+        About::Peer,
+        "Other edges cannot use the cache of {}",
+        "The origin gets more requests, and in an outage those edges cannot serve its pages.",
+    ),
+    warning(
         "shield_breaker_open",
         About::Peer,
         "The circuit breaker of shield {} is open",

@@ -14,7 +14,7 @@ const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port")
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Set by a front door that received `X-Real-IP` from a trusted proxy.
+/// Set by a front door that received the request from a trusted proxy.
 const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-proxy");
 
 /// The max length of a prefix, in bytes.
@@ -70,11 +70,13 @@ pub fn find_real_ip(headers: &HeaderMap) -> Option<&HeaderValue> {
     find_single(headers, &X_REAL_IP).filter(|value| value.to_str().is_ok_and(is_address))
 }
 
-/// Removes `X-Real-IP` from a front door's request unless it is marked as trusted: older front
-/// doors forward it from any client.
-pub fn remove_untrusted_real_ip(headers: &mut HeaderMap) {
-    if headers.contains_key(X_REAL_IP) && !headers.contains_key(TRUSTED_PROXY) {
-        headers.remove(X_REAL_IP);
+/// Removes `X-Real-IP` and the header `country` from a front door's request, unless it is marked as
+/// trusted. Front doors do not know the name of the latter, and older ones forward both.
+pub fn remove_untrusted_claims(headers: &mut HeaderMap, country: Option<&HeaderName>) {
+    for name in [&X_REAL_IP].into_iter().chain(country) {
+        if headers.contains_key(name) && !headers.contains_key(TRUSTED_PROXY) {
+            headers.remove(name);
+        }
     }
 }
 

@@ -23,10 +23,7 @@ const SECRET: HeaderName = HeaderName::from_static("meridian-secret");
 /// The public HTTPS port of this front door, for sites that redirect to HTTPS.
 const HTTPS_PORT: HeaderName = HeaderName::from_static("meridian-https-port");
 
-const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-
-/// Marks `X-Real-IP` as set by a trusted proxy. Edges need this, since older front doors forward
-/// `X-Real-IP` from any client.
+/// Marks a request from a trusted proxy. Only then do edges accept its `X-Real-IP` and its country.
 const TRUSTED_PROXY: HeaderName = HeaderName::from_static("meridian-trusted-proxy");
 
 /// A request that has passed through this node this many times is looping. Two passes may be two
@@ -87,7 +84,7 @@ impl Forwarder {
             headers.remove(header::EXPECT); // this node has sent 100 by the time the body is forwarded
         }
         strip_untrusted(headers, client.is_trusted);
-        if client.is_trusted && headers.contains_key(X_REAL_IP) {
+        if client.is_trusted {
             headers.insert(TRUSTED_PROXY, HeaderValue::from_static("yes"));
         }
         let forwarded = [

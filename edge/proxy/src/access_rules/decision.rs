@@ -6,7 +6,6 @@ use std::pin::Pin;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_http::forwarded::find_client_address;
-use meridian_edge_upstream::shield_protocol::VISITOR;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
@@ -69,9 +68,8 @@ pub(crate) fn client_address(core: &Core, headers: &HeaderMap, state: &RequestSt
 
 /// The client's address, country and request ID, for use in rules.
 pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestState<'_>) -> Visitor {
-    if state.child.is_some() {
-        let text = headers.get(VISITOR).and_then(|value| value.to_str().ok());
-        return text.and_then(Visitor::parse).unwrap_or(Visitor::UNKNOWN);
+    if let Some(child) = &state.child {
+        return child.hop.visitor.as_deref().and_then(Visitor::parse).unwrap_or(Visitor::UNKNOWN);
     }
     let address = client_address(core, headers, state);
     let country = core.edge.settings().geoip.find_country(headers, state.peer.trusted, address);

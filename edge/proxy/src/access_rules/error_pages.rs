@@ -15,6 +15,7 @@ use meridian_edge_semantics::exchange::RequestView;
 
 use crate::access_rules::progress::AccessProgress;
 use crate::downstream::body::Body;
+use crate::downstream::client_request::Recipient;
 use crate::respond;
 use crate::seeding::error_page::PageRequest;
 use crate::site::access_rules::AccessRules;
@@ -131,6 +132,14 @@ impl ErrorPages {
         let view = RequestView { method, headers };
         let age = page.stored().head().current_age(core.now());
         let status = CacheStatus::default();
-        Some(respond::from_stored(core, site, &view, page.stored(), age, &status))
+        Some(respond::from_stored(
+            core,
+            site,
+            Recipient::Client,
+            &view,
+            page.stored(),
+            age,
+            &status,
+        ))
     }
 }

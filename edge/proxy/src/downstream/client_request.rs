@@ -41,6 +41,21 @@ use crate::site::visitor::Visitor;
 
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
+/// Who gets a response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Recipient<'a> {
+    /// Gets the head as the site's rules have edited it.
+    Client,
+    /// Gets the origin's head, judges it, and edits it for its own clients.
+    Edge(&'a ChildEdge),
+}
+
+impl<'a> Recipient<'a> {
+    pub(crate) fn from_state(state: &'a RequestState<'_>) -> Self {
+        state.child.as_deref().map_or(Self::Client, Self::Edge)
+    }
+}
+
 /// The head of a request.
 #[derive(Debug)]
 pub(crate) struct ClientRequest {
@@ -206,6 +221,10 @@ impl ClientRequest {
         Some(build_key(site, &self.describe_key(&Destination::resolve(&uri), self.matched)))
     }
 
+    pub(crate) fn recipient(&self) -> Recipient<'_> {
+        self.child.as_deref().map_or(Recipient::Client, Recipient::Edge)
+    }
+
     pub(crate) fn ticket(&self) -> &Ticket {
         self.ticket.get().unwrap_or(&NO_TICKET)
     }
@@ -238,6 +257,12 @@ impl ClientRequest {
     /// origin whose response is shared must not see such headers.
     pub(crate) fn is_client_specific(&self) -> bool {
         self.headers.keys().any(is_range_or_condition) || self.has_override()
+    }
+
+    /// Whether any conditions are those of another edge's cache, not of a client.
+    pub(crate) fn is_revalidating_child(&self) -> bool {
+        self.child.as_ref().is_some_and(|child| child.hop.is_shared == Some(true))
+            && !self.headers.contains_key(header::RANGE)
     }
 
     pub(crate) fn cache_options(&self) -> Option<&CacheOptions> {
@@ -301,7 +326,7 @@ impl ClientRequest {
 
     /// Whether another member of the region cache sent the request.
     pub(crate) fn is_from_peer(&self) -> bool {
-        self.child.as_ref().is_some_and(|child| child.is_peer)
+        self.child.as_ref().is_some_and(|child| child.hop.is_peer())
     }
 
     /// The query, with the parameters that are not in the cache key.

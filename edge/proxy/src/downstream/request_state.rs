@@ -113,7 +113,7 @@ impl<'c> RequestState<'c> {
     pub(crate) fn function_key(&self) -> Option<&Arc<str>> {
         match (&self.subrequest, &self.child) {
             (Some(subrequest), _) => subrequest.function_key.as_ref(),
-            (None, child) => child.as_ref().and_then(|child| child.function_key.as_ref()),
+            (None, child) => child.as_ref().and_then(|child| child.hop.function_key.as_ref()),
         }
     }
 

@@ -3,7 +3,6 @@
 //! # Invariants
 //! - The cookie is set only on a response for a single client, so it is never cached.
 
-use http::header::SET_COOKIE;
 use http::{Extensions, HeaderValue, Response};
 use meridian_edge_base::message::cookies::find_cookies;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
@@ -15,7 +14,7 @@ use crate::site::Site;
 
 /// The `Set-Cookie` that a response gets if it is not cached.
 #[derive(Clone)]
-struct NewCookie(HeaderValue);
+pub(super) struct NewCookie(pub(super) HeaderValue);
 
 /// The cookie value for `origin`. It is the same at every edge, and does not contain the origin's
 /// address.
@@ -37,7 +36,6 @@ pub(super) fn is_chosen(
 }
 
 /// Records an affinity cookie for `origin` in the response's extensions, if the client needs one.
-/// `set_cookie` turns it into a header.
 pub(super) fn offer_cookie(
     site: &Site,
     client: &ClientRequest,
@@ -61,9 +59,7 @@ pub(super) fn offer_cookie(
     }
 }
 
-/// Sets the cookie in a response that only this client gets.
-pub(super) fn set_cookie<B>(response: &mut Response<B>) {
-    if let Some(NewCookie(line)) = response.extensions_mut().remove() {
-        response.headers_mut().append(SET_COOKIE, line);
-    }
+/// The `Set-Cookie` for a response that is not cached.
+pub(super) fn take_cookie<B>(response: &mut Response<B>) -> Option<HeaderValue> {
+    response.extensions_mut().remove().map(|NewCookie(line)| line)
 }

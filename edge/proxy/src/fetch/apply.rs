@@ -9,6 +9,7 @@ use meridian_edge_semantics::decide::Fwd;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::verdict::{Draft, Source, Storable, UrlFinding, Verdict};
+use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::fetch::recheck::start_recheck;
@@ -39,12 +40,15 @@ impl Fetch {
     /// through a shield.
     pub(crate) fn apply(
         &self,
-        verdict: Verdict,
+        mut verdict: Verdict,
         fill: Option<ShieldFill>,
     ) -> Result<Draft, Uncacheable> {
         let Self { context, key, leader, .. } = self;
         if let Some(fill) = fill {
             leader.flight.set_fill_stamp(fill.stamp());
+            if fill.verdict != HopVerdict::Shared {
+                verdict.restrict_to_client();
+            }
         }
         let replaced_for = verdict.new.is_ok().then_some(&context.client.headers);
         apply_finding(context, key, leader.flight.ticket(), &verdict.old, fill, replaced_for);
@@ -116,7 +120,7 @@ pub(super) fn apply_finding(
 ) {
     let RequestContext { core, client, .. } = context;
     // The `no-store` of a shield's last-resort copy does not come from the origin.
-    if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(|fill| fill.is_last_resort) {
+    if finding.is_empty() || core.is_rehearsal() || fill.is_some_and(ShieldFill::is_last_resort) {
         return;
     }
     let store = &core.edge.store;

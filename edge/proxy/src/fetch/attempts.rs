@@ -1,6 +1,7 @@
 //! Upstream attempts of a request, up to the response head.
 //!
 //! - [`exchange`] one attempt, with its [`request`] and [`response`]
+//! - [`hop`] what these add for an owner or a shield
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
 //! - [`next_origin`] what follows a response if there is a `fallback_origin`
 //!
@@ -9,6 +10,7 @@
 //! - As long as another attempt is possible, the client has received nothing.
 
 mod exchange;
+mod hop;
 mod next_origin;
 mod request;
 mod response;
@@ -221,6 +223,9 @@ impl<'a> Attempts<'a> {
             let guard = &upstream.guard;
             if guard.is_hung() {
                 continue; // only shields are marked as hung, so an origin comes later
+            }
+            if upstream.is_shield && upstream.bypasses.should_skip(&site.name, is_timed, now) {
+                continue;
             }
             let network = client.client_network(|address| core.edge.is_trusted_proxy(address));
             let key = guard.call_key(network, &client.target);

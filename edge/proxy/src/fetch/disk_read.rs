@@ -22,6 +22,7 @@ use meridian_edge_semantics::ranges::RangeSelection;
 use meridian_edge_semantics::validate::Precondition;
 use tokio::time::timeout;
 
+use crate::downstream::client_request::Recipient;
 use crate::respond::{self, negotiate};
 use crate::site::Site;
 use crate::site::rules::RuleSet;
@@ -178,13 +179,14 @@ pub(crate) async fn wait_for_read(
 pub(crate) fn find_unread_prefix(
     core: &Core,
     site: &Site,
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     stored: &CacheObject,
 ) -> Option<BodyPrefix> {
     if *request.method != Method::GET || stored.body().source().is_none() {
         return None;
     }
-    let selected = negotiate::select_cached(core, site, request, stored)?;
+    let selected = negotiate::select_cached(core, site, recipient, request, stored)?;
     if respond::evaluate_conditions(request, &selected.head) != Precondition::Proceed {
         return None;
     }

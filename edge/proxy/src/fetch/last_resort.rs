@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderValue, Response, header};
+use http::{Response, header};
 use http_body::Body as _;
 use meridian_edge_base::message::event_stream::is_event_stream;
 use meridian_edge_cache::purge::epochs::{PurgeMark, PurgeState};
@@ -23,7 +23,7 @@ use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView};
 use meridian_edge_semantics::verdict::Storable;
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::shield_protocol::{LAST_RESORT, LIFETIME};
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 
 use crate::collapse::{FetchPurpose, LeaderGuard};
 use crate::downstream::body::Body;
@@ -108,12 +108,11 @@ pub(super) fn serve_copy(
     headers.remove(header::IF_MODIFIED_SINCE);
     let request = RequestView { method: &client.method, headers: &headers };
     let age = copy.head().current_age(core.now());
-    let mut response = respond::from_stored(core, site, &request, copy, age, status);
-    let headers = response.headers_mut();
-    respond::forbid_caching(headers);
+    let mut response =
+        respond::from_stored(core, site, client.recipient(), &request, copy, age, status);
+    respond::forbid_caching(response.headers_mut());
     if client.child.is_some() {
-        headers.insert(LAST_RESORT, HeaderValue::from_static("yes"));
-        headers.insert(LIFETIME, HeaderValue::from(0)); // for earlier releases with `override_no_store`
+        response.extensions_mut().insert(HopResponse::uncacheable(HopVerdict::LastResort));
     }
     response
 }

@@ -20,7 +20,7 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::body::UpstreamBody;
-use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 
 use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;

@@ -57,6 +57,9 @@ pub(crate) struct ProxyIdentity<'a> {
 pub(crate) enum Purpose<'a> {
     /// The client's own request, including conditions and ranges.
     Pass,
+    /// The request of another edge that may share the response, with that edge's conditions and
+    /// ranges. This edge does not cache the response.
+    Relay,
     /// The client's own request to switch to this protocol.
     Upgrade(&'a str),
     /// The complete response for the cache, without the client's ranges and conditions.
@@ -71,6 +74,11 @@ impl Purpose<'_> {
     /// Whether other clients may get the response.
     pub(crate) const fn is_shared(self) -> bool {
         !matches!(self, Self::Pass | Self::Upgrade(_))
+    }
+
+    /// Whether the sender's ranges and conditions are forwarded.
+    pub(crate) const fn keeps_conditions(self) -> bool {
+        matches!(self, Self::Pass | Self::Relay | Self::Upgrade(_))
     }
 }
 
@@ -117,12 +125,15 @@ pub(crate) fn build_request_head<'a>(
         Some(host) if headers.push_with("host", |into| into.extend(host.as_bytes())) => {}
         Some(_) => return Err(FetchError::HttpRequestError { reason: "its host is malformed" }),
     }
-    copy_headers(&mut headers, client, withheld, is_shared);
-    if !is_shared && !client.is_signed() && client.headers.keys().any(is_range_or_condition) {
+    copy_headers(&mut headers, client, withheld, purpose);
+    if purpose.keeps_conditions()
+        && !client.is_signed()
+        && client.headers.keys().any(is_range_or_condition)
+    {
         restore_origin_etags(&mut headers, &client.method, &client.headers);
     }
     match purpose {
-        Purpose::Pass | Purpose::Upgrade(_) | Purpose::Store => {}
+        Purpose::Pass | Purpose::Relay | Purpose::Upgrade(_) | Purpose::Store => {}
         Purpose::Validate(validators) => headers.extend(validators.conditional_headers()),
         Purpose::Part(range, condition) => {
             match condition {
@@ -152,15 +163,16 @@ fn copy_headers(
     headers: &mut RequestHeaderLines,
     client: &ClientRequest,
     withheld: Option<&WithheldHeaders>,
-    is_shared: bool,
+    purpose: Purpose<'_>,
 ) {
+    let is_shared = purpose.is_shared();
     let sets_codings =
         is_shared && !(client.has_credentials() && must_keep_accept_encoding(&client.headers));
     let mut cookies = 0;
     let mut copy = |(name, value): (&HeaderName, &HeaderValue)| {
         let is_replaced =
             is_replaced_by_edge(name) || sets_codings && *name == header::ACCEPT_ENCODING;
-        if !(is_replaced || is_shared && is_omitted_if_shared(name)) {
+        if !(is_replaced || is_shared && is_omitted_if_shared(name, purpose)) {
             cookies += usize::from(*name == header::COOKIE);
             headers.push(name, value);
         }
@@ -191,8 +203,11 @@ fn is_replaced_by_edge(name: &HeaderName) -> bool {
 
 /// Whether to omit a header for a shared response: it could change the response, or refers to the
 /// client's own copy.
-fn is_omitted_if_shared(name: &HeaderName) -> bool {
-    is_range_or_condition(name) || is_override(name.as_str()) || is_dictionary_header(name)
+fn is_omitted_if_shared(name: &HeaderName, purpose: Purpose<'_>) -> bool {
+    if is_range_or_condition(name) {
+        return !purpose.keeps_conditions();
+    }
+    is_override(name.as_str()) || is_dictionary_header(name)
 }
 
 /// Replaces the ETags of edge-created encodings with the origin's own. The origin cannot serve
@@ -227,8 +242,8 @@ fn add_forwarding_headers(
     // A host from an earlier `Forwarded` replaces this edge's own.
     let forwarded = trusted_values(client, FORWARDED).filter(|_| proxy.forwards_host);
     let addresses = trusted_values(client, X_FORWARDED_FOR);
-    if upstream.is_peer() {
-        // The owner adds the client's hop, so that the origin gets the same lists from every edge.
+    if upstream.is_shield {
+        // The last edge adds the client's hop, so that the origin gets the same lists from every edge.
         let forwarded = forwarded.map(|line| ("forwarded", line));
         for (name, line) in forwarded.chain(addresses.map(|line| ("x-forwarded-for", line))) {
             headers.push_with(name, |into| into.extend(line));
@@ -294,7 +309,7 @@ fn add_hop_headers(
             headers.push(&header::CONNECTION, &HeaderValue::from_static("upgrade"));
             false
         }
-        Purpose::Pass => client.accepts_trailers,
+        Purpose::Pass | Purpose::Relay => client.accepts_trailers,
         Purpose::Store | Purpose::Validate(_) => true,
         Purpose::Part(..) => false, // trailers of the full response do not apply to a range
     };

@@ -16,6 +16,7 @@ use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::update::Update;
 use meridian_edge_semantics::validate::Validators;
 use meridian_edge_semantics::verdict::{Source, Storable};
+use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
@@ -150,6 +151,9 @@ pub(crate) fn refresh_by_head<B>(
         let verdict = request.judge(Source::Update(&update), &update.view(), times);
         apply_finding(context, key, client.ticket(), &verdict.old, fill, None);
         let Ok(draft) = verdict.new else { continue };
+        if fill.is_some_and(|fill| fill.verdict != HopVerdict::Shared) {
+            continue;
+        }
         let mut head = draft.finish(|| update.view().headers.clone());
         fill.inspect(|fill| fill.limit_lifetime(&mut head));
         // The HEAD has not validated the body, so the purge stamp stays.

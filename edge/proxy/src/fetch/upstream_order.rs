@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::{Method, StatusCode};
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::withheld_headers::WithheldHeaders;
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_upstream::pin_key::PinKey;
 use meridian_edge_upstream::resilience::load_balancing::{Candidate, rank_origins};
 use meridian_edge_upstream::server::Upstream;
@@ -18,6 +19,7 @@ use crate::fetch::affinity::is_chosen;
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::site::Site;
 use crate::state::Core;
+use crate::state::owner::rank_shields;
 
 /// Upstreams in the order in which they are tried. Most sites have so few that this needs no
 /// allocation.
@@ -64,7 +66,10 @@ pub(super) fn order_upstreams<'a>(
     if is_direct || !site.may_use_edges() {
         return origins;
     }
-    let shields = shields.rank_for(&site.name, &client.target, core.mono());
+    // One shield without a backlog is chosen for any key.
+    let needs_key = shields.all().len() > 1 || !core.edge.peers.backlogs.is_empty();
+    let key = if needs_key { client.build_key(site) } else { None };
+    let shields = rank_shields(&core.edge, shields, key.as_ref().map_or("", CacheKey::as_str));
     owner.into_iter().chain(shields).chain(origins).collect()
 }
 

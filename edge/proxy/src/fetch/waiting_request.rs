@@ -277,7 +277,12 @@ impl Waiter<'_> {
             detail: flight.not_stored.get().map(|reason| reason.0).or(self.lag_policy.detail()),
             ..self.cache_status()
         };
-        Some(self.finish_response(self.serve_cached(stored, now, &status)))
+        let mut response = self.serve_cached(stored, now, &status);
+        if !is_stored {
+            // The merged head does not show another edge why the 304 was for one client.
+            shield_headers::mark_personal(&mut response);
+        }
+        Some(self.finish_response(response))
     }
 
     fn serve_arriving(
@@ -314,7 +319,9 @@ impl Waiter<'_> {
             Some(head) => {
                 Response::new(Body::arriving(reader, arriving.length, None).with_head(head))
             }
-            None => respond::from_arriving(&request, arriving, reader, age, &status),
+            None => {
+                respond::from_arriving(client.recipient(), &request, arriving, reader, age, &status)
+            }
         };
         if let Some(child) = &client.child {
             let ArrivingResponse { head, surrogate, .. } = arriving;
@@ -412,14 +419,8 @@ impl Waiter<'_> {
         let code = Some(response.status());
         let detail = reason.or(self.lag_policy.detail());
         let status = CacheStatus { fwd_status: code, detail, ..self.cache_status() };
-        let child = self.context.client.child.as_deref();
-        let response = fetch::prepare_for_client(
-            &self.context.site,
-            self.context.client.matched,
-            child,
-            response,
-        );
         let RequestContext { site, client, .. } = self.context;
+        let response = fetch::prepare_uncached(site, client, response);
         Some(self.finish_response(respond::from_upstream(site, client, response, &status)))
     }
 
@@ -487,16 +488,17 @@ impl Waiter<'_> {
     ) -> Response<Body> {
         let core = &self.context.core;
         let age = stored.head().current_age(now);
+        let recipient = self.context.client.recipient();
         let mut response = respond::from_stored(
             core,
             &self.context.site,
+            recipient,
             &self.context.view(),
             stored,
             age,
             status,
         );
-        let child = self.context.client.child.as_deref();
-        shield_headers::add_for_cached(core, child, self.key.as_str(), stored, &mut response);
+        shield_headers::add_for_cached(core, recipient, self.key.as_str(), stored, &mut response);
         response
     }
 

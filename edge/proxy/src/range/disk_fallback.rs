@@ -19,7 +19,7 @@ use meridian_edge_semantics::partial::if_range;
 use meridian_edge_semantics::ranges::BodySegment;
 
 use crate::downstream::body::FallbackSource;
-use crate::downstream::client_request::ClientRequest;
+use crate::downstream::client_request::{ClientRequest, Recipient};
 use crate::downstream::request_state::RequestState;
 use crate::range::slice_body::SliceStream;
 use crate::range::slice_source::SliceSource;
@@ -40,7 +40,8 @@ pub(crate) fn build_fallback(
     let head = stored.head();
     let headers = request.headers();
     let view = RequestView { method: request.method(), headers };
-    let selected = negotiate::select_cached(core, site, &view, stored)?;
+    let selected =
+        negotiate::select_cached(core, site, Recipient::from_state(state), &view, stored)?;
     let is_refetchable = ptr::eq(selected.body, stored.body())
         && *request.method() == Method::GET
         && head.status == StatusCode::OK

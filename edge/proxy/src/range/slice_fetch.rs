@@ -11,6 +11,7 @@ use meridian_edge_semantics::partial::{ContentRange, complete_headers, if_range,
 use meridian_edge_semantics::ranges::ByteRange;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::hop_response::HopVerdict;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
@@ -154,7 +155,7 @@ fn check_part(
 ) -> Option<SliceResponse> {
     let response = &mut received.reply.response;
     let length = response.body().size_hint().exact();
-    let fill = ShieldFill::from_response(response);
+    let mut fill = ShieldFill::from_response(response);
     let content = match response.status() {
         StatusCode::PARTIAL_CONTENT => {
             ContentRange::from_headers(response.headers()).filter(|content| {
@@ -181,6 +182,14 @@ fn check_part(
         return None;
     }
     let view = ResponseView { status: StatusCode::OK, headers: &headers };
+    let may_store = fill.is_none_or(ShieldFill::may_be_stored);
+    // Unstored slices only continue a file with the same strong validator, whose head was shareable.
+    // So a download survives a parent that sends no verdict.
+    if let Some(fill) = &mut fill
+        && fill.verdict == HopVerdict::Personal
+    {
+        fill.verdict = HopVerdict::Shared;
+    }
     let head = fetch
         .apply(fetch.judge(Source::Get, &view, &received.times), fill)
         .ok()?
@@ -188,10 +197,5 @@ fn check_part(
     if let UpstreamBody::Arriving(transfer) = response.body_mut() {
         transfer.expect_end(&received.reply.upstream, &headers);
     }
-    Some(SliceResponse {
-        head,
-        content,
-        end,
-        may_store: fill.is_none_or(ShieldFill::may_be_stored),
-    })
+    Some(SliceResponse { head, content, end, may_store })
 }

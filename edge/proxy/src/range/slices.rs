@@ -412,11 +412,11 @@ impl<'a> SlicedRequest<'a> {
             Body::from_segments(length, Box::new(stream))
         };
         let age = head.current_age(now);
-        let mut response = respond::from_slices(&view, stored, &assemble, age, &status);
+        let mut response =
+            respond::from_slices(client.recipient(), &view, stored, &assemble, age, &status);
         self.context.rewrite_links(&mut response);
-        let child = client.child.as_deref();
         let key = self.key.as_str();
-        shield_headers::add_for_cached(core, child, key, stored, &mut response);
+        shield_headers::add_for_cached(core, client.recipient(), key, stored, &mut response);
         Some(match status.fwd {
             Some(_) => self.context.count_response(outcome, response),
             None => core.count_response(site, outcome, response),

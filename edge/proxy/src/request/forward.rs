@@ -8,6 +8,7 @@ use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
+use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_status::CacheStatus;
@@ -31,6 +32,9 @@ use crate::fetch::task::{Fetch, remember_passed_error};
 use crate::fetch::waiting_request::Waiter;
 use crate::range::slices::serve_fetched;
 use crate::request::side_effects::{self, SendSnapshot};
+use crate::request::unchanged_request::{
+    choose_uncached_purpose, must_pass_unchanged, record_shareability,
+};
 use crate::respond::control_lag_policy::{ControlLagPolicy, FailClosed};
 use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
@@ -67,7 +71,7 @@ pub(super) async fn forward_request(
 ) -> Response<Body> {
     let RequestContext { core, site, client, .. } = context;
     let by_rule = reason == Fwd::Bypass && site.rules.bypasses(client.matched);
-    let bypassing_edge = client.child.as_ref().filter(|child| child.bypass);
+    let bypassing_edge = client.child.as_ref().filter(|child| child.is_out_of_step());
     let fail_closed = FailClosed::for_request(core, site, client, reason);
     let fallback = stale.filter(|waiter| has_stale_fallback(context, waiter.key, waiter.forward));
     let lag = fallback.and_then(|waiter| waiter.lag_policy.detail());
@@ -92,6 +96,17 @@ pub(super) async fn forward_request(
     };
     if let (Some(waiter), Ok(reply)) = (stale, &reply) {
         remember_passed_error(context, waiter.key, reply);
+        if client.method == Method::GET
+            && !core.is_rehearsal()
+            && must_pass_unchanged(context, waiter.key, waiter.forward)
+        {
+            record_shareability(
+                context,
+                waiter.key,
+                reply.response.status(),
+                reply.response.headers(),
+            );
+        }
     }
     let stale_response = stale.and_then(|waiter| match &reply {
         Ok(reply) => waiter.stale_for_status(reply.response.status()),
@@ -109,10 +124,7 @@ pub(super) async fn forward_request(
             }
             match cacheable {
                 None => {
-                    let matched = client.matched;
-                    let response = reply.response;
-                    let response =
-                        fetch::prepare_for_client(site, matched, client.child.as_deref(), response);
+                    let response = fetch::prepare_uncached(site, client, reply.response);
                     respond::from_upstream(site, client, response, &status)
                 }
                 Some(cacheable) => {
@@ -236,7 +248,8 @@ impl<'a> FullFetch<'a> {
         let body = RequestBody::Empty;
         let reason = self.forward.reason;
         let waiter = self.waiter(true);
-        Box::pin(forward_request(self.context, body, Purpose::Pass, reason, Some(&waiter))).await
+        let purpose = choose_uncached_purpose(self.context, &body);
+        Box::pin(forward_request(self.context, body, purpose, reason, Some(&waiter))).await
     }
 }
 
@@ -259,7 +272,8 @@ impl SharedFetch for FullFetch<'_> {
         let role = self.context.join_fetch(self.key, tried, self.required);
         // The response is not shared, so the client's own range or condition may go upstream.
         let is_for_client = matches!(role, CollapseRole::Uncollapsed(_))
-            && self.context.client.is_client_specific();
+            && self.context.client.is_client_specific()
+            && !self.context.client.is_revalidating_child();
         (!is_for_client).then_some(role)
     }
 
@@ -279,7 +293,13 @@ impl SharedFetch for FullFetch<'_> {
     fn start(&mut self, leader: LeaderGuard) {
         let context = self.context.clone();
         let key = self.key.clone();
-        let task = Fetch { context, key, forward: self.forward.clone(), leader };
+        let mut forward = self.forward.clone();
+        // A 304 would confirm parts that do not answer this request.
+        forward.validate.take_if(|stored| {
+            matches!(stored.body(), StoredBody::Parts(_))
+                && !respond::can_satisfy(&context.view(), stored)
+        });
+        let task = Fetch { context, key, forward, leader };
         let RequestContext { core, site, .. } = self.context;
         let fetch = pin_in_place(|| fetch::run(task));
         // A client with a stale fallback also waits for the first bytes of the body, so its fetch

@@ -11,7 +11,7 @@ use meridian_control_client::traces::span::Span;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::message::event_stream::is_event_stream;
-use meridian_edge_base::message::proxy_headers::remove_untrusted_real_ip;
+use meridian_edge_base::message::proxy_headers::remove_untrusted_claims;
 use meridian_edge_http::batch::join_batch;
 use meridian_edge_http::client_body::{ClientBody, detect_body, needs_body_detection};
 use meridian_edge_http::header_pool::recycle_map;
@@ -53,7 +53,7 @@ impl ClientHandler {
             return;
         };
         peer.connection.is_from_node.store(true, Ordering::Relaxed);
-        remove_untrusted_real_ip(request.headers_mut());
+        remove_untrusted_claims(request.headers_mut(), edge.settings().geoip.header());
         edge.probe_reported(request.headers());
         if client.is_dedicated {
             peer.connection.logins.mark_dedicated();

@@ -22,6 +22,7 @@ use meridian_edge_semantics::decide::{Decision, Forward, Fwd, Lookup};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::time::Now;
 
+use crate::downstream::client_request::Recipient;
 use crate::downstream::request_state::RequestState;
 use crate::downstream::tunnel::find_upgrade_protocol;
 use crate::fetch::disk_read::{self, DiskLookup};
@@ -84,6 +85,7 @@ pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
                 disk_read::find_unread_prefix(
                     session.core,
                     session.site,
+                    Recipient::from_state(session.state),
                     &request_view(session.request),
                     stored,
                 )
@@ -162,8 +164,9 @@ fn follow_decision(
         Decision::Serve { stored, age, ttl, revalidate }
             if respond::can_satisfy(&view, &stored) =>
         {
-            let child = state.child.as_deref();
-            let cached = CacheHit { key, stored: &stored, age, ttl, matched: state.matched, child };
+            let recipient = Recipient::from_state(state);
+            let cached =
+                CacheHit { key, stored: &stored, age, ttl, matched: state.matched, recipient };
             let response = hit::build_response(core, site, request, state, &cached, now.mono);
             if revalidate.is_some() && !core.is_rehearsal() {
                 revalidate::spawn_revalidation(core, site, key.into(), mem::take(*request), state);

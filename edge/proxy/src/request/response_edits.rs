@@ -143,10 +143,10 @@ impl ResponseEdits {
             response.headers_mut().insert(header::ALT_SVC, value.clone());
         }
         if let Some(child) = &self.child {
-            child.mark_response(response.headers_mut());
+            child.write_response(response);
             if let Some(record) = &mut response.body_mut().record {
                 record.is_for_edge = true;
-                if let Some(outcome) = record.outcome.filter(|_| child.is_peer) {
+                if let Some(outcome) = record.outcome.filter(|_| child.hop.is_peer()) {
                     owner::write_outcome(response.headers_mut(), outcome);
                 }
             }

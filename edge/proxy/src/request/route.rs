@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use meridian_control_tls::node_role::NodeRole;
 use meridian_edge_base::message::host;
 use meridian_edge_http::client_body::ClientBody;
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict};
 use meridian_edge_upstream::shield_protocol::{ChildEdge, ShieldProtocol};
 
 use crate::downstream::body::Body;
@@ -50,7 +51,7 @@ pub(super) fn route_request<'s>(
 }
 
 /// A request of another edge is handled like a client's, once this edge has the purges that the
-/// other one requires. Rejections here are unsigned: this edge is not a shield for that request.
+/// other one requires, and the same site.
 #[inline(never)]
 fn route_edge_request<'s>(
     core: &Core,
@@ -61,7 +62,7 @@ fn route_edge_request<'s>(
     child: ChildEdge,
 ) -> Route<'s> {
     let method = request.method();
-    if !child.is_peer && !core.edge.settings().shields.is_empty() {
+    if !child.hop.is_peer() && !core.edge.settings().shields.is_empty() {
         let detail = "this edge uses shields itself, so it cannot be one";
         let error = "proxy_loop_detected";
         let status = StatusCode::LOOP_DETECTED;
@@ -69,46 +70,88 @@ fn route_edge_request<'s>(
             respond::proxy_error(&core.edge.name, error, method, status, "no_shield", detail);
         return Route::Rejected(Box::new(rejection));
     }
-    let Some(site) = sites.by_name(&child.site) else {
-        return Route::Rejected(Box::new(reject_unknown_host(core, method)));
+    let Some(site) = sites.by_name(&child.hop.site) else {
+        return Route::Rejected(Box::new(decline_request(method, &child)));
     };
-    if let Some(cursor) = &child.required_cursor
-        && matches!(*method, Method::GET | Method::HEAD)
+    // Other methods do not read the cache, but the child's version of the site may be on its way.
+    if let Some(cursor) = &child.hop.required_cursor
         && !core.edge.cursors.has_applied(cursor)
+        && (matches!(*method, Method::GET | Method::HEAD)
+            || select_version(core, site, &child).is_none())
     {
         let cursor = cursor.clone();
         return Route::AfterPurges(site, Box::new(MissingPurges { child, cursor }));
     }
-    let counter = if child.bypass { &protocol.counters.bypassed } else { &protocol.counters.met };
+    let counter =
+        if child.is_behind { &protocol.counters.bypassed } else { &protocol.counters.met };
     core.meters.shield.increment(counter);
-    Route::Site(accept_edge(site, request.headers(), state, child))
+    match accept_edge(core, sites, method, state, child) {
+        Ok(site) => Route::Site(site),
+        Err(rejection) => Route::Rejected(rejection),
+    }
 }
 
-/// Records that the client is the edge `child`, which is trusted. Returns the version of `site` for it.
+/// Records that the client is the edge `child`, which is trusted, and returns its site.
+///
+/// # Errors
+/// The response, if this edge has no version of the site that agrees with the child's.
 pub(super) fn accept_edge<'s>(
-    site: &'s Arc<Site>,
-    headers: &HeaderMap,
+    core: &Core,
+    sites: &'s Sites,
+    method: &Method,
     state: &mut RequestState<'_>,
-    child: ChildEdge,
-) -> &'s Arc<Site> {
-    // A child edge outside a rollout gets neither the rollout's rules nor the responses cached
-    // under them.
-    let stage = site.stage.as_ref();
-    let outsider = child.check_rollout(headers, stage.map(|stage| stage.id));
-    let base = stage.filter(|_| outsider.is_some()).and_then(|stage| stage.base.as_ref());
-    let child = outsider.unwrap_or(child);
-    if let Some(client) = child.client {
+    mut child: ChildEdge,
+) -> Result<&'s Arc<Site>, Box<Response<Body>>> {
+    let current = sites.by_name(&child.hop.site);
+    let Some(site) = current.and_then(|site| select_version(core, site, &child)) else {
+        return Err(Box::new(decline_request(method, &child)));
+    };
+    child.has_other_version =
+        child.hop.rollout != current.and_then(|site| Some(site.stage.as_ref()?.id));
+    if let Some(client) = child.hop.client {
         state.peer.address = SocketAddr::new(client, 0);
     }
     state.peer.trusted = true;
     state.is_plain = false;
-    state.client_targets = child.client_targets.clone();
+    state.client_targets = child.hop.client_targets.clone();
     state.child = Some(Arc::new(child));
-    base.unwrap_or(site)
+    Ok(site)
+}
+
+/// The version of `site` that serves `child`. `None`: it has other routes, origins or cache keys than
+/// the version whose access rules the child has applied.
+fn select_version<'s>(
+    core: &Core,
+    mut site: &'s Arc<Site>,
+    child: &ChildEdge,
+) -> Option<&'s Arc<Site>> {
+    // A child outside a rollout gets neither the rollout's rules nor the responses cached under them.
+    if let Some(stage) = &site.stage
+        && child.hop.rollout != Some(stage.id)
+        && let Some(base) = &stage.base
+    {
+        site = base;
+    }
+    let Some(fingerprint) = &child.hop.fingerprint else { return Some(site) };
+    let key = &core.edge.shield_protocol.as_ref()?.digest;
+    site.fingerprint.accepts_wire(fingerprint.as_bytes(), key).then_some(site)
+}
+
+/// Sends `child` on to its next tier or the origin.
+pub(super) fn decline_request(method: &Method, child: &ChildEdge) -> Response<Body> {
+    let detail = "this edge has another version of the site";
+    let mut response =
+        respond::problem(method, StatusCode::MISDIRECTED_REQUEST, "misdirected", detail);
+    // An older release would pass a signed response on to its client, and fails over on any other.
+    if !child.hop.is_legacy() {
+        response.extensions_mut().insert(HopResponse::uncacheable(HopVerdict::Declined));
+        child.write_response(&mut response);
+    }
+    response
 }
 
 /// The 421 for a host that no site has (RFC 9110 §15.5.20).
-pub(super) fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
+fn reject_unknown_host(core: &Core, method: &Method) -> Response<Body> {
     core.edge.counters.misdirected.fetch_add(1, Ordering::Relaxed);
     let error = "destination_not_found";
     let status = StatusCode::MISDIRECTED_REQUEST;

@@ -4,8 +4,10 @@
 //!
 //! # Invariants
 //! - After the response to an unsafe method, no older fetch is used, even if it is still running:
-//!   these invalidations are purges of this edge and of the owners of the URLs.
+//!   these invalidations are purges of this edge and of the shields and owners of the URLs.
 //! - Other clients never see data that an origin received from one client, above all its host.
+
+use std::sync::Arc;
 
 use http::{HeaderMap, Method, Response, StatusCode, Uri, header};
 use meridian_edge_base::error::FetchError;
@@ -21,6 +23,7 @@ use meridian_edge_semantics::invalidate::{invalidated_uris, invalidates, is_cach
 use meridian_edge_semantics::time::Now;
 use meridian_edge_semantics::verdict::{Source, Storable};
 use meridian_edge_upstream::body::UpstreamBody;
+use meridian_edge_upstream::server::Upstream;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::collapse::flight::FetchResult;
@@ -30,9 +33,11 @@ use crate::fetch::apply::apply_uncached;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::revalidation::refresh_by_head;
 use crate::fetch::task::Fetch;
-use crate::request::invalidation::{Invalidation, Spared, invalidate_at_owners};
+use crate::request::invalidation::{Invalidation, Spared};
+use crate::request::parent_invalidation::invalidate_at_parents;
 use crate::request::unchanged_request::has_unkeyed_input;
 use crate::respond::from_store::forward_for_missing;
+use crate::respond::shield_headers::add_for_fetched;
 use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rules::RuleSet;
@@ -83,8 +88,14 @@ pub(crate) async fn apply(
     let times = reply.times(snapshot.sent, core.now());
     let change = list_changes(context, &targets, reply.response.headers());
     // First, or another request could fetch the old response from there meanwhile.
-    if !core.edge.peers.load().others.is_empty() {
-        Box::pin(invalidate_at_owners(context, &change)).await;
+    if site.shielded
+        && client.child.is_none()
+        && core.edge.peers.load().has_parents(&core.edge.settings().shields)
+    {
+        // In a task, so that it continues if the client leaves.
+        let upstream = Arc::clone(&reply.upstream);
+        let sending = invalidate_at_parents(Arc::clone(core), change.to_change(site), upstream);
+        drop(core.tasks.spawn(sending).await);
     }
     let entry =
         snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
@@ -113,7 +124,11 @@ fn is_shareable(core: &Core, site: &Site, client: &ClientRequest) -> bool {
 
 /// The request's URL under both the client's and the origin's host and scheme. An origin that gets
 /// its own authority as `Host` also uses that in `Location` headers, with the forwarded scheme.
-fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -> Vec<Uri> {
+fn list_targets<'a>(
+    site: &'a Site,
+    client: &ClientRequest,
+    reply: &'a UpstreamResponse,
+) -> Vec<Uri> {
     let headers = reply.response.headers();
     if !headers.contains_key(header::LOCATION)
         && !headers.contains_key(header::CONTENT_LOCATION)
@@ -123,16 +138,20 @@ fn list_targets(site: &Site, client: &ClientRequest, reply: &UpstreamResponse) -
         return Vec::new(); // they would all have the request's own key
     }
     let host = client.authority.as_deref().unwrap_or("localhost");
-    let gets_own_host = !site.preserve_host || reply.upstream.has_fixed_host;
-    let origin = reply.upstream.authority.to_str().ok().filter(|_| gets_own_host);
-    let scheme = if reply.upstream.tls.is_some() { "https" } else { "http" };
-    let client_scheme = reply.upstream.client_scheme.unwrap_or(client.scheme);
-    let names = [
-        ("http", Some(host)),
-        (client_scheme, Some(host)),
-        (scheme, origin),
-        (client_scheme, origin),
-    ];
+    let mut names = vec![("http", Some(host))];
+    let mut add_names = |upstream: &'a Upstream| {
+        let gets_own_host = !site.preserve_host || upstream.has_fixed_host;
+        let origin = upstream.authority.to_str().ok().filter(|_| gets_own_host);
+        let scheme = if upstream.tls.is_some() { "https" } else { "http" };
+        let client_scheme = upstream.client_scheme.unwrap_or(client.scheme);
+        names.extend([(client_scheme, Some(host)), (scheme, origin), (client_scheme, origin)]);
+    };
+    if reply.upstream.is_shield {
+        // Any origin behind the shield may have written the links.
+        site.list_reachable_origins(client.matched).for_each(|origin| add_names(origin));
+    } else {
+        add_names(&reply.upstream);
+    }
     let targets = names.into_iter().filter_map(|(scheme, authority)| {
         let target = Uri::builder().scheme(scheme).authority(authority?);
         target.path_and_query(client.target.as_str()).build().ok()
@@ -250,7 +269,12 @@ pub(crate) async fn serve_and_store(
     // The origin has already evaluated the request's conditions and ranges.
     let plain_get = RequestView { method: &Method::GET, headers: &HeaderMap::new() };
     let age = arriving.head.current_age(now);
-    respond::from_arriving(&plain_get, &arriving, reader, age, &status)
+    let mut response =
+        respond::from_arriving(client.recipient(), &plain_get, &arriving, reader, age, &status);
+    if let Some(child) = &client.child {
+        add_for_fetched(core, child, &guard, &arriving.head, &arriving.surrogate, &mut response);
+    }
+    response
 }
 
 /// Lets the response to a GET or HEAD refresh, outdate or withdraw the variants cached under `key`.

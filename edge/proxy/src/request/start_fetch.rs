@@ -14,13 +14,12 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::request_head::Purpose;
 use crate::request::forward::{
     FullFetch, forward_request, rehearse_miss, reject_too_large, serve_miss,
 };
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{FetchPlan, Session, Step};
-use crate::request::unchanged_request::{must_pass_unchanged, record_shareability};
+use crate::request::unchanged_request::{choose_uncached_purpose, must_pass_unchanged};
 use crate::request::upgrade::open_tunnel;
 use crate::respond::from_store::forward_for_missing;
 use crate::state::request_context::RequestContext;
@@ -66,9 +65,7 @@ fn start_shared(
         if !must_pass_unchanged(&context, &key, &forward) {
             return serve_miss(&context, &key, forward, may_inline).await;
         }
-        let response = FullFetch::new(&context, &key, forward).forward_alone().await;
-        record_shareability(&context, &key, response.status(), response.headers());
-        response
+        FullFetch::new(&context, &key, forward).forward_alone().await
     })))
 }
 
@@ -82,8 +79,10 @@ fn start_pass(session: &mut Session<'_, '_>, reason: Fwd, limits: AccessEffects)
     }
     let (context, body) = take_request(session, limits);
     let body = RequestBody::new(body, limit, &session.state.peer.connection.rate);
-    let fetch =
-        || async move { forward_request(&context, body, Purpose::Pass, reason, None).await };
+    let fetch = || async move {
+        let purpose = choose_uncached_purpose(&context, &body);
+        forward_request(&context, body, purpose, reason, None).await
+    };
     Step::Respond(ResponseFuture::Pending(pin_in_place(fetch)))
 }
 

@@ -10,7 +10,8 @@
 //! - A request that may be signed is never changed.
 
 use http::header::{IF_MATCH, IF_UNMODIFIED_SINCE, RANGE};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
+use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::{CacheKey, strip_unkeyed};
 use meridian_edge_semantics::coding::has_only_known_codings;
@@ -19,6 +20,7 @@ use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::verdict::Source;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::request_head::Purpose;
 use crate::range::slices::is_cached;
 use crate::site::{Site, evaluate};
 use crate::state::request_context::RequestContext;
@@ -26,10 +28,31 @@ use crate::state::request_context::RequestContext;
 /// Whether a request has headers or parameters outside the cache key, apart from ranges and
 /// conditions.
 pub(crate) fn has_unkeyed_input(site: &Site, client: &ClientRequest) -> bool {
+    has_unkeyed_url(site, client) || !has_only_known_codings(&client.headers)
+}
+
+fn has_unkeyed_url(site: &Site, client: &ClientRequest) -> bool {
     client.has_override()
-        || !has_only_known_codings(&client.headers)
         || strip_unkeyed(&client.target, evaluate::query_policy(site, client.matched))
             .is_some_and(|keyed| keyed != client.target)
+}
+
+/// The purpose of a request whose response this edge does not cache. A child edge may still do so.
+pub(super) fn choose_uncached_purpose(
+    context: &RequestContext,
+    body: &RequestBody,
+) -> Purpose<'static> {
+    let RequestContext { core, site, client, .. } = context;
+    let Some(child) = &client.child else { return Purpose::Pass };
+    // For an older release, assume it of every request that it could have sent for its cache.
+    let is_shared = child.hop.is_shared.unwrap_or_else(|| {
+        client.method == Method::GET
+            && matches!(body, RequestBody::Empty)
+            && !core.is_rehearsal()
+            && !site.rules.bypasses(client.matched)
+            && !has_unkeyed_url(site, client)
+    });
+    if is_shared { Purpose::Relay } else { Purpose::Pass }
 }
 
 /// Whether a GET goes upstream alone and unchanged.

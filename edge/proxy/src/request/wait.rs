@@ -12,8 +12,9 @@ use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use crate::access_rules::decision::{AccessDecision, PendingDecision};
 use crate::access_rules::forward_auth;
 use crate::downstream::body::Body;
+use crate::downstream::client_request::Recipient;
 use crate::fetch::disk_read::{self, DiskLookup};
-use crate::request::route::{accept_edge, reject_unknown_host};
+use crate::request::route::accept_edge;
 use crate::request::session::{DiskRead, FetchPlan, MissingPurges, Phase, Suspended, Wait};
 
 /// The phase at which the request resumes, or its rejection.
@@ -32,8 +33,8 @@ pub(super) async fn finish_wait(suspended: &mut Suspended, wait: Wait) -> Resump
 /// Waits for the purges that a child edge requires. If they do not arrive in time, the request
 /// bypasses the cache.
 async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> Resumption {
-    let Suspended { core, site, request, state, edits, .. } = suspended;
-    let MissingPurges { child, cursor } = missing;
+    let Suspended { core, site, request, state, .. } = suspended;
+    let MissingPurges { mut child, cursor } = missing;
     let edge = &core.edge;
     // An edge without a control plane receives no purges, so waiting is useless.
     let protocol = edge.shield_protocol.as_ref().filter(|_| edge.ready_after.is_some());
@@ -43,13 +44,11 @@ async fn wait_for_purges(suspended: &mut Suspended, missing: MissingPurges) -> R
         let counter = if has_caught_up { &counters.caught_up } else { &counters.bypassed };
         core.meters.shield.increment(counter);
     }
-    let child = if has_caught_up { child } else { child.with_bypass() };
-    let sites = edge.sites.load();
-    let Some(current) = sites.by_name(&child.site) else {
-        edits.child = Some(Arc::new(child));
-        return Break(reject_unknown_host(core, request.method()));
-    };
-    *site = Arc::clone(accept_edge(current, request.headers(), state, child));
+    child.is_behind = !has_caught_up;
+    match accept_edge(core, &edge.sites.load(), request.method(), state, child) {
+        Ok(current) => *site = Arc::clone(current),
+        Err(rejection) => return Break(*rejection),
+    }
     Continue(Phase::Prepare)
 }
 
@@ -104,7 +103,13 @@ async fn wait_for_disk(suspended: &mut Suspended, read: DiskRead) -> Phase {
     let prefix = found.as_ref().and_then(|found| {
         let view = RequestView { method: request.method(), headers: request.headers() };
         match core.edge.store.select(key.as_str(), found, view.headers, core.now()) {
-            Lookup::Found(stored) => disk_read::find_unread_prefix(core, site, &view, &stored),
+            Lookup::Found(stored) => disk_read::find_unread_prefix(
+                core,
+                site,
+                Recipient::from_state(state),
+                &view,
+                &stored,
+            ),
             Lookup::UriMiss | Lookup::VaryMiss => None,
         }
     });

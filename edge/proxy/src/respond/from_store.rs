@@ -11,10 +11,10 @@ use meridian_edge_cache::store::key::{CacheKey, resource, scheme};
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Decision, Forward, Fwd};
 use meridian_edge_semantics::exchange::RequestView;
-use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
+use crate::downstream::client_request::Recipient;
 use crate::respond::{self, shield_headers};
 use crate::site::counters::LagAction;
 use crate::site::origin_links::rewrite_origin_links;
@@ -32,8 +32,7 @@ pub(crate) struct CacheHit<'a> {
     pub(crate) ttl: i64,
     /// The rules that match the request.
     pub(crate) matched: RuleSet,
-    /// Set if another edge of this CDN sent the request.
-    pub(crate) child: Option<&'a ChildEdge>,
+    pub(crate) recipient: Recipient<'a>,
 }
 
 pub(crate) fn serve_hit(
@@ -43,7 +42,7 @@ pub(crate) fn serve_hit(
     hit: &CacheHit<'_>,
     now: Instant,
 ) -> Response<Body> {
-    let CacheHit { key, stored, age, ttl, matched, child } = *hit;
+    let CacheHit { key, stored, age, ttl, matched, recipient } = *hit;
     core.record_for_estimate(key, || stored.weight());
     let lag = site.control_loss(matched, now).and_then(|_| {
         core.count_lag_action(site, LagAction::Served);
@@ -52,8 +51,8 @@ pub(crate) fn serve_hit(
     let status = site.cache_status(&core.edge.name, Some(key));
     let detail = lag.as_deref().or(stored.body().source());
     let status = CacheStatus { hit: true, ttl: Some(ttl), detail, ..status };
-    let mut response = respond::from_stored(core, site, request, stored, age, &status);
-    if child.is_none() {
+    let mut response = respond::from_stored(core, site, recipient, request, stored, age, &status);
+    if let Recipient::Client = recipient {
         let target = resource(key).split_targets().next().map_or("", |url| url.target);
         let authority = None; // the response was fetched with `default_host`
         rewrite_origin_links(
@@ -66,7 +65,7 @@ pub(crate) fn serve_hit(
         );
     }
     let mut response = core.count_response(site, hit_outcome(ttl), response);
-    shield_headers::add_for_cached(core, child, key, stored, &mut response);
+    shield_headers::add_for_cached(core, recipient, key, stored, &mut response);
     response
 }
 
@@ -82,8 +81,8 @@ pub(crate) fn serve_late_hit(
     let RequestContext { core, site, client, .. } = context;
     let key = key.as_str();
     let matched = client.matched;
-    let child = client.child.as_deref();
-    let hit = CacheHit { key, stored, age, ttl, matched, child };
+    let recipient = client.recipient();
+    let hit = CacheHit { key, stored, age, ttl, matched, recipient };
     let mut response = serve_hit(core, site, &context.view(), &hit, now);
     context.restore_query(&mut response);
     response

@@ -17,15 +17,15 @@ use meridian_edge_cache::store::header_lines::{HeaderFormat, HeaderLines, pack_h
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::coding::{AcceptEncoding, Coding, EncodingChoice, choose_encoding};
 use meridian_edge_semantics::derived::{
-    ClientCopy, derive_encoded, find_client_copy, forbids_transformation, vary_by_coding,
-    vary_by_dictionary,
+    ClientCopy, derive_encoded, find_client_copy, forbids_transformation,
+    has_edited_coding_headers, vary_by_coding, vary_by_dictionary,
 };
 use meridian_edge_semantics::dictionary::{USE_AS_DICTIONARY, add_id, set_pattern};
 use meridian_edge_semantics::exchange::RequestView;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_semantics::validate::{EntityTag, is_named_by_if_match};
-use meridian_edge_upstream::shield_protocol::SITE;
 
+use crate::downstream::client_request::Recipient;
 use crate::site::Site;
 use crate::state::Core;
 
@@ -42,16 +42,24 @@ pub(crate) struct Representation<'a, B, F: Clone> {
 pub(crate) fn select_cached<'a>(
     core: &Core,
     site: &Site,
+    recipient: Recipient<'_>,
     request: &RequestView<'_>,
     stored: &'a CacheObject,
 ) -> Option<Representation<'a, &'a StoredBody, HeaderLines>> {
-    // An edge behind this shield needs the unencoded body for its own deltas.
-    if stored.is_dictionary()
-        && request.headers.contains_key(SITE)
-        && let Some(Representation { head, allows_ranges, .. }) =
+    let Recipient::Edge(_) = recipient else {
+        return select_for_client(core, site, request, stored);
+    };
+    // The other edge compresses the body itself, after its own edits or for its own deltas.
+    let is_edited = has_edited_coding_headers(stored.head()) && stored.encodings().is_some();
+    if is_edited || stored.is_dictionary() {
+        if let Some(Representation { head, allows_ranges, .. }) =
             select_arriving(request, stored.head(), true)
-    {
-        return Some(Representation { head, body: stored.body(), allows_ranges });
+        {
+            return Some(Representation { head, body: stored.body(), allows_ranges });
+        }
+        if is_edited {
+            return Some(original(stored.head(), stored.body()));
+        }
     }
     select_for_client(core, site, request, stored)
 }

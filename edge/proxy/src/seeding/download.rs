@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use meridian_control_wire::seed::SeedUrl;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::request_body::RequestBody;
-use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use tokio::time::timeout;
 
 use crate::fetch::priority::Priority;

@@ -26,7 +26,7 @@ use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, ResponseView};
 use meridian_edge_semantics::verdict::Source;
-use meridian_edge_upstream::shield_protocol::FILL_CURSOR;
+use meridian_edge_upstream::hop_response::FILL_CURSOR;
 
 use crate::fetch;
 use crate::respond::negotiate;

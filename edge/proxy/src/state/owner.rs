@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_control_wire::traffic::Cause;
-use meridian_edge_cache::store::key::{CacheKey, resource};
+use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::Fwd;
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
+use meridian_edge_upstream::owner_key::OwnerKey;
 use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+use meridian_edge_upstream::shields::Shields;
 
 use crate::collapse::flight::Hop;
 use crate::downstream::client_request::ClientRequest;
@@ -33,7 +35,21 @@ pub fn find_owner(edge: &Edge, site: &Site, key: &str) -> Option<Arc<Upstream>> 
     if peers.others.is_empty() || !site.may_use_edges() {
         return None;
     }
-    peers.find_owner(resource(key), edge.clock.mono()).cloned()
+    let owner = peers.find_owner(OwnerKey::from_cache_key(key), edge.clock.mono())?;
+    // An owner would fetch the old response from a shield that has missed its invalidation.
+    let settings = edge.settings();
+    let mut parents = peers.select_shields(&settings.shields).all().iter().chain([owner]);
+    if parents.any(|parent| edge.peers.backlogs.affects(&parent.name, key)) {
+        return None;
+    }
+    Some(Arc::clone(owner))
+}
+
+/// The usable ones among `shields`, in order of preference for the cache key `key`.
+pub fn rank_shields<'a>(edge: &Edge, shields: &'a Shields, key: &str) -> Vec<&'a Arc<Upstream>> {
+    let mut ranked = shields.rank_for(OwnerKey::from_cache_key(key), edge.clock.mono());
+    ranked.retain(|shield| !edge.peers.backlogs.affects(&shield.name, key));
+    ranked
 }
 
 /// The place in the region cache of a request that needs `key` from upstream.

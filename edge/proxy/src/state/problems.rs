@@ -11,6 +11,7 @@ use meridian_control_client::traces;
 use meridian_control_wire::edge_status::MemoryPressure;
 use meridian_control_wire::node_problem::{NodeProblem, Problems, summarize};
 use meridian_edge_disk::DiskState;
+use meridian_edge_upstream::bypasses::BypassCause;
 use meridian_edge_upstream::resilience::breaker::{BreakerPhase, ForcedState};
 
 use crate::downstream::error_window::ErrorCounts;
@@ -42,6 +43,7 @@ pub fn list(edge: &Edge) -> Vec<NodeProblem> {
     }
     check_sites(edge, &mut history, now, &mut problems);
     check_upstreams(edge, &mut history, now, &mut problems);
+    check_bypasses(edge, now, &mut problems);
     check_memory(edge, &mut problems);
     check_disk(edge, &mut problems);
     check_certificates(edge, &mut problems);
@@ -226,6 +228,21 @@ fn check_upstreams(
         let message =
             format_args!("requests to this member of the region at {} fail", peer.address);
         problems.add("peer_unhealthy", &peer.name, message);
+    }
+}
+
+/// Reports owners and shields that work, but whose cache this edge cannot use.
+fn check_bypasses(edge: &Edge, now: Instant, problems: &mut Problems) {
+    let settings = edge.settings();
+    let peers = edge.peers.load();
+    for parent in peers.others.iter().chain(peers.select_shields(&settings.shields).all()) {
+        let Some((site, cause)) = parent.bypasses.find_lasting(now) else { continue };
+        let reason = match cause {
+            BypassCause::SiteMismatch => "the two edges have different versions of it",
+            BypassCause::PurgesBehind => "it lacks purges or site changes",
+        };
+        let message = format_args!("its cache is bypassed for the site {site}: {reason}");
+        problems.add("tier_bypassed", &parent.name, message);
     }
 }
 

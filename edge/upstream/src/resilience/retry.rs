@@ -67,6 +67,7 @@ pub fn decide_retry(
             FetchError::HttpResponseTimeout { .. } => context.is_repeatable && retry.timeouts,
             FetchError::ConnectionLimitReached { .. }
             | FetchError::DestinationUnavailable { .. }
+            | FetchError::SiteMismatch { .. }
             | FetchError::ConnectionWriteTimeout { .. }
             | FetchError::HttpResponseIncomplete { .. }
             | FetchError::HttpResponseHeaderSectionSize { .. }

@@ -24,6 +24,7 @@ use meridian_edge_semantics::verdict::Source;
 use crate::access_rules::function::decode::decode_bytes;
 use crate::access_rules::function::headers::hash_parts;
 use crate::downstream::body::Body;
+use crate::downstream::client_request::Recipient;
 use crate::fetch::storing::{build_entry, prepare_head};
 use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
@@ -110,6 +111,7 @@ impl CacheSlot<'_> {
         Some(respond::from_stored(
             core,
             site,
+            Recipient::Client,
             &view,
             &stored,
             stored.head().current_age(now),

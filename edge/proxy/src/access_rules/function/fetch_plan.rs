@@ -9,7 +9,7 @@ use meridian_edge_base::message::signed::is_signed;
 use meridian_edge_cache::store::key::REPLACES_QUERY;
 use meridian_edge_function::call::FunctionRequest;
 use meridian_edge_semantics::identity::is_credential_header;
-use meridian_edge_upstream::shield_protocol::BYPASSES_SHIELD;
+use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use url::Url;
 
 use crate::access_rules::function::headers::{ClientHeaders, hash_parts};

@@ -184,6 +184,9 @@ impl Attempts<'_> {
     #[cold]
     fn record_failure(&self, upstream: &Upstream, call: UpstreamCall, error: &FetchError) {
         debug!(upstream = upstream.name, %error, "no usable response");
+        if let FetchError::SiteMismatch { .. } = error {
+            return; // the edge works, and still serves other sites
+        }
         self.core.meters.edge.record(|| upstream.record_failure(error));
         if upstream.is_peer() {
             self.core.meters.edge.increment(&self.core.edge.peers.counters.failures);

@@ -13,7 +13,6 @@ use meridian_edge_upstream::s3::filter_request_headers;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::fetch::attempts::Attempts;
-use crate::fetch::edge_headers;
 use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::{ProxyIdentity, Purpose, build_request_head};
 use crate::fetch::upstream_order::{UpstreamOrder, is_read, pin_key};
@@ -34,9 +33,7 @@ impl<'a> Attempts<'a> {
             cdn_loop: &edge.cdn_loop,
             preserve_host: site.preserve_host,
             default_host: site.default_host.as_deref(),
-            forwards_host: !self.purpose.is_shared()
-                || (site.preserve_host && client.effective_host() == client.authority.as_deref())
-                || client.effective_host().is_some_and(|host| edge.is_configured_host(site, host)),
+            forwards_host: self.may_forward_host(),
         };
         let mut target = self.find_target();
         if let Some(path) = OriginPath::for_origin(site, client, upstream) {
@@ -64,7 +61,7 @@ impl<'a> Attempts<'a> {
             filter_request_headers(&mut request.headers);
         }
         if upstream.is_shield {
-            edge_headers::add_all(&mut request.headers, self.core, site, client, upstream, need);
+            self.write_hop(&mut request.headers, upstream, need);
         } else {
             let values = client.variable_values();
             site.rules.edit_upstream_headers(client.matched, &mut request.headers, &values);
@@ -75,6 +72,17 @@ impl<'a> Attempts<'a> {
         request.pin =
             pin_key(site, client, self.purpose).filter(|_| request.credentials().eq(own()));
         Ok(request)
+    }
+
+    /// See [`ProxyIdentity::forwards_host`].
+    fn may_forward_host(&self) -> bool {
+        let Self { core, site, client, purpose, .. } = *self;
+        if client.child.is_some() && !client.headers.contains_key("x-forwarded-host") {
+            return false; // the child has decided against it
+        }
+        !purpose.is_shared()
+            || (site.preserve_host && client.effective_host() == client.authority.as_deref())
+            || client.effective_host().is_some_and(|host| core.edge.is_configured_host(site, host))
     }
 
     /// The client's target, without unkeyed query parameters if the response is shared: it must not
@@ -90,8 +98,8 @@ impl<'a> Attempts<'a> {
     /// The last purge that another edge must have applied: this edge's own, or that of the peer
     /// whose purges it lacks.
     pub(super) fn find_required_cursor(&self) -> Option<Cursor> {
-        match self.client.child.as_ref().filter(|child| child.bypass) {
-            Some(child) => child.required_cursor.clone(),
+        match self.client.child.as_ref().filter(|child| child.is_out_of_step()) {
+            Some(child) => child.hop.required_cursor.clone(),
             None => self.core.edge.cursors.required_cursor(),
         }
     }

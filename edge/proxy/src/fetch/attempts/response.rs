@@ -1,11 +1,10 @@
 //! Turns the response head of an upstream into one that the edge can cache or forward.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
 use http::response::Parts;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header};
+use http::{HeaderValue, Response, StatusCode, Version, header};
 use meridian_control_wire::cursor::Cursor;
 use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::header_kinds::HeaderKinds;
@@ -16,15 +15,14 @@ use meridian_edge_semantics::validate::Validators;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::exchange::ConnectionLease;
 use meridian_edge_upstream::server::Upstream;
-use meridian_edge_upstream::shield_protocol::{ShieldCounters, is_from_shield, remove_internal};
-use meridian_edge_upstream::shield_response::ShieldFill;
+use meridian_edge_upstream::shield_protocol::remove_internal;
 
 use crate::downstream::tunnel::{OriginEnd, is_upgrade_to};
 use crate::fetch::affinity::offer_cookie;
 use crate::fetch::attempts::{Attempts, UncertainAge};
 use crate::fetch::origin_path::OriginPath;
 use crate::fetch::request_head::Purpose;
-use crate::state::{Core, owner};
+use crate::state::Core;
 
 impl Attempts<'_> {
     /// Converts an upstream response to the edge's own HTTP version, and cleans its headers.
@@ -37,11 +35,10 @@ impl Attempts<'_> {
         now: Instant,
     ) -> Result<Response<UpstreamBody>, FetchError> {
         let core = self.core;
-        let fill = self.read_shield_fill(upstream, response.headers(), need)?;
-        if upstream.is_peer() {
-            owner::record_report(core, self.client, response.headers());
-        }
         let (mut head, ()) = response.into_parts();
+        if upstream.is_shield {
+            self.read_hop(&mut head, upstream, need, now)?;
+        }
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             return match self.purpose {
                 Purpose::Upgrade(protocol) if is_upgrade_to(&head.headers, protocol) => {
@@ -63,7 +60,7 @@ impl Attempts<'_> {
             remove_internal(&mut head.headers);
         }
         // An edge of this CDN sends `Age`; other proxies may not.
-        if fill.is_none() && kinds.contains(HeaderKinds::PROXIED) {
+        if !upstream.is_shield && kinds.contains(HeaderKinds::PROXIED) {
             head.extensions.insert(UncertainAge);
         }
         self.restore_etag(&mut head);
@@ -75,9 +72,6 @@ impl Attempts<'_> {
             vary_by_origin(&mut head.headers);
         }
         core.edge.via.add(&mut head.headers, received);
-        if let Some(fill) = fill {
-            head.extensions.insert(fill);
-        }
         let body = UpstreamBody::new(lease, upstream, &mut head.headers, now);
         Ok(Response::from_parts(head, body))
     }
@@ -86,37 +80,12 @@ impl Attempts<'_> {
     /// §4.3.4).
     fn restore_etag(&self, head: &mut Parts) {
         if head.status == StatusCode::NOT_MODIFIED
-            && matches!(self.purpose, Purpose::Pass)
+            && self.purpose.keeps_conditions()
             && let Some(tag) = Validators::from_headers(&head.headers).etag
             && let Some(client_tag) = find_client_tag(&self.client.headers, &tag)
         {
             head.headers.insert(header::ETAG, client_tag.to_value());
         }
-    }
-
-    /// Purge state and lifetime of a response that came through a shield.
-    fn read_shield_fill(
-        &self,
-        upstream: &Upstream,
-        headers: &HeaderMap,
-        need: Option<&Cursor>,
-    ) -> Result<Option<ShieldFill>, FetchError> {
-        let Some(protocol) = self.core.edge.shield_protocol.as_ref().filter(|_| upstream.is_shield)
-        else {
-            return Ok(None);
-        };
-        if is_from_shield(headers) {
-            let cursors = &self.core.edge.cursors;
-            let discarded = ShieldCounters::default();
-            let counters = self.core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
-            return Ok(Some(ShieldFill::from_headers(headers, need, cursors, counters)));
-        }
-        // The upstream is not acting as a shield and has ignored the required purges, so its
-        // response may be of any age.
-        protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
-        let upstream = upstream.name.clone();
-        let reason = "it is not a shield of this edge: check the secret and the site";
-        Err(FetchError::HttpProtocolError { upstream, reason })
     }
 }
 

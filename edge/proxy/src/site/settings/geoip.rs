@@ -53,6 +53,10 @@ impl GeoIpResolver {
         self.header.as_ref() == Some(name)
     }
 
+    pub(crate) fn header(&self) -> Option<&HeaderName> {
+        self.header.as_ref()
+    }
+
     /// Whether a database file is configured.
     pub fn has_file(&self) -> bool {
         self.file.is_some()

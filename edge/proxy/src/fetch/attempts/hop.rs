@@ -1,0 +1,104 @@
+//! The child's side of a hop: what it sends to an owner or a shield, and how it reads the response.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use http::HeaderValue;
+use http::response::Parts;
+use meridian_control_wire::cursor::Cursor;
+use meridian_edge_base::error::FetchError;
+use meridian_edge_upstream::bypasses::BypassCause;
+use meridian_edge_upstream::hop_request::{HopKind, HopRequest};
+use meridian_edge_upstream::hop_response::{HopResponse, HopVerdict, is_legacy_response};
+use meridian_edge_upstream::request_headers::RequestHeaderLines;
+use meridian_edge_upstream::server::Upstream;
+use meridian_edge_upstream::shield_protocol::{REHEARSAL, ShieldCounters, is_from_shield};
+use meridian_edge_upstream::shield_response::ShieldFill;
+
+use crate::downstream::uncounted::{COUNTED_BY_PEER, UNCOUNTED};
+use crate::fetch::affinity::NewCookie;
+use crate::fetch::attempts::Attempts;
+use crate::fetch::upstream_order::is_read;
+use crate::state::{RequestSource, owner};
+
+impl Attempts<'_> {
+    /// Adds the headers for `parent`, whose cache must have the purges up to `required`.
+    pub(super) fn write_hop(
+        &self,
+        headers: &mut RequestHeaderLines,
+        parent: &Upstream,
+        required: Option<&Cursor>,
+    ) {
+        let Self { core, site, client, purpose, .. } = *self;
+        let Some(protocol) = &core.edge.shield_protocol else { return };
+        let hop = HopRequest {
+            kind: if parent.is_peer() { HopKind::ToOwner } else { HopKind::ToShield },
+            site: site.name.clone(),
+            fingerprint: Some(site.fingerprint.to_wire(&protocol.digest)),
+            rollout: site.stage.as_ref().map(|stage| stage.id),
+            required_cursor: required.cloned(),
+            is_shared: Some(purpose.is_shared()),
+            client_targets: client.client_targets.clone(),
+            function_key: client.function_key.clone(),
+            visitor: client.visitor.format(),
+            client: Some(client.address),
+        };
+        protocol.write_request(&hop, headers);
+        let yes = HeaderValue::from_static("yes");
+        match core.source {
+            RequestSource::Rehearsal => headers.set(&REHEARSAL, &yes),
+            RequestSource::Console => headers.set(&UNCOUNTED, &yes),
+            _ if parent.is_peer() => headers.set(&UNCOUNTED, &COUNTED_BY_PEER),
+            RequestSource::Client | RequestSource::Seeding | RequestSource::Peer => {}
+        }
+    }
+
+    /// Moves what `parent` has decided into the extensions of `head`.
+    ///
+    /// # Errors
+    /// If the response must not be used.
+    pub(super) fn read_hop(
+        &self,
+        head: &mut Parts,
+        parent: &Upstream,
+        required: Option<&Cursor>,
+        now: Instant,
+    ) -> Result<(), FetchError> {
+        let Self { core, site, client, .. } = *self;
+        let Some(protocol) = &core.edge.shield_protocol else { return Ok(()) };
+        if !is_from_shield(&head.headers) {
+            // It has ignored the required purges, so its response may be of any age.
+            protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
+            let reason = "it is not a shield of this edge: check the secret and the site";
+            return Err(FetchError::HttpProtocolError { upstream: parent.name.clone(), reason });
+        }
+        let hop = HopResponse::read(&head.headers);
+        // An older release does not compare sites, and may have a route whose access rule has not
+        // arrived here.
+        let may_differ = is_legacy_response(&head.headers)
+            && is_read(client)
+            && site.control_loss(client.matched, now).is_some();
+        if hop.verdict == HopVerdict::Declined || may_differ {
+            protocol.counters.rejected.fetch_add(1, Ordering::Relaxed);
+            parent.bypasses.record(&site.name, BypassCause::SiteMismatch, now);
+            return Err(FetchError::SiteMismatch { upstream: parent.name.clone() });
+        }
+        parent.bypasses.clear(&site.name, BypassCause::SiteMismatch);
+        if hop.is_behind {
+            parent.bypasses.record(&site.name, BypassCause::PurgesBehind, now);
+        } else if is_read(client) {
+            // For other methods, the parent does not check its purges.
+            parent.bypasses.clear(&site.name, BypassCause::PurgesBehind);
+        }
+        if parent.is_peer() {
+            owner::record_report(core, client, &head.headers);
+        }
+        let discarded = ShieldCounters::default();
+        let counters = core.meters.shield.select(&protocol.counters).unwrap_or(&discarded);
+        head.extensions.insert(ShieldFill::new(&hop, required, &core.edge.cursors, counters));
+        if let Some(cookie) = hop.affinity_cookie {
+            head.extensions.insert(NewCookie(cookie));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! What an owner or a shield has decided about a response, as it crosses the hop to its child.
+//!
+//! The other headers are those of the origin: only the client's edge applies the rules for clients.
+
+use std::time::Duration;
+
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+
+const VERDICT: HeaderName = HeaderName::from_static("meridian-verdict");
+pub const FILL_CURSOR: HeaderName = HeaderName::from_static("meridian-fill-cursor");
+const LIFETIME: HeaderName = HeaderName::from_static("meridian-lifetime");
+const AFFINITY: HeaderName = HeaderName::from_static("meridian-affinity");
+const BEHIND: HeaderName = HeaderName::from_static("meridian-behind");
+/// How releases before 0.5.0 mark a last-resort copy.
+const LAST_RESORT: HeaderName = HeaderName::from_static("meridian-last-resort");
+
+/// A cursor that no edge knows, so the child neither caches the response nor renews the stamp of
+/// its own.
+pub const UNKNOWN_CURSOR: HeaderValue = HeaderValue::from_static("unconfirmed");
+
+const YES: HeaderValue = HeaderValue::from_static("yes");
+
+/// Who may get a response. The child may narrow this, but never widen it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HopVerdict {
+    /// All clients that its headers and the site allow.
+    Shared,
+    /// One client, whatever its headers say.
+    Personal,
+    /// One client, in place of an error.
+    LastResort,
+    /// One client. The parent has made this error itself, so rules for responses do not apply.
+    Error,
+    /// Nobody: the parent has another version of the site, and has sent nothing upstream.
+    Declined,
+}
+
+impl HopVerdict {
+    const fn token(self) -> &'static str {
+        match self {
+            Self::Shared => "shared",
+            Self::Personal => "personal",
+            Self::LastResort => "last-resort",
+            Self::Error => "error",
+            Self::Declined => "declined",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HopResponse {
+    pub verdict: HopVerdict,
+    /// The position in the change stream whose purges the response takes into account.
+    pub fill_cursor: Option<HeaderValue>,
+    /// The TTL at the parent, counted like `Age`, so that a second tier does not double it.
+    pub lifetime: Option<Duration>,
+    /// The `Set-Cookie` for session affinity, if the response is not cached.
+    pub affinity_cookie: Option<HeaderValue>,
+    /// The parent has bypassed its cache, because it lacks the required purges.
+    pub is_behind: bool,
+}
+
+impl HopResponse {
+    /// For a response that the child must not cache.
+    pub const fn uncacheable(verdict: HopVerdict) -> Self {
+        Self {
+            verdict,
+            fill_cursor: Some(UNKNOWN_CURSOR),
+            lifetime: Some(Duration::ZERO),
+            affinity_cookie: None,
+            is_behind: false,
+        }
+    }
+
+    pub(crate) fn write(self, headers: &mut HeaderMap) {
+        let Self { verdict, fill_cursor, lifetime, affinity_cookie, is_behind } = self;
+        let values = [
+            (VERDICT, Some(HeaderValue::from_static(verdict.token()))),
+            (LAST_RESORT, (verdict == HopVerdict::LastResort).then_some(YES)),
+            (FILL_CURSOR, fill_cursor),
+            (LIFETIME, lifetime.map(|lifetime| lifetime.as_secs().into())),
+            (AFFINITY, affinity_cookie),
+            (BEHIND, is_behind.then_some(YES)),
+        ];
+        for (name, value) in values {
+            if let Some(value) = value {
+                headers.insert(name, value);
+            }
+        }
+    }
+
+    pub fn read(headers: &HeaderMap) -> Self {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let verdict = match text(VERDICT) {
+            _ if headers.contains_key(LAST_RESORT) => HopVerdict::LastResort,
+            Some("shared") => HopVerdict::Shared,
+            Some("error") => HopVerdict::Error,
+            Some("declined") => HopVerdict::Declined,
+            // Without a verdict, the parent's rules may have edited `Vary` and the tags.
+            Some(_) | None => HopVerdict::Personal,
+        };
+        Self {
+            verdict,
+            fill_cursor: headers.get(FILL_CURSOR).cloned(),
+            lifetime: text(LIFETIME).and_then(|text| text.parse().ok()).map(Duration::from_secs),
+            affinity_cookie: headers.get(AFFINITY).cloned(),
+            is_behind: headers.contains_key(BEHIND),
+        }
+    }
+}
+
+/// Whether a parent's response is from a release before 0.5.0.
+pub fn is_legacy_response(headers: &HeaderMap) -> bool {
+    !headers.contains_key(VERDICT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_what_it_writes() {
+        use HopVerdict::{Declined, Error, LastResort, Personal, Shared};
+        for verdict in [Shared, Personal, LastResort, Error, Declined] {
+            let sent = HopResponse {
+                verdict,
+                fill_cursor: Some(HeaderValue::from_static("c7")),
+                lifetime: Some(Duration::from_secs(60)),
+                affinity_cookie: Some(HeaderValue::from_static("server=1")),
+                is_behind: verdict == Shared,
+            };
+            let mut headers = HeaderMap::new();
+            sent.clone().write(&mut headers);
+            assert_eq!(HopResponse::read(&headers), sent);
+        }
+    }
+
+    #[test]
+    fn a_missing_or_unknown_verdict_is_personal() {
+        for headers in [HeaderMap::new(), HeaderMap::from_iter([(VERDICT, YES)])] {
+            assert_eq!(HopResponse::read(&headers).verdict, HopVerdict::Personal);
+        }
+    }
+}
