@@ -24,7 +24,7 @@ use meridian_control_wire::frame::Frame;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use meridian_control_wire::site_purge::find_host;
 use meridian_edge_proxy::site::Sites;
-use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, SiteDigest};
+use meridian_edge_proxy::site::fingerprint::{EdgeOrigins, Fingerprint};
 use meridian_edge_proxy::state::Edge;
 use serde_json::Value;
 use tracing::info;
@@ -273,10 +273,10 @@ impl Draft<'_> {
 
     /// Whether the cached responses of a site must not be used after this change.
     fn is_outdated(&self, before: &SiteConfig, after: Option<&SiteConfig>) -> bool {
-        let digest = |site| SiteDigest::new(site, &self.origins);
+        let hash = |site| Fingerprint::new(site, &self.origins);
         // While resuming, `end_resuming` compares with the journal instead.
         !self.registry.is_resuming.load(Ordering::Relaxed)
-            && after.is_none_or(|after| !digest(before).is_compatible(&digest(after)))
+            && after.is_none_or(|after| !hash(before).local().is_compatible(hash(after).local()))
     }
 
     fn commit(mut self) {

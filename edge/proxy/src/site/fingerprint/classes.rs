@@ -9,7 +9,7 @@
 //! | retained | TTLs, headers for clients, how a body is stored | applies from the next fetch |
 //! | none | nothing that is cached | applies from the next request |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 
 use meridian_config::edge::{Site, Upstream};
@@ -24,10 +24,13 @@ use meridian_config::site_rule::{FieldTest, SiteRule, When};
 use meridian_config::units::Address;
 use meridian_edge_semantics::policy::Policy;
 
-use crate::site::build_policy;
+use crate::site::fingerprint::digest::{OriginDigest, SiteDigest};
 use crate::site::fingerprint::encoder::{Encoder, hash_text};
-use crate::site::fingerprint::{EdgeOrigins, OriginDigest, SiteDigest};
+use crate::site::policy::build_policy;
 use crate::site::rules::is_named_in_key;
+
+/// The `[[origin]]` tables of an edge, by name.
+pub type EdgeOrigins<'c> = HashMap<&'c str, &'c Upstream>;
 
 /// Between which versions of a site a digest is compared.
 #[derive(Clone, Copy)]

@@ -171,3 +171,23 @@ fn the_header_is_keyed_and_bounded() {
         assert!(!fingerprint.accepts_wire(invalid, KEY));
     }
 }
+
+/// Another hash would empty all disks at an upgrade, and make old and new edges decline each other.
+#[test]
+fn hashes_stay_the_same_across_releases() {
+    let fingerprint = build_fingerprint(
+        "hosts = ['h']\ntag_headers = ['T']\n[[rule]]\nwhen.path = ['/a/*']\n\
+         when.network = ['10.0.0.0/8']\nwhen.header = [{ name = 'a', regex = 'b' }]\n\
+         origin = 'http://r/v2'\nset_cookie = 'strip'\nrequest_set = ['a: b']",
+    );
+    assert_eq!(fingerprint.to_wire(KEY), "723905792d322ef2 p.db75ca9b1a7c0be0.38c1788d225988c0");
+    let journal = [
+        ("a", 0xa19a_99ef_a2fc_74aa),
+        ("a member a3e60205b8dfe414", 0),
+        ("a primary 951445c569ea6709", 0x223c_4f64_1e75_5fa0),
+    ];
+    assert_eq!(
+        fingerprint.local().to_journal("a"),
+        journal.map(|(entry, hash)| (entry.to_owned(), hash))
+    );
+}

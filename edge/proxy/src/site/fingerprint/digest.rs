@@ -1,0 +1,115 @@
+//! Compares the hashes of two versions of a site, and writes them for the journal and for hops.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::HeaderValue;
+
+use crate::site::fingerprint::encoder::hash_with_key;
+
+/// Max number of origins that a child names. Each takes 36 bytes.
+const MAX_WIRE_ORIGINS: usize = 16;
+
+/// The comparable form of a site.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct SiteDigest {
+    /// A hash of the keys for content and audience.
+    pub(super) settings: u64,
+    /// Hashes of what may be added but not removed, such as hosts.
+    pub(super) members: BTreeSet<u64>,
+    /// The primary and backup origins, by a hash of their server.
+    pub(super) origins: BTreeMap<u64, OriginDigest>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct OriginDigest {
+    pub(super) is_primary: bool,
+    /// A hash of what selects the content at that server.
+    pub(super) settings: u64,
+}
+
+impl SiteDigest {
+    /// Whether `new` may use the responses that were cached for this version.
+    pub fn is_compatible(&self, new: &Self) -> bool {
+        let origins = self.origins.iter();
+        let mut kept = origins.filter_map(|(server, old)| Some((old, new.origins.get(server)?)));
+        self.settings == new.settings
+            && self.members.is_subset(&new.members)
+            && kept.clone().all(|(old, new)| old.settings == new.settings)
+            // A common backup, which may be an error page, says nothing about the other origins.
+            && kept.any(|(old, new)| old.is_primary || new.is_primary)
+    }
+
+    /// The entries for the purge journal. Site names contain no spaces.
+    pub fn to_journal(&self, site: &str) -> Vec<(String, u64)> {
+        let mut entries = vec![(site.to_owned(), self.settings)];
+        entries.extend(self.members.iter().map(|member| (format!("{site} member {member:x}"), 0)));
+        for (server, origin) in &self.origins {
+            let role = if origin.is_primary { "primary" } else { "backup" };
+            entries.push((format!("{site} {role} {server:x}"), origin.settings));
+        }
+        entries
+    }
+
+    /// Reads [`Self::to_journal`]. `None`: the site is missing, or has an unknown entry.
+    pub fn from_journal(site: &str, journal: &BTreeMap<String, u64>) -> Option<Self> {
+        let mut digest = Self { settings: *journal.get(site)?, ..Self::default() };
+        let prefix = format!("{site} ");
+        for (entry, &settings) in journal.range(prefix.clone()..) {
+            let Some(entry) = entry.strip_prefix(&prefix) else { break };
+            let (role, hash) = entry.split_once(' ')?;
+            let hash = parse_hash(hash)?;
+            match role {
+                "member" => {
+                    digest.members.insert(hash);
+                }
+                "primary" | "backup" => {
+                    let is_primary = role == "primary";
+                    digest.origins.insert(hash, OriginDigest { is_primary, settings });
+                }
+                _ => return None,
+            }
+        }
+        Some(digest)
+    }
+
+    /// Omits the members: either edge may be the first to add one.
+    pub(super) fn apply_key(&self, key: &[u8; 32]) -> Self {
+        let origins = self.origins.iter().map(|(server, origin)| {
+            let settings = hash_with_key(key, origin.settings);
+            (hash_with_key(key, *server), OriginDigest { settings, ..*origin })
+        });
+        Self {
+            settings: hash_with_key(key, self.settings),
+            members: BTreeSet::new(),
+            origins: origins.collect(),
+        }
+    }
+
+    /// `SETTINGS p.SERVER.SETTINGS b.SERVER.SETTINGS`, with the primary origins first.
+    pub(super) fn format_wire(&self) -> HeaderValue {
+        let mut origins: Vec<_> = self.origins.iter().collect();
+        origins.sort_by_key(|(_, origin)| !origin.is_primary);
+        let mut text = format!("{:x}", self.settings);
+        text.extend(origins.iter().take(MAX_WIRE_ORIGINS).map(|(server, origin)| {
+            let role = if origin.is_primary { 'p' } else { 'b' };
+            format!(" {role}.{server:x}.{:x}", origin.settings)
+        }));
+        HeaderValue::try_from(text).expect("it has only visible characters and spaces")
+    }
+
+    pub(super) fn parse_wire(text: &[u8]) -> Option<Self> {
+        let mut words = str::from_utf8(text).ok()?.split(' ');
+        let mut digest = Self { settings: parse_hash(words.next()?)?, ..Self::default() };
+        for word in words.take(MAX_WIRE_ORIGINS) {
+            let (role, hashes) = word.split_once('.')?;
+            let (server, settings) = hashes.split_once('.')?;
+            let origin = OriginDigest { is_primary: role == "p", settings: parse_hash(settings)? };
+            digest.origins.insert(parse_hash(server)?, origin);
+        }
+        Some(digest)
+    }
+}
+
+fn parse_hash(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}
