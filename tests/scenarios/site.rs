@@ -1,6 +1,7 @@
 //! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
 mod applications;
+pub(crate) mod changes;
 mod files;
 mod outage_report;
 mod secrets;
