@@ -1,17 +1,18 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
-release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 applications
-    deployments seed-{2..6} simulation-{1..4} platforms)
+release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
+    applications deployments seed-{2..6} simulation-{1..4} platforms)
 
 # Upgrades a running cluster of a released commit, under load.
 upgrade_release() { # COMMIT
-    local source=$target/released/$1 mode
+    local source=$target/released/$1 mode modes=(cp ap)
+    [[ $1 != 68695bb8 ]] || modes+=(tiers) # earlier releases have no region cache
     mkdir -p "$source"
     git archive "$1" | tar -x -C "$source"
     (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
     cargo build --locked --release -p meridian
-    for mode in cp ap; do
+    for mode in "${modes[@]}"; do
         tests/upgrade/released "$source/target/release/meridian" "$target/release/meridian" "$mode"
     done
 }

@@ -4,6 +4,7 @@
 //! and its answers to `client.sh`, a client written for it. Answers may get more fields; what was
 //! recorded must still be there.
 
+mod disk;
 mod joined;
 
 use std::fs;

@@ -113,15 +113,28 @@ async fn nodes_return_to_a_restored_cluster_and_no_request_fails() {
 
 #[tokio::test]
 async fn a_backup_of_0_3_0_becomes_a_new_cluster() {
-    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/00dd6080/backup.json");
+    let restored = restore_released_backup("00dd6080", &["--origin-networks", "127.0.0.0/8"]).await;
+    assert!(restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
+#[tokio::test]
+async fn a_backup_of_0_4_0_restores_its_cluster() {
+    let restored = restore_released_backup("68695bb8", &[]).await;
+    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
+/// Checks that the recorded site, its secret and the drain return. Returns the output of `init`.
+async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput {
+    let backup =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}/backup.json"));
     let mut cluster = InitCluster::start().await;
     let key = cluster.home().join("key");
     write_key(&key, "the-encryption-key-of-the-recorded-backup");
     cluster.node_mut("fra-1").stop(Signal::TERM).await;
     let replica = cluster.node_mut("control-1");
     lose_replica(replica).await;
-    let restored = restore(replica, &backup, &key, &["--origin-networks", "127.0.0.0/8"]).await;
-    assert!(restored.status.success() && restored.stderr.contains("new cluster"), "{restored:?}");
+    let restored = restore(replica, &backup, &key, flags).await;
+    assert!(restored.status.success(), "{restored:?}");
     replica.start().await;
 
     let origin = ScriptedOrigin::start().await;
@@ -132,4 +145,5 @@ async fn a_backup_of_0_3_0_becomes_a_new_cluster() {
     assert_eq!(cluster.node("fra-1").get("/").await.text(), "page");
     assert_eq!(origin.requests("/")[0].header("x-key"), Some("recorded-secret"));
     assert!(cluster.run(&["region", "nrt"]).await.stdout.contains("drained"));
+    restored
 }
