@@ -107,6 +107,7 @@ async fn a_rule_that_denies_everything_stays_in_the_first_region_and_rolls_back(
 async fn an_origin_outage_rolls_nothing_back() {
     let (world, edges) = start_regions(&[]).await;
     world.origin.script("/down", status(500).header("cache-control", "no-store"));
+    put_site(&world, "old", "", "").await; // drops the `default_host` of `up`, which purges
     put_site(&world, "new", "", "--stages nrt,fra --hold 0s --min-requests 50 --detach").await;
     run_under_load(&edges[..1], "/", await_status(&world, r#""stage":1"#)).await;
     world.keep(&edges[1], &["/"]).await;
