@@ -3,6 +3,7 @@
 mod access;
 mod buckets;
 mod conformance;
+mod differential;
 mod hostile;
 mod https;
 mod matrix;

@@ -65,9 +65,14 @@ impl Replica {
         )
     }
 
+    /// A client of its API.
+    pub fn control(&self) -> Control {
+        Control::for_url(&format!("http://{}", self.address()), TOKEN)
+    }
+
     /// Drains the edge `name`. It still uses its region cache, but owns no URL.
     pub async fn drain_edge(&self, name: &str) {
-        let control = Control::for_url(&format!("http://{}", self.address()), TOKEN);
+        let control = self.control();
         let target = format!("/v1/edges/{name}/intent");
         let headers = [("content-type", "application/json")];
         let reply = control.call(Method::PUT, &target, &headers, r#"{"state":"drained"}"#).await;
