@@ -30,6 +30,8 @@ pub enum InjectedFault {
     VoteWithoutRecovery = 7,
     /// A rollout ignores the errors that edges report.
     BlindRollouts = 8,
+    /// Edges do not get the lineage of the log, so they cannot compare cursors across elections.
+    NoLineage = 9,
 }
 
 static ACTIVE: AtomicU8 = AtomicU8::new(0);

@@ -10,6 +10,7 @@
 //! - Dropping old incarnations makes cursors foreign, never the other way round.
 
 use meridian_control_wire::cursor::{Cursor, CursorData, CursorPosition};
+use meridian_control_wire::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 
 use crate::store::CursorState;
@@ -71,6 +72,13 @@ impl Incarnations {
         CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }.encode()
     }
 
+    /// What edges need to compare cursors across incarnations; `None` until there are two.
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        let cluster = self.cluster.filter(|_| self.list.len() > 1)?;
+        let ends = self.iter().zip(self.iter().skip(1)).map(|(ended, next)| (ended.id, next.start));
+        Some(Lineage { cluster, current: self.current(), ends: ends.collect() })
+    }
+
     /// Checks whether `cursor` belongs to this history, whose last entry is `last`.
     pub(crate) fn cursor_state(&self, cursor: &Cursor, last: u64) -> CursorState {
         let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) =
@@ -130,6 +138,8 @@ mod tests {
         ];
         for (cursor, want) in rows {
             assert_eq!(restored.cursor_state(&cursor, last), want, "{:?}", cursor.decode());
+            let covers = restored.lineage().unwrap().covers(&restored.cursor(last), &cursor);
+            assert_eq!(covers == Some(true), want != CursorState::Foreign, "edges agree: {cursor}");
         }
     }
 

@@ -34,6 +34,7 @@ use bytes::Bytes;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::Frame;
+use meridian_control_wire::lineage::Lineage;
 use parking_lot::{Mutex, MutexGuard};
 use redb::Durability;
 use serde_json::Value;
@@ -475,6 +476,10 @@ impl Machine {
     pub(crate) fn cursor_state(&self, cursor: &Cursor) -> CursorState {
         let state = self.lock_state();
         state.incarnations.cursor_state(cursor, state.marks.last)
+    }
+
+    pub(crate) fn lineage(&self) -> Option<Lineage> {
+        self.lock_state().incarnations.lineage()
     }
 
     /// The cursor of an entry.

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use meridian_config::control::Control;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::lineage::Lineage;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -308,6 +309,10 @@ impl ControlStore for SingleStore {
 
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(std::future::ready(Ok(self.machine.cursor_state(cursor))))
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        self.machine.lineage()
     }
 
     fn cursor(&self, seq: u64) -> Cursor {

@@ -17,6 +17,7 @@ use meridian_config::units::{CODE_PREFIX, NodeName};
 use meridian_control_tls::site_tls::is_for_edges;
 use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Mode, SnapItem};
+use meridian_control_wire::lineage::Lineage;
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
 use serde::{Deserialize, Serialize};
@@ -290,6 +291,10 @@ pub trait ControlStore: std::fmt::Debug + Send + Sync {
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState>;
     /// The cursor of an entry.
     fn cursor(&self, seq: u64) -> Cursor;
+    /// The incarnations of the log, if it has several.
+    fn lineage(&self) -> Option<Lineage> {
+        None
+    }
     /// The current status.
     fn state(&self) -> StoreState;
     /// Watches the number of the last entry.

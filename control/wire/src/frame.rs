@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cursor::{Cursor, Position};
+use crate::lineage::Lineage;
 use crate::operation::{Operation, selectors};
 use crate::selector::Selector;
 
@@ -34,6 +35,8 @@ pub const VERSION: u32 = 1;
 pub enum Frame {
     /// The first frame: the replica and its version.
     Hello(Hello),
+    /// The incarnations of the log. Precedes the first cursor of each one that has a predecessor.
+    Lineage(Lineage),
     /// Starts a snapshot, whose frames replace the edge's state.
     SnapBegin {
         /// The cursor after the snapshot.
@@ -190,7 +193,11 @@ impl Frame {
             | Self::Op { cursor, .. }
             | Self::Config { cursor, .. }
             | Self::Bookmark { cursor } => Some(cursor),
-            Self::Hello(_) | Self::SnapBegin { .. } | Self::SnapItem(_) | Self::Bye(_) => None,
+            Self::Hello(_)
+            | Self::Lineage(_)
+            | Self::SnapBegin { .. }
+            | Self::SnapItem(_)
+            | Self::Bye(_) => None,
         }
     }
 
@@ -200,6 +207,7 @@ impl Frame {
             Self::Hello(hello) => {
                 write_event(out, "hello", None, &Versioned { version: VERSION, hello })
             }
+            Self::Lineage(lineage) => write_event(out, "lineage", None, lineage),
             Self::SnapBegin { cursor, purge_all } => {
                 let cursor = cursor.clone();
                 let purge_all = *purge_all;
@@ -324,6 +332,7 @@ fn parse_frame(text: &str) -> Result<Option<Frame>, WireError> {
     };
     Ok(Some(match event {
         "hello" => Frame::Hello(parse_hello(&data)?),
+        "lineage" => Frame::Lineage(parse_json(event, &data)?),
         "snap-begin" => {
             let SnapBeginData { cursor, purge_all } = parse_json(event, &data)?;
             Frame::SnapBegin { cursor, purge_all }

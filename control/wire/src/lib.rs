@@ -5,7 +5,8 @@
 //!   which edges a purge waits for; [`tag`]: the syntax of tags
 //! - [`plugin_purge`]: purges as plugins send them; [`pattern`]: their URL patterns;
 //!   [`site_purge`]: their sites
-//! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it
+//! - [`frame`]: the stream to an edge. [`cursor`]: an edge's position in it; [`lineage`]:
+//!   positions across elections
 //! - [`observation`]: the state of an edge as seen by single replicas
 //! - [`front_tls`]: certificates of sites for front doors
 //! - [`peers`]: the edges that an edge fetches from, and the owner of a URL
@@ -49,6 +50,7 @@ pub mod front_tls;
 pub mod function;
 pub mod join;
 pub mod limits;
+pub mod lineage;
 pub mod members;
 pub mod node_problem;
 pub mod observation;

@@ -345,7 +345,7 @@ impl ChangeStream {
         let edge = &self.edge;
         let mut progress = self.progress();
         let is_progress = match &frame {
-            Frame::Hello(_) | Frame::Bye(_) => false,
+            Frame::Hello(_) | Frame::Lineage(_) | Frame::Bye(_) => false,
             Frame::Bookmark { cursor } => {
                 progress.cursor.as_ref() != Some(&progress.merge_cursor(cursor.clone()))
             }
@@ -365,6 +365,7 @@ impl ChangeStream {
                 progress.merges_cursors = hello.mode == Mode::Ap;
                 progress.received_keys.clear();
             }
+            Frame::Lineage(_) => {}
             Frame::SnapBegin { purge_all, cursor } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);

@@ -14,6 +14,7 @@ use meridian_config::control::etcd::Etcd as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys;
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::lineage::Lineage;
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -215,6 +216,10 @@ impl ControlStore for EtcdStore {
 
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(self.check_cursor(cursor))
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        self.machine.lineage()
     }
 
     fn cursor(&self, seq: u64) -> Cursor {

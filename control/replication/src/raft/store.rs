@@ -15,6 +15,7 @@ use meridian_config::control::raft::Raft as Limits;
 use meridian_config::units::NodeName;
 use meridian_control_node::sys::{self, millis};
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::lineage::Lineage;
 use openraft::alias::LogIdOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
@@ -363,6 +364,10 @@ impl ControlStore for RaftStore {
 
     fn cursor_state<'s>(&'s self, cursor: &'s Cursor) -> StoreFuture<'s, CursorState> {
         Box::pin(self.check_cursor(cursor))
+    }
+
+    fn lineage(&self) -> Option<Lineage> {
+        self.machine.lineage()
     }
 
     fn cursor(&self, seq: u64) -> Cursor {

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{Bye, ByeReason, Frame, FrameDecoder, Hello, MAX_FRAME, Mode, SnapItem, WireError};
 use crate::cursor::{Cursor, Position};
+use crate::lineage::Lineage;
 use crate::operation::Operation;
 use crate::selector::{MAX_SELECTORS, MAX_TEXT, Selector};
 
@@ -44,6 +45,11 @@ fn golden() -> Vec<(Frame, &'static str)> {
             Frame::Hello(hello),
             "event: hello\ndata: {\"version\":1,\"server\":\"control-1\",\"mode\":\"cp\",\
              \"incarnation\":3,\"low_water\":\"00000000000000000017\",\"heartbeat_ms\":250}\n\n",
+        ),
+        (
+            Frame::Lineage(Lineage { cluster: [7; 16], current: 3, ends: [(2, 9)].into() }),
+            "event: lineage\ndata: {\"cluster\":[7,7,7,7,7,7,7,7,7,7,7,7,7,7,7,7],\
+             \"current\":3,\"ends\":{\"2\":9}}\n\n",
         ),
         (
             Frame::SnapBegin { cursor: cursor("c1"), purge_all: true },
