@@ -62,6 +62,10 @@ pub(crate) fn edge(name: &str) -> String {
     format!("{name}:8080")
 }
 
+/// The ports of the two origins of the quiet period.
+pub(crate) const OLD_ORIGIN: u16 = 8071;
+pub(crate) const NEW_ORIGIN: u16 = 8072;
+
 /// The only token, for everything.
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -89,12 +93,14 @@ pub(crate) enum Broken {
     LastWriteWins,
     /// Edges do not notice a frozen shield.
     NoProbes,
+    /// The operator adds an origin instead of replacing the old one, so edges keep its pages.
+    OldOriginKept,
     /// A fault within the replicas.
     Replicas(fault_injection::InjectedFault),
 }
 
 /// All faults by name.
-const BROKEN: [(&str, Broken); 13] = [
+const BROKEN: [(&str, Broken); 15] = [
     ("local-reads", Broken::LocalReads),
     ("lying-disks", Broken::LyingDisks),
     ("bookmark-first", Broken::Replicas(fault_injection::InjectedFault::BookmarkFirst)),
@@ -105,6 +111,8 @@ const BROKEN: [(&str, Broken); 13] = [
     ("hasty-clock", Broken::Replicas(fault_injection::InjectedFault::WallClockExpiry)),
     ("vote-at-once", Broken::Replicas(fault_injection::InjectedFault::VoteWithoutRecovery)),
     ("blind-rollouts", Broken::Replicas(fault_injection::InjectedFault::BlindRollouts)),
+    ("no-lineage", Broken::Replicas(fault_injection::InjectedFault::NoLineage)),
+    ("old-origin-kept", Broken::OldOriginKept),
     ("no-probes", Broken::NoProbes),
     ("no-staleness", Broken::NoStaleness),
     ("last-write-wins", Broken::LastWriteWins),
@@ -122,7 +130,7 @@ impl Broken {
         match name {
             "hasty-clock" => &[26, 6, 16],
             "never-reopened" => &[8, 7, 13],
-            "no-probes" => &[2],
+            "no-probes" | "no-lineage" | "old-origin-kept" => &[2],
             _ => &[],
         }
     }
@@ -140,6 +148,8 @@ impl Broken {
                 "keys-beside",
                 "vote-in-memory",
                 "blind-rollouts",
+                "no-lineage",
+                "old-origin-kept",
             ],
         }
     }
@@ -263,6 +273,7 @@ fn edge_config(name: &str, region: &str, folder: &Path, shield: &str) -> Edge {
          admin = \"0.0.0.0:8081\"\npublic_url = \"http://{name}:8080\"\n\
          admin_url = \"http://{name}:8081\"\n\
          [control]\nreplicas = {replicas}\ntoken_file = \"{folder}/token\"\n\
+         origin_networks = [\"192.168.0.0/16\"]\n\
          [peers]\n{peers}origin = \"origin:8070\"\n{SHIELD} = \"{SHIELD}:8080\"\n\
          [[origin]]\nname = \"origin\"\n{shield}\
          [[site]]\nname = \"default\"\ndefault = true\norigins = [\"origin\"]\n\
@@ -273,6 +284,9 @@ fn edge_config(name: &str, region: &str, folder: &Path, shield: &str) -> Edge {
 
 /// Answers with the current version of a path, after a delay.
 async fn origin(recorder: Rc<Recorder>, seed: u64) -> turmoil::Result {
+    for port in [OLD_ORIGIN, NEW_ORIGIN] {
+        tokio::task::spawn_local(serve_quiet_origin(Rc::clone(&recorder), port));
+    }
     let listener = turmoil::net::TcpListener::bind("0.0.0.0:8070").await?;
     let chance = Rc::new(std::cell::RefCell::new(StdRng::seed_from_u64(seed ^ 0x0_0519)));
     loop {
@@ -291,6 +305,24 @@ async fn origin(recorder: Rc<Recorder>, seed: u64) -> turmoil::Result {
                     .header("surrogate-key", tag)
                     .body(Full::new(Bytes::from(version.to_string())))
             }
+        });
+        tokio::task::spawn_local(async move {
+            let serving = hyper::server::conn::http1::Builder::new();
+            drop(serving.serve_connection(TokioIo::new(stream), service).await);
+        });
+    }
+}
+
+/// An origin of the quiet period: counts requests, and answers with its port.
+async fn serve_quiet_origin(recorder: Rc<Recorder>, port: u16) -> turmoil::Result {
+    let listener = turmoil::net::TcpListener::bind(("0.0.0.0", port)).await?;
+    loop {
+        let (stream, _) = listener.accept().await?;
+        let recorder = Rc::clone(&recorder);
+        let service = service_fn(move |request: Request<Incoming>| {
+            *recorder.fetches.borrow_mut().entry(request.uri().path().to_owned()).or_default() += 1;
+            let response = Response::builder().header("cache-control", "max-age=3600");
+            std::future::ready(response.body(Full::new(Bytes::from(port.to_string()))))
         });
         tokio::task::spawn_local(async move {
             let serving = hyper::server::conn::http1::Builder::new();

@@ -16,7 +16,8 @@
 //! - `cluster`: the hosts. `client`: requests. `script`: actions of clients. `siblings`: their use
 //!   of registers with conflicting values; `oracle`: the expected values. `nemesis`: the faults;
 //!   `relapse`: older copies of disks; `stalls`: frozen hosts and dropped packets.
-//!   `rollouts`: staged site changes. `recorder`: observations. `verdict`: checks
+//!   `rollouts`: staged site changes. `quiet`: faults without purges.
+//!   `recorder`: observations. `verdict`: checks
 //! - `play`: one run. `sweep`: many seeds, each in its own process
 //!
 //! # Invariants
@@ -31,6 +32,7 @@ mod cluster;
 mod nemesis;
 mod oracle;
 mod play;
+mod quiet;
 mod recorder;
 mod relapse;
 mod rollouts;

@@ -98,6 +98,9 @@ impl Nemesis {
                 self.healed = true;
                 recorder.moment("everything is healed");
             }
+            if let Some(host) = recorder.restart.take() {
+                self.kill(host, now, sim, recorder);
+            }
             return;
         }
         if now >= self.next {

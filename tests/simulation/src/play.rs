@@ -12,6 +12,7 @@ use crate::cluster::{
     Broken, Folder, PEACE, TROUBLE, choose_hosts, controls, has_stalls, hosts, is_forgetful,
 };
 use crate::nemesis::{LATENCY, Nemesis};
+use crate::quiet::QUIET;
 use crate::recorder::Recorder;
 use crate::rollouts::{self, has_rollouts};
 use crate::script;
@@ -32,7 +33,7 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
     recorder.forgetful.set(is_forgetful(seed, classes));
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
-        .simulation_duration(TROUBLE + PEACE)
+        .simulation_duration(TROUBLE + PEACE + QUIET)
         .tick_duration(Duration::from_millis(2))
         .min_message_latency(Duration::from_millis(1))
         .max_message_latency(LATENCY)
@@ -49,6 +50,7 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
         Broken::Replicas(what) => inject(what),
         Broken::Nothing
         | Broken::NoProbes
+        | Broken::OldOriginKept
         | Broken::LocalReads
         | Broken::NoStaleness
         | Broken::LastWriteWins => {}
@@ -63,6 +65,10 @@ pub(crate) fn play(seed: u64, broken: Option<&str>, classes: Consistency) -> Rep
         }
         match sim.step() {
             Ok(true) => break,
+            Ok(false) if sim.elapsed() > TROUBLE + PEACE && !recorder.is_quiet.get() => {
+                faults.push(format!("the recovery does not end within {PEACE:?}"));
+                break;
+            }
             Ok(false) => {}
             Err(error) => {
                 faults.push(format!("the run broke off: {error}"));

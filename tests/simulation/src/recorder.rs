@@ -31,6 +31,12 @@ pub(crate) struct Recorder {
     pub(crate) versions: RefCell<BTreeMap<String, u64>>,
     /// The oldest version that clients may still get, by path.
     pub(crate) least: RefCell<BTreeMap<String, u64>>,
+    /// The quiet period has begun.
+    pub(crate) is_quiet: Cell<bool>,
+    /// Origin requests in the quiet period, by path.
+    pub(crate) fetches: RefCell<BTreeMap<String, u64>>,
+    /// A host that the quiet period wants restarted.
+    pub(crate) restart: Cell<Option<&'static str>>,
     pub(crate) counts: Counts,
     /// Replicas keep so few operations that losses show only in registers and at edges.
     pub(crate) forgetful: Cell<bool>,

@@ -8,6 +8,7 @@
 //!    operations and join their states after a cut: then only registers and edges are compared.
 //! 4. Requests to an edge after an effective purge never get older content.
 //! 5. In the end both members of the region cache fetch from each other again.
+//! 6. Parents also work without purges: see `quiet`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -21,6 +22,7 @@ use turmoil::Sim;
 
 use crate::client::Ask;
 use crate::cluster::{Broken, CHILD, PEER, TROUBLE, controls, edge, edges, has_peer};
+use crate::quiet;
 use crate::recorder::Recorder;
 use crate::rollouts::{self, has_rollouts};
 use crate::script::{MIN_PURGES, PATIENCE, WRITERS, page, to};
@@ -121,6 +123,7 @@ pub(crate) fn begin(
                 }
             }
         }
+        quiet::check(&recorder, seed, broken).await;
         Ok(())
     });
 }
