@@ -243,6 +243,7 @@ pub(crate) fn build_edge(
     let epochs = Arc::clone(&journal.epochs);
     let disk_validity = Arc::clone(&journal.validity);
     let max_cursors = shield.map_or_else(default_max_cursors, |shield| shield.max_cursors);
+    let cursors = Arc::new(Cursors::new(to_usize(max_cursors)));
     let memory = MemoryTracker::new(config.cache.in_flight.get());
     let site_host = config.site_url.as_deref().and_then(|url| url.split('/').nth(2));
     let traffic = config.traffic.clone().unwrap_or_default();
@@ -261,7 +262,7 @@ pub(crate) fn build_edge(
         shield_protocol: shield
             .map(|shield| ShieldProtocol::new(config.name.as_str(), shield))
             .transpose()?,
-        cursors: Cursors::new(to_usize(max_cursors)),
+        cursors: Arc::clone(&cursors),
         store: Store::new(&config.cache, settings.pin_capacity, Arc::clone(&epochs))
             .with_lower_tier(disk.as_ref())
             .with_key_history(traffic.remembered),
@@ -269,7 +270,7 @@ pub(crate) fn build_edge(
         hit_estimator: HitEstimator::new(cache_sizes(config)),
         seed_queue: SeedQueue::default(),
         collapse: Collapser::new(Arc::clone(&epochs), config.cache.uncacheable_for.get()),
-        purger: Purger::new(Arc::clone(&epochs), to_usize(config.purge.max_operations)),
+        purger: Purger::new(Arc::clone(&epochs), cursors, to_usize(config.purge.max_operations)),
         purge_relay: OnceLock::new(),
         secrets: certificates::open_secrets(config)?,
         password_checks: PasswordChecks::new(&config.password_checks),

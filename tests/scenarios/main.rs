@@ -35,6 +35,7 @@ mod memory;
 mod operating;
 mod ownership;
 mod pacelc;
+mod parent_cursors;
 mod pings;
 mod purge_delivery;
 mod purging;

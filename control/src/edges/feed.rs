@@ -262,6 +262,7 @@ impl Broadcaster {
             sites: self.site_store.as_ref().map(SiteTracker::new),
             sent_seq,
             reported: None,
+            incarnation: None,
             last_sent_at: sys::now(),
             batch_delay: self.limits.batch_delay.get(),
         };
@@ -321,6 +322,8 @@ struct StreamWriter {
     sent_seq: u64,
     /// The last entry whose cursor was sent.
     reported: Option<u64>,
+    /// The incarnation whose lineage was sent.
+    incarnation: Option<u64>,
     /// When data was last sent.
     last_sent_at: Instant,
     /// How long after a send further changes are batched.
@@ -353,6 +356,7 @@ impl StreamWriter {
         from: StreamStart,
     ) -> Result<std::convert::Infallible, EndReason> {
         let mut first = self.broadcaster.hello_frame().to_bytes();
+        self.write_lineage(&mut first);
         match from {
             StreamStart::Empty => self.write_initial_state(&mut first),
             StreamStart::After(position) => {
@@ -366,7 +370,7 @@ impl StreamWriter {
                 self.write_reset(&cursor, &mut first);
             }
         }
-        self.send(first).await?;
+        self.enqueue(first).await?;
         loop {
             self.send_changed_sites().await?;
             match self.broadcaster.store.recent(self.sent_seq) {
@@ -510,11 +514,35 @@ impl StreamWriter {
         Ok(())
     }
 
-    /// Sends data as soon as the edge's queue has capacity.
-    async fn send(&mut self, bytes: Vec<u8>) -> Result<(), EndReason> {
-        if bytes.is_empty() {
+    /// Writes the lineage of the log, if an incarnation has begun since the last call.
+    fn write_lineage(&mut self, out: &mut Vec<u8>) {
+        #[cfg(feature = "simulation")]
+        if meridian_control_replication::fault_injection::is_active(
+            meridian_control_replication::fault_injection::InjectedFault::NoLineage,
+        ) {
+            return;
+        }
+        let store = &self.broadcaster.store;
+        let current = store.state().incarnation;
+        if self.incarnation.replace(current) != Some(current)
+            && let Some(lineage) = store.lineage()
+        {
+            Frame::Lineage(lineage).write(out);
+        }
+    }
+
+    /// Sends frames, after the lineage that their cursors need.
+    async fn send(&mut self, frames: Vec<u8>) -> Result<(), EndReason> {
+        if frames.is_empty() {
             return Ok(());
         }
+        let mut lineage = Vec::new();
+        self.write_lineage(&mut lineage);
+        self.enqueue(if lineage.is_empty() { frames } else { [lineage, frames].concat() }).await
+    }
+
+    /// Sends data as soon as the edge's queue has capacity.
+    async fn enqueue(&mut self, bytes: Vec<u8>) -> Result<(), EndReason> {
         if self.broadcaster.store.numbering() != self.numbering {
             return Err(Some(ByeReason::Broken)); // the edge resumes from its cursor
         }

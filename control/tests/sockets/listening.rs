@@ -50,12 +50,13 @@ impl Listening {
         listening
     }
 
-    /// The next frame; `None` at the end of the stream.
+    /// The next frame; `None` at the end of the stream. Skips lineages, which any election adds.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
         while self.read.is_empty() {
             let piece = tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a frame");
             let piece = piece?.ok()?.into_data().unwrap();
             self.read.extend(self.decoder.push(&piece).unwrap());
+            self.read.retain(|frame| !matches!(frame, Frame::Lineage(_)));
         }
         self.read.pop_front()
     }

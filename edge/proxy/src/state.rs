@@ -105,7 +105,7 @@ pub struct Edge {
     /// The members of the region cache, and announced shields.
     pub peers: PeerTable,
     /// The edge's position in the change stream.
-    pub cursors: Cursors,
+    pub cursors: Arc<Cursors>,
     pub epochs: Arc<Epochs>,
     /// The runtime and code of the sites' functions.
     pub functions: EdgeFunctions,

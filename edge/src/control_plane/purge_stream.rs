@@ -63,6 +63,9 @@ const MAX_MISSED_HEARTBEATS: u32 = 4;
 const ACK_THROTTLE: (u64, u32) = (8, 4);
 /// Upper limit for the heartbeat interval that a replica announces.
 const MAX_HEARTBEAT: Duration = Duration::from_secs(60);
+/// The journal keeps the lineage among the registers, for a restart without the control plane. No
+/// real key has a space, and earlier releases ignore this one.
+const LINEAGE_KEY: &str = " lineage";
 
 /// The stream and its progress.
 pub(crate) struct ChangeStream {
@@ -125,6 +128,11 @@ impl ChangeStream {
         lag_timeout: Duration,
     ) -> Self {
         let cursor = edge.journal.resume_state().map(|resumed| resumed.cursor.clone());
+        let stored =
+            edge.journal.resume_state().and_then(|resumed| resumed.registers.get(LINEAGE_KEY));
+        if let Some(Ok(lineage)) = stored.cloned().map(serde_json::from_value) {
+            edge.cursors.set_lineage(lineage);
+        }
         let progress = Mutex::new(Progress { cursor, ..Progress::default() });
         Self {
             edge,
@@ -365,7 +373,11 @@ impl ChangeStream {
                 progress.merges_cursors = hello.mode == Mode::Ap;
                 progress.received_keys.clear();
             }
-            Frame::Lineage(_) => {}
+            Frame::Lineage(lineage) => {
+                let value = serde_json::to_value(&lineage).ok();
+                edge.journal.record_register(LINEAGE_KEY, value.as_ref());
+                edge.cursors.set_lineage(lineage);
+            }
             Frame::SnapBegin { purge_all, cursor } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
@@ -381,7 +393,7 @@ impl ChangeStream {
             }
             Frame::SnapEnd { cursor } => {
                 let received_keys = std::mem::take(&mut progress.received_keys);
-                self.retain_keys(&received_keys);
+                self.retain_keys(received_keys);
                 self.set_cursor(&mut progress, cursor);
             }
             Frame::Op { cursor, operation } => {
@@ -402,7 +414,7 @@ impl ChangeStream {
             Frame::Bookmark { cursor } => {
                 let received_keys = std::mem::take(&mut progress.received_keys);
                 if progress.cursor.is_none() {
-                    self.retain_keys(&received_keys);
+                    self.retain_keys(received_keys);
                 }
                 self.set_cursor(&mut progress, cursor);
             }
@@ -412,10 +424,11 @@ impl ChangeStream {
     }
 
     /// Removes all registers that are not in `keys`: the control plane has removed them.
-    fn retain_keys(&self, keys: &BTreeSet<String>) {
-        self.registry.retain_keys(&self.edge, keys);
-        self.edge.secrets.retain_keys(keys);
-        self.edge.journal.retain_registers(keys);
+    fn retain_keys(&self, mut keys: BTreeSet<String>) {
+        self.registry.retain_keys(&self.edge, &keys);
+        self.edge.secrets.retain_keys(&keys);
+        keys.insert(LINEAGE_KEY.to_owned());
+        self.edge.journal.retain_registers(&keys);
     }
 
     /// Records that everything up to `cursor` is applied, unless the stream is still catching up.

@@ -10,23 +10,26 @@
 //! - A position is announced before its purges are applied: a reader that has seen a purge's number
 //!   requires at least its position. Requiring too much costs a fetch; requiring too little would
 //!   return old content.
+//! - A site change is required only if it purges the site, so a lagging parent stays in use after
+//!   any other change.
 //! - A position is marked as passed only after all purges up to it were applied.
 //! - An unknown position is reported as unknown, and callers choose the safe side.
 //! - Bounded: the oldest positions are dropped.
 //!
-//! Cursors are opaque here: `meridian_control_wire` compares them.
+//! `meridian_control_wire` compares cursors, across elections by the [`Lineage`] of the log.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use meridian_control_wire::cursor::Cursor;
+use meridian_control_wire::lineage::Lineage;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub struct Cursors {
     table: Mutex<Table>,
-    /// Incremented for each newly applied position, to wake waiters.
+    /// Incremented for each newly applied position or lineage, to wake waiters.
     passed: watch::Sender<u64>,
     max_positions: usize,
 }
@@ -42,8 +45,12 @@ struct Table {
     /// most this number.
     announced: Option<u64>,
     required: Option<Cursor>,
-    /// A snapshot up to this position is only partly applied.
-    unfinished: Option<Cursor>,
+    /// `required` is the end of a snapshot or batch that is only partly applied, so the stream may
+    /// still deliver earlier positions.
+    is_unfinished: bool,
+    /// The end of the batch whose site changes are being applied.
+    batch_end: Option<Cursor>,
+    lineage: Lineage,
 }
 
 #[derive(Debug)]
@@ -61,9 +68,49 @@ impl Table {
         self.positions.back().map(|position| &position.cursor)
     }
 
+    fn covers(&self, ours: &Cursor, theirs: &Cursor) -> bool {
+        self.lineage.covers(ours, theirs) == Some(true)
+    }
+
     fn has_applied(&self, cursor: &Cursor) -> bool {
-        let covers = |newest: &Cursor| newest.covers(cursor) == Some(true);
-        self.by_cursor.contains_key(cursor) || self.newest().is_some_and(covers)
+        self.by_cursor.contains_key(cursor)
+            || self.newest().is_some_and(|newest| self.covers(newest, cursor))
+    }
+
+    /// The index of `cursor`, or of the last position that it covers: an edge that follows another
+    /// replica may have another name for a position.
+    fn find_position(&self, cursor: &Cursor) -> Option<usize> {
+        if let Some(number) = self.by_cursor.get(cursor) {
+            return usize::try_from(number.checked_sub(self.first)?).ok();
+        }
+        let is_covered = |position: &LogPosition| self.covers(cursor, &position.cursor);
+        let index = self.positions.partition_point(is_covered).checked_sub(1)?;
+        self.positions.get(index).is_some_and(is_covered).then_some(index)
+    }
+
+    /// Raises the required position to include `cursor`. It never goes back within one history.
+    fn require(&mut self, cursor: &Cursor) {
+        self.required = Some(match &self.required {
+            Some(required) if self.covers(required, cursor) => return,
+            Some(required) => required.merge(cursor),
+            None => cursor.clone(),
+        });
+    }
+
+    fn announce(&mut self, cursor: &Cursor, applied: u64) {
+        self.announced.get_or_insert(applied);
+        self.require(cursor);
+    }
+
+    /// Ends an unfinished snapshot or batch once the stream is at `cursor`, unless that is before it.
+    fn check_finished(&mut self, cursor: &Cursor) {
+        let Some(required) = self.required.as_ref().filter(|_| self.is_unfinished) else { return };
+        let covers = self.lineage.covers(cursor, required);
+        self.is_unfinished = covers == Some(false);
+        if covers.is_none() {
+            // The log may have been restored, and then no parent would ever reach that position.
+            self.required = Some(cursor.clone());
+        }
     }
 
     fn remove_oldest(&mut self) {
@@ -85,31 +132,62 @@ impl Cursors {
         self.table.lock()
     }
 
+    /// Makes the cursors of the incarnations in `lineage` comparable.
+    pub fn set_lineage(&self, lineage: Lineage) {
+        self.table().lineage = lineage;
+        self.wake_waiters();
+    }
+
+    fn wake_waiters(&self) {
+        self.passed.send_modify(|count| *count = count.wrapping_add(1));
+    }
+
     /// Call it before applying the purges up to `cursor`; `applied` counts the purges so far.
     pub fn announce(&self, cursor: &Cursor, applied: u64) {
+        self.table().announce(cursor, applied);
+    }
+
+    /// Runs `apply`, which applies site changes up to `end`. If it purges a site, `end` is required.
+    pub fn run_batch<T>(&self, end: Option<Cursor>, apply: impl FnOnce() -> T) -> T {
+        self.table().batch_end = end;
+        let result = apply();
+        self.table().batch_end = None;
+        result
+    }
+
+    /// Call it before purging a changed site. Outside a batch, the change has arrived earlier, and
+    /// has waited for its code or encryption key.
+    pub fn announce_site_purge(&self, applied: u64) {
         let mut table = self.table();
-        table.announced = Some(applied);
-        table.required = Some(cursor.clone());
+        if let Some(end) = table.batch_end.clone() {
+            table.announce(&end, applied);
+            table.is_unfinished = true;
+        } else if let Some(newest) = table.newest().cloned()
+            && table.announced.is_none()
+        {
+            table.require(&newest);
+        }
     }
 
     /// Call it before applying a snapshot up to `cursor`. `reset` drops all earlier positions.
     pub fn begin_snapshot(&self, cursor: &Cursor, applied: u64, reset: bool) {
-        self.announce(cursor, applied);
         let mut table = self.table();
-        table.unfinished = Some(cursor.clone());
         if reset {
             table.positions.clear();
             table.by_cursor.clear();
+            table.required = None;
         }
+        table.announce(cursor, applied);
+        table.is_unfinished = true;
     }
 
     /// Records that all purges up to `cursor` are applied, `applied` in total.
     pub fn mark_applied(&self, cursor: &Cursor, applied: u64) {
         let mut table = self.table();
-        let before = table.announced.take().unwrap_or(applied);
-        let completes = |snapshot: &Cursor| cursor.covers(snapshot) == Some(true);
-        if table.unfinished.as_ref().is_some_and(completes) {
-            table.unfinished = None;
+        let before = table.announced.unwrap_or(applied);
+        table.check_finished(cursor);
+        if !table.is_unfinished {
+            table.announced = None;
         }
         if table.by_cursor.contains_key(cursor) {
             return; // a repeated position keeps its first mapping
@@ -121,14 +199,13 @@ impl Cursors {
         table.by_cursor.insert(cursor.clone(), number);
         table.positions.push_back(LogPosition { cursor: cursor.clone(), before, after: applied });
         drop(table);
-        self.passed.send_modify(|count| *count = count.wrapping_add(1));
+        self.wake_waiters();
     }
 
     /// The position that covers every purge whose number any reader has seen. Take the stamp first.
     /// `None` if there was no purge.
     pub fn required_cursor(&self) -> Option<Cursor> {
-        let table = self.table();
-        table.unfinished.as_ref().or(table.required.as_ref()).cloned()
+        self.table().required.clone()
     }
 
     /// Whether everything up to `cursor` is known to be applied here.
@@ -154,8 +231,7 @@ impl Cursors {
     /// purge has followed it. `None` if unknown.
     pub fn stamp_for_cursor(&self, cursor: &Cursor) -> Option<u64> {
         let table = self.table();
-        let number = *table.by_cursor.get(cursor)?;
-        let index = usize::try_from(number.checked_sub(table.first)?).ok()?;
+        let index = table.find_position(cursor)?;
         let next =
             table.positions.get(index + 1).map(|position| position.before).or(table.announced);
         Some(next.unwrap_or(u64::MAX))
@@ -164,7 +240,23 @@ impl Cursors {
 
 #[cfg(test)]
 mod tests {
+    use meridian_control_wire::cursor::{CursorData, CursorPosition};
+
     use super::*;
+
+    fn entry(incarnation: u64, seq: u64) -> Cursor {
+        CursorData { cluster: [1; 16], incarnation, at: CursorPosition::Seq(seq) }.encode()
+    }
+
+    /// Incarnation 2 follows entry `end` of incarnation 1.
+    fn lineage(end: u64) -> Lineage {
+        Lineage { cluster: [1; 16], current: 2, ends: [(1, end)].into() }
+    }
+
+    fn purge_at(cursors: &Cursors, cursor: &Cursor, number: u64) {
+        cursors.announce(cursor, number - 1);
+        cursors.mark_applied(cursor, number);
+    }
 
     fn cursor(n: usize) -> Cursor {
         format!("c{n}").parse().unwrap()
@@ -172,8 +264,7 @@ mod tests {
 
     /// The stream delivers purge number `n` at position `n`.
     fn purge(cursors: &Cursors, n: usize) {
-        cursors.announce(&cursor(n), n as u64 - 1);
-        cursors.mark_applied(&cursor(n), n as u64);
+        purge_at(cursors, &cursor(n), n as u64);
     }
 
     #[test]
@@ -235,6 +326,8 @@ mod tests {
 
     #[test]
     fn needs_an_interrupted_snapshot_until_it_is_complete() {
+        let cursor = |n| entry(1, n);
+        let purge = |cursors: &Cursors, n| purge_at(cursors, &cursor(n), n);
         let cursors = Cursors::new(100);
         purge(&cursors, 1);
         cursors.begin_snapshot(&cursor(9), 1, false);
@@ -247,6 +340,65 @@ mod tests {
         assert!(cursors.has_applied(&cursor(12)));
         purge(&cursors, 13);
         assert_eq!(cursors.required_cursor(), Some(cursor(13)));
+    }
+
+    #[test]
+    fn compares_across_elections_but_not_with_other_histories() {
+        let cursors = Cursors::new(100);
+        cursors.set_lineage(lineage(7));
+        purge_at(&cursors, &entry(2, 6), 1);
+        assert!(cursors.has_applied(&entry(1, 6)) && !cursors.has_applied(&entry(1, 7)));
+        purge_at(&cursors, &entry(2, 20), 2);
+        assert!(cursors.has_applied(&entry(1, 7)));
+        assert_eq!(cursors.stamp_for_cursor(&entry(1, 7)), Some(1));
+        assert_eq!(cursors.stamp_for_cursor(&entry(1, 5)), None);
+        let other_cluster = CursorData { cluster: [9; 16], ..entry(1, 7).decode().unwrap() };
+        for foreign in [entry(1, 8), entry(3, 7), other_cluster.encode()] {
+            assert!(!cursors.has_applied(&foreign), "{:?}", foreign.decode());
+            assert_eq!(cursors.stamp_for_cursor(&foreign), None);
+        }
+    }
+
+    #[test]
+    fn an_interrupted_snapshot_outlasts_an_election_but_not_a_restore() {
+        for (end, want) in [(9, entry(1, 9)), (4, entry(2, 5))] {
+            let cursors = Cursors::new(100);
+            cursors.begin_snapshot(&entry(1, 9), 0, false);
+            cursors.set_lineage(lineage(end));
+            cursors.mark_applied(&entry(2, 5), 1);
+            assert_eq!(cursors.required_cursor(), Some(want));
+            purge_at(&cursors, &entry(2, 10), 2);
+            assert_eq!(cursors.required_cursor(), Some(entry(2, 10)));
+        }
+    }
+
+    #[test]
+    fn a_snapshot_of_another_ap_replica_lowers_no_requirement() {
+        let vector = |a, b| {
+            let at = CursorPosition::Vv([("a".to_owned(), a), ("b".to_owned(), b)].into());
+            CursorData { cluster: [0; 16], incarnation: 0, at }.encode()
+        };
+        let cursors = Cursors::new(100);
+        purge_at(&cursors, &vector(5, 1), 1);
+        cursors.begin_snapshot(&vector(2, 9), 1, false);
+        assert_eq!(cursors.required_cursor(), Some(vector(5, 9)));
+    }
+
+    #[test]
+    fn needs_a_batch_only_if_it_purges_a_site() {
+        let cursors = Cursors::new(100);
+        purge_at(&cursors, &entry(1, 1), 1);
+        cursors.run_batch(Some(entry(1, 2)), || ());
+        cursors.mark_applied(&entry(1, 2), 1);
+        assert_eq!(cursors.required_cursor(), Some(entry(1, 1)));
+        cursors.run_batch(Some(entry(1, 4)), || cursors.announce_site_purge(1));
+        purge_at(&cursors, &entry(1, 3), 3); // a purge within the batch
+        assert_eq!(cursors.required_cursor(), Some(entry(1, 4)));
+        cursors.mark_applied(&entry(1, 4), 3);
+        assert_eq!(cursors.stamp_for_cursor(&entry(1, 3)), Some(1), "before the site's purge");
+        cursors.mark_applied(&entry(1, 5), 3);
+        cursors.announce_site_purge(3); // a change that has waited for its code
+        assert_eq!(cursors.required_cursor(), Some(entry(1, 5)));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use meridian_control_wire::operation::Operation;
 use meridian_control_wire::purge::PurgeSpec;
 use meridian_control_wire::selector::Selector as WireSelector;
 use meridian_edge_base::message::host;
+use meridian_edge_cache::purge::cursors::Cursors;
 use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
 use meridian_edge_cache::store::key;
@@ -35,6 +36,7 @@ use crate::site::{Sites, evaluate};
 /// The purge state of this edge.
 pub struct Purger {
     epochs: Arc<Epochs>,
+    cursors: Arc<Cursors>,
     recent: Mutex<RecentOperations>,
     max_operations: usize,
     pub counters: PurgeCounters,
@@ -113,11 +115,12 @@ impl KeySelector {
 }
 
 impl Purger {
-    pub fn new(epochs: Arc<Epochs>, max_operations: usize) -> Self {
+    pub fn new(epochs: Arc<Epochs>, cursors: Arc<Cursors>, max_operations: usize) -> Self {
         let recent = Mutex::default();
         let counters = PurgeCounters::default();
         Self {
             epochs,
+            cursors,
             recent,
             max_operations,
             counters,
@@ -202,6 +205,7 @@ impl Purger {
 
     /// Purges a site whose keys have changed: its stored responses are under the old keys.
     pub fn purge_site(&self, site: &str) {
+        self.cursors.announce_site_purge(self.epochs.current());
         self.epochs.apply([Selector::Site(site)], PurgeStrength::Hard);
         self.changed.notify_one();
     }
@@ -343,7 +347,11 @@ mod tests {
     }
 
     fn purges(max_operations: usize) -> Purger {
-        Purger::new(Epochs::new(EpochLimits { selectors: 1_000, shards: 4 }, 1), max_operations)
+        Purger::new(
+            Epochs::new(EpochLimits { selectors: 1_000, shards: 4 }, 1),
+            Arc::new(Cursors::new(16)),
+            max_operations,
+        )
     }
 
     fn operation(id: &str, selector: &str) -> Operation {

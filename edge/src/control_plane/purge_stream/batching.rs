@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use meridian_config::units::CODE_PREFIX;
 use meridian_control_node::sys;
+use meridian_control_wire::cursor::Cursor;
 use meridian_control_wire::frame::{Bye, Frame};
 use meridian_control_wire::operation::Operation;
 use meridian_control_wire::rollout::ROLLOUT_PREFIX;
@@ -134,6 +135,17 @@ impl ChangeStream {
         }
     }
 
+    /// The position after `frames`. `None` for a new edge, which drops everything at its first one.
+    fn find_end(&self, frames: &[Frame]) -> Option<Cursor> {
+        // The sites of a snapshot precede it, and carry the edge's old cursor.
+        let end = match frames.last()? {
+            Frame::SnapBegin { cursor, .. } => cursor,
+            _ => frames.iter().rev().find_map(Frame::cursor)?,
+        };
+        let progress = self.progress();
+        progress.cursor.is_some().then(|| progress.merge_cursor(end.clone()))
+    }
+
     /// Applies the site changes of `batch` on a blocking thread, so that heartbeats are not
     /// stalled, and then applies its frames in order.
     pub(super) async fn apply_batch(&self, batch: &mut Batch) -> Result<Option<Bye>, ReplicaError> {
@@ -147,8 +159,9 @@ impl ChangeStream {
             preload_code(&self.edge, &self.registry.list_staged_sites(&frames), false).await;
             let edge = Arc::clone(&self.edge);
             let registry = Arc::clone(&self.registry);
+            let end = self.find_end(&frames);
             let applied = sys::blocking(move || {
-                let count = registry.apply_frames(&edge, &frames);
+                let count = edge.cursors.run_batch(end, || registry.apply_frames(&edge, &frames));
                 drop(guard);
                 (frames, count)
             });
