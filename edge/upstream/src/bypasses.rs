@@ -67,6 +67,7 @@ impl Bypasses {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "any start time is fine")]
 mod tests {
     use super::BypassCause::{PurgesBehind, SiteMismatch};
     use super::*;

@@ -1,5 +1,7 @@
 //! What one edge has decided is not decided again, from changed input, after a hop.
 
+#![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
+
 use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::Client;

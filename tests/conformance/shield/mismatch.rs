@@ -1,5 +1,7 @@
 //! A child and its shield with different versions of a site.
 
+#![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
+
 use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ScriptedOrigin, ok};
