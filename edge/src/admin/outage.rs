@@ -38,7 +38,7 @@ use crate::admin::outage::parts::{PathRequests, judge_parts};
 use crate::admin::outage::paths::CachedPaths;
 use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
 use crate::admin::purges::read_json;
-use crate::admin::resolve::list_shields;
+use crate::admin::resolve::{list_shields, name_parent};
 use crate::admin::traffic::{AdminError, bad_request, find_site, into_response};
 
 impl Admin {
@@ -163,8 +163,9 @@ impl OutageContext<'_> {
             verdict.assets = list_assets(edge, site, &target, page).await;
         }
         let shields = list_shields(edge, resolved.site, &resolved.key);
-        let shield = shields.first().map(|shield| shield.name.clone());
-        let owner = find_owner(edge, resolved.site, &resolved.key).map(|owner| owner.name.clone());
+        let shield = shields.first().and_then(|shield| name_parent(shield, resolved.site));
+        let owner = find_owner(edge, resolved.site, &resolved.key)
+            .and_then(|owner| name_parent(&owner, resolved.site));
         if let Some(targets) = self.targets.get(url.strip_prefix("http://").unwrap_or(url)) {
             let requests = PathRequests {
                 edge,

@@ -280,3 +280,8 @@ pub(super) fn list_shields(edge: &Edge, site: &Site, key: &str) -> Vec<Arc<Upstr
     let shields = peers.select_shields(&settings.shields);
     rank_shields(edge, shields, key).into_iter().cloned().collect()
 }
+
+/// The name of an owner or a shield; `None` if its copies of `site` do not reach this edge.
+pub(super) fn name_parent(parent: &Upstream, site: &Site) -> Option<String> {
+    (!parent.bypasses.is_lasting(&site.name)).then(|| parent.name.clone())
+}

@@ -27,6 +27,12 @@ struct Bypass {
     last_seen: Instant,
 }
 
+impl Bypass {
+    fn is_lasting(&self) -> bool {
+        self.last_seen >= self.first_seen + MIN_REPORTED
+    }
+}
+
 /// The bypasses of one parent, by site.
 #[derive(Debug, Default)]
 pub struct Bypasses(Mutex<BTreeMap<String, Bypass>>);
@@ -55,13 +61,16 @@ impl Bypasses {
         })
     }
 
+    /// Whether the bypass of `site` has lasted long enough to be reported.
+    pub fn is_lasting(&self, site: &str) -> bool {
+        self.0.lock().get(site).is_some_and(Bypass::is_lasting)
+    }
+
     /// A site whose bypass lasts, with the cause. Also forgets old bypasses, so call it regularly.
     pub fn find_lasting(&self, now: Instant) -> Option<(String, BypassCause)> {
         let mut sites = self.0.lock();
         sites.retain(|_, bypass| now < bypass.last_seen + MAX_AGE);
-        let (site, bypass) = sites
-            .iter()
-            .find(|(_, bypass)| bypass.last_seen >= bypass.first_seen + MIN_REPORTED)?;
+        let (site, bypass) = sites.iter().find(|(_, bypass)| bypass.is_lasting())?;
         Some((site.clone(), bypass.cause))
     }
 }

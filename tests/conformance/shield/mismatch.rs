@@ -47,6 +47,11 @@ async fn wait_for_bypass(tiers: &Tiers, is_expected: bool) {
         (problems.contains("tier_bypassed") == is_expected).then_some(())
     })
     .await;
+    let url = format!("{}/v1/outage", tiers.child.admin());
+    let headers = [("content-type", "application/json")];
+    let report =
+        Client::request(Method::POST, &url, &headers, r#"{"urls":["/page"]}"#.into()).await.json();
+    assert_eq!(report["urls"][0]["shield"].is_null(), is_expected, "{report}");
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;
 use crate::admin::outage::verdict::{failure_verdict, judge_url, resolve_get};
+use crate::admin::resolve::name_parent;
 
 /// With fewer cached queries, a path is assumed to have a fixed set of them, such as versions.
 const MIN_NEW_QUERIES: usize = 20;
@@ -132,7 +133,8 @@ impl PathRequests<'_> {
             Ok((resolved, probe)) => {
                 let (verdict, _) = judge_url(edge, &resolved, &probe, any_variant);
                 let owner = find_owner(edge, resolved.site, &resolved.key);
-                (Verdict { owner: owner.map(|owner| owner.name.clone()), ..verdict }, resolved.key)
+                let owner = owner.and_then(|owner| name_parent(&owner, resolved.site));
+                (Verdict { owner, ..verdict }, resolved.key)
             }
             Err(reason) => (failure_verdict(reason, None), String::new()),
         }
