@@ -11,7 +11,7 @@ use crate::downstream::gzip_stream::GzipStream;
 use crate::site::Site;
 
 /// Gzips the response if the site and the client allow it. It already varies by `Accept-Encoding`
-/// if it may be compressed: see [`crate::fetch::prepare_for_client`].
+/// if it may be compressed: see [`crate::fetch::prepare_uncached`].
 pub(crate) fn compress(
     site: &Site,
     method: &Method,
