@@ -10,7 +10,7 @@
 //!
 //! Sites are drawn from `differential/samples.toml`, which must have a value or an exemption for
 //! every key of the schema. Each difference in [`allowed`] needs its reason in
-//! `deploy/manual/internals/cluster.md`.
+//! `deploy/manual/internals/hops.md`.
 //!
 //! No result depends on time: a response is either fresh for an hour, or expired when it arrives.
 //!

@@ -1,4 +1,4 @@
-//! The differences that are no failure. `deploy/manual/internals/cluster.md` gives the reason for each.
+//! The differences that are no failure. `deploy/manual/internals/hops.md` gives the reason for each.
 
 use serde_json::Value;
 
