@@ -60,7 +60,7 @@ async fn every_exchange_is_the_same_in_all_cells() {
 async fn lost_headers_are_caught() {
     let broken = [
         "[[rule]]\nname = 'broken'\nrequest_remove = ['x-a']",
-        "[[rule]]\nname = 'broken'\nresponse_remove = ['x-b']",
+        "[[rule]]\nname = 'broken'\nrequest_remove = ['x-a']\nresponse_remove = ['x-b']",
     ];
     let differences =
         run_matrix(&[OriginProtocol::Http1], broken, vec![rows::repeat_headers()]).await;
