@@ -1,22 +1,23 @@
 //! The first phase: enforces HTTPS, cleans the request, and matches the site's rules.
 
-use http::{HeaderName, Response};
-use meridian_config::site_rule::SiteRule;
+use http::{HeaderName, Request, Response};
 use meridian_control_wire::outage::REHEARSAL_PATH;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::withheld_headers::remove_connection_options;
-use meridian_edge_upstream::shield_protocol::ChildEdge;
 
 use crate::access_rules;
 use crate::access_rules::decision::find_visitor;
 use crate::access_rules::progress::{AccessContext, AccessProgress};
 use crate::access_rules::signed_link::SignedLink;
 use crate::downstream::body::Body;
+use crate::downstream::request_state::RequestState;
 use crate::request::response_future::ResponseFuture;
 use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::{https, markers, purge_method, trial};
+use crate::site::access_rules::AccessRules;
 use crate::site::outcome::Outcome;
+use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 
 #[inline]
@@ -65,7 +66,8 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
         needs_check |= !access_rules::is_unaffected(site, &state.matched, &destination, headers);
     }
     if let Some(child) = &state.child
-        && may_lack_guard(site, child, needs_check)
+        && child.hop.is_legacy()
+        && may_lack_guard(site, request, state)
     {
         edits.child = None;
         return Step::Respond(ResponseFuture::ready(decline_request(request.method(), child)));
@@ -79,19 +81,18 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
 }
 
 /// Whether a child that sends no fingerprint may lack the guard that came with a new route.
-fn may_lack_guard(site: &Site, child: &ChildEdge, needs_check: bool) -> bool {
-    if !child.hop.is_legacy() || !site.fingerprint.has_changed() {
+#[cold]
+fn may_lack_guard<B>(site: &Site, request: &Request<B>, state: &RequestState<'_>) -> bool {
+    if !site.fingerprint.has_changed() {
         return false;
     }
-    site.function.is_some() || needs_check && site.config.rule.iter().any(is_guard)
-}
-
-fn is_guard(rule: &SiteRule) -> bool {
-    rule.networks.is_some()
-        || rule.signed.is_some()
-        || rule.basic_auth.is_some()
-        || rule.forward_auth.is_some()
-        || rule.respond.is_some()
+    let target = &Destination::resolve(request.uri());
+    let method = request.method();
+    let headers = request.headers();
+    let required =
+        AccessRules::select(site, state.matched, method, target, headers, &state.visitor);
+    AccessRules { limits: RuleSet::NONE, ..required } != AccessRules::default()
+        || evaluate::find_function(site, method, target, headers, &state.visitor).is_some()
 }
 
 #[inline(never)] // keeps the large `AccessProgress` out of the stack frame of other hits
