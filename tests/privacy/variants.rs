@@ -71,30 +71,46 @@ async fn catches_private_pages_in_memory_and_on_disk() {
 }
 
 /// The first edge is right, and the peer's own clients are not judged.
-#[tokio::test]
-async fn catches_owners_that_share_private_pages() {
+fn break_owner(change_peer: fn(&mut Site)) -> Sabotage {
     let change_site = |site: &mut Site| {
         site.tiers = Tiers::Peer;
         site.shielded = true;
         site.disk = false;
-    };
-    let change_peer = |site: &mut Site| {
-        let is_removed = |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_));
-        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
-        site.preset = None;
-        site.disk = true;
     };
     let layer = |_: &History, request: &Request, response: &mut Response| {
         if request.entrance == Entrance::Peer {
             *response = Response::default();
         }
     };
-    let wanted = [
-        (Property::Provenance, "that is private"),
-        (Property::Provenance, "for another user"),
-        (Property::Disk, "private"),
-    ];
-    assert_caught(Sabotage { change_site, change_peer, layer }, &wanted).await;
+    Sabotage { change_site, change_peer, layer }
+}
+
+/// A TTL is not in the site's fingerprint, so the first edge still uses this owner.
+#[tokio::test]
+async fn catches_owners_that_share_personal_pages() {
+    let sabotage = break_owner(|site| {
+        let is_removed = |action| matches!(action, Action::Ttl { .. });
+        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: false }]);
+        site.disk = true;
+    });
+    let wanted = [(Property::Provenance, "for another user"), (Property::Disk, "page for a user")];
+    assert_caught(sabotage, &wanted).await;
+}
+
+#[tokio::test]
+async fn an_owner_that_caches_private_pages_serves_no_other_edge() {
+    let sabotage = break_owner(|site| {
+        let is_removed = |action| matches!(action, Action::Ttl { .. } | Action::KeyHeader(_));
+        replace_rules(site, is_removed, &[Action::Ttl { override_no_store: true }]);
+        site.preset = None;
+        site.disk = true;
+    });
+    let has_cached = |report: &Report| report.has_violation(Property::Disk, "private");
+    let report = run_until(MIN_CASES, sabotage, has_cached).await;
+    assert!(has_cached(&report), "{report}");
+    for kind in ["that is private", "for another user"] {
+        assert!(!report.has_violation(Property::Provenance, kind), "{report}");
+    }
 }
 
 #[tokio::test]
