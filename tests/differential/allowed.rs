@@ -118,9 +118,23 @@ impl Pair<'_> {
                 !sent.header("te").is_empty() || sent.header("range").len() > "bytes=0-11".len()
             })
         };
+        // A request to a bucket or for a part has no `TE`. For the cache, it still loses the client's
+        // condition, and always names its encodings.
+        let is_sent_once = |name: &&str| {
+            let has = |one: &Exchange| {
+                one.origin_requests.iter().any(|sent| !sent.header(name).is_empty())
+            };
+            has(self.expected) != has(self.found)
+        };
+        let mut signs = vec!["if-none-match", "if-modified-since"];
+        signs.retain(|name| {
+            request.has_header(name) && (self.case.uses("/s3") || self.case.uses("/upstream/s3"))
+        });
+        signs.extend(request.has_header("range").then_some("accept-encoding"));
+        let is_new_edge = self.case.script.is_roaming && signs.iter().any(is_sent_once);
         has_own_input
             && !self.has_any(|one| one.origin_requests.is_empty())
-            && is_for_cache(self.expected) != is_for_cache(self.found)
+            && (is_for_cache(self.expected) != is_for_cache(self.found) || is_new_edge)
     }
 
     /// A child may get a sliced file in one piece, or have newer settings than the cached response.
