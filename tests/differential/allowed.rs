@@ -59,6 +59,11 @@ pub(super) fn normalize_response(response: &mut Message) {
     });
 }
 
+fn is_vary_by_coding(difference: &Difference) -> bool {
+    let strip = |vary: &str| vary.replace("Accept-Encoding", "").replace(", ", "");
+    difference.part == "header vary" && strip(&difference.expected) == strip(&difference.found)
+}
+
 /// Two exchanges for the same step.
 pub(super) struct Pair<'p> {
     pub(super) case: &'p Case,
@@ -92,6 +97,11 @@ impl Pair<'_> {
             return self.starts_refresh() || has_slices;
         }
 
+        // With a hit-for-miss mark from before a site change, a file is fetched in one piece.
+        let may_be_sliced = self.case.script.page.is_large && self.case.uses("/slice_size");
+        if may_be_sliced && self.case.change.is_some() && is_vary_by_coding(difference) {
+            return true;
+        }
         part != "status" && self.has_any(|one| one.response.get("body") == ERROR_PAGE)
     }
 
@@ -143,6 +153,15 @@ impl Pair<'_> {
         self.case.script.page.is_large || ["compression", "profile"].into_iter().any(is_changed)
     }
 
+    /// Whether a child has relayed its parent's hit to a logged-in client in place of a 304.
+    fn is_relayed_hit(&self) -> bool {
+        let statuses = [self.expected, self.found].map(|one| one.response.get("status"));
+        let is_uncached = ["detail=cookie", "detail=authorization"]
+            .iter()
+            .any(|detail| self.found.cache_status.contains(detail));
+        statuses == ["304", "200"] && is_uncached && self.found.origin_requests.is_empty()
+    }
+
     /// For property A.
     pub(super) fn allows_in_cluster(&self, difference: &Difference) -> bool {
         let part = difference.part.as_str();
@@ -150,11 +169,9 @@ impl Pair<'_> {
             let is_forged = !self.step.request.is_from_proxy;
             return is_forged && self.case.topology.has_front_door && difference.found.is_empty();
         }
-        if part == "header vary" && self.may_compress_differently() {
-            let strip = |vary: &str| vary.replace("Accept-Encoding", "").replace(", ", "");
-            if strip(&difference.expected) == strip(&difference.found) {
-                return true;
-            }
+        if is_vary_by_coding(difference) && self.may_compress_differently() || self.is_relayed_hit()
+        {
+            return true;
         }
         // A cached response keeps the old rule's headers, but an edge without a copy applies the new rule.
         let is_retained =
