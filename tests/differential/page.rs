@@ -96,7 +96,7 @@ impl Page {
         }
     }
 
-    /// Whether a client gets the same content whoever has filled the cache.
+    /// Whether a client gets the same content, whichever client has filled the cache.
     pub(super) fn declares_all_input(&self) -> bool {
         matches!(self.personal, Personal::No | Personal::Vary)
     }
