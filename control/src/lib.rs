@@ -1,7 +1,7 @@
 //! The control plane: replicas that order purges and configuration changes. The engines that
 //! replicate them are in `control/replication`.
 //!
-//! Each module only imports from those below it in this list, which `tests/tidy` checks:
+//! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`replica`] runs a control replica
 //! - [`membership`] adds replicas that have joined
 //! - [`observers`] collects the edge states of other replicas

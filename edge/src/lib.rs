@@ -2,7 +2,7 @@
 //!
 //! Requests are handled in the crates below this directory; start with `edge/proxy`.
 //!
-//! Each module only imports from those below it in this list, which `tests/tidy` checks:
+//! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`run`](mod@run) builds, starts and drains an edge
 //! - [`upkeep`] closes idle connections, checks origins, expires pins, removes purged responses
 //! - [`admin`] metrics, health, `explain`, changes by operators

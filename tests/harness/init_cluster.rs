@@ -1,7 +1,7 @@
 //! A cluster from `meridian init` and `meridian join`, as operators build it: strict mTLS, tokens
 //! for reads, and a process and directory for each node.
 //!
-//! All nodes are on loopback, where strict mode also accepts tokens over plain HTTP. `tests/join`
+//! All nodes are on loopback, where strict mode also accepts tokens over plain HTTP. `tests/packaging/join`
 //! runs the same cluster on separate hosts.
 
 use std::fs;

@@ -3,7 +3,7 @@
 //! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
 //! `request/hit.rs`, and a miss goes through [`fetch`].
 //!
-//! Each module only imports from those below it in this list, which `tests/tidy` checks:
+//! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`listeners`] serves the sockets of one core
 //! - [`request`] the phases of a request, in order
 //! - [`access_rules`] access control and other rules that run before the cache lookup

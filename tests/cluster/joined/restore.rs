@@ -1,0 +1,149 @@
+//! `meridian init --restore` after the loss of all replicas. `tests/packaging/join/bad-night` adds HTTPS.
+
+use std::cell::Cell;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use http::Method;
+use meridian_tests::control::Control;
+use meridian_tests::init_cluster::{InitCluster, InitNode};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
+use meridian_tests::process::{Process, ProcessOutput, Signal};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+
+use crate::joined::removal::wait_until_revoked;
+
+fn write_key(file: &Path, key: &str) {
+    fs::write(file, key).unwrap();
+    fs::set_permissions(file, Permissions::from_mode(0o600)).unwrap();
+}
+
+/// Creates the directory of `replica` again, for its old address.
+async fn restore(replica: &InitNode, backup: &Path, key: &Path, more: &[&str]) -> ProcessOutput {
+    let port = replica.admin.rsplit(':').next().unwrap();
+    let [dir, backup, key] = [&replica.dir, backup, key].map(|path| path.to_str().unwrap());
+    let init = ["init", "127.0.0.1", "--region", "fra", "--port", port, "--dir", dir];
+    let restore = ["--restore", backup, "--encryption-key-file", key];
+    Process::run(&[init.as_slice(), &restore, more].concat()).await
+}
+
+async fn lose_replica(replica: &mut InitNode) {
+    replica.stop(Signal::KILL).await;
+    fs::remove_dir_all(&replica.dir).unwrap();
+}
+
+#[tokio::test]
+async fn nodes_return_to_a_restored_cluster_and_no_request_fails() {
+    let origin = ScriptedOrigin::start().await;
+    origin.script_fn("/", |request| match request.header("x-key") {
+        Some("site-secret") => ok("page").header("cache-control", "no-store"),
+        _ => status(403),
+    });
+    let mut cluster = InitCluster::start().await;
+    for (role, region) in [("edge", "nrt"), ("edge", "syd"), ("front", "fra"), ("control", "iad")] {
+        cluster.add(role, region).await;
+    }
+    let rule = "rule = [{ name = 'all', request_set = ['X-Key: site-secret'] }]";
+    cluster.put_site(&origin.url(), rule).await;
+    cluster.run_json(&["node", "remove", "syd-1"]).await;
+    cluster.run_json(&["node", "drain", "nrt-1"]).await;
+    let backup = cluster.home().join("backup.json");
+    cluster.run_json(&["backup", backup.to_str().unwrap()]).await;
+    assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
+    let text = fs::read_to_string(&backup).unwrap();
+    let replica = cluster.node("control-1");
+    for secret in [&replica.read_secret("token"), "site-secret", "PRIVATE KEY"] {
+        assert!(!text.contains(secret), "the backup has {secret}");
+    }
+    for token in ["read-token", "edge-token", "admin-token"] {
+        let control = Control::for_url(&replica.admin, &replica.read_secret(token));
+        let refused = control.send(Method::GET, "/v1/cluster-backup", &[], "").await.unwrap();
+        assert!(refused.status.is_client_error(), "{token}: {refused:?}");
+    }
+    let key = cluster.home().join("key");
+    let wrong_key = cluster.home().join("wrong-key");
+    write_key(&key, &replica.read_secret("encryption-key"));
+    write_key(&wrong_key, &"x".repeat(32));
+
+    let position = cluster.nodes.iter().position(|node| node.role == "front").unwrap();
+    let front = cluster.nodes.remove(position);
+    eventually("the front door has an edge", WAIT_TIMEOUT, async || {
+        (front.get("/").await.status == 200).then_some(())
+    })
+    .await;
+    let is_over = Cell::new(false);
+    let client = eventually("the restore is over", WAIT_TIMEOUT * 4, async || {
+        let reply = front.get("/").await;
+        assert!(reply.text() == "page" && reply.cache_status().contains("fra-1"), "{reply:?}");
+        is_over.get().then_some(())
+    });
+    let operator = async {
+        lose_replica(cluster.node_mut("control-1")).await;
+        lose_replica(cluster.node_mut("control-2")).await;
+        cluster.operator = "control-2".to_owned();
+        let replica = cluster.node_mut("control-2");
+        let refused = restore(replica, &backup, &wrong_key, &[]).await;
+        assert!(!refused.status.success() && refused.stderr.contains("wrong-key"), "{refused:?}");
+        assert!(!replica.dir.exists());
+        for _is_repeated in [false, true] {
+            drop(fs::remove_file(replica.config())); // as if it had been interrupted at the end
+            let restored = restore(replica, &backup, &key, &[]).await;
+            assert!(restored.stdout.starts_with("created control-2"), "{restored:?}");
+        }
+        replica.start().await;
+        // The first purge already waits for both edges.
+        let purge = ["purge", "--all", "--wait", "effective", "--timeout", "60s"];
+        let purged = cluster.run_json(&purge).await;
+        assert_eq!(purged["edges"]["acked"], 2, "{purged}");
+        cluster.wait_for_state("fra-1", &["healthy"]).await;
+        cluster.wait_for_state("nrt-1", &["drained"]).await;
+        cluster.wait_for_state("front-1", &["joined"]).await;
+        assert_eq!(cluster.add("edge", "syd").await, "syd-2");
+        is_over.set(true);
+    };
+    tokio::join!(client, operator);
+
+    let removed = cluster.node_mut("syd-1");
+    removed.stop(Signal::TERM).await;
+    removed.spawn().await;
+    wait_until_revoked(removed).await;
+    assert_eq!(cluster.add("control", "iad").await, "control-3");
+}
+
+#[tokio::test]
+async fn a_backup_of_0_3_0_becomes_a_new_cluster() {
+    let restored = restore_released_backup("00dd6080", &["--origin-networks", "127.0.0.0/8"]).await;
+    assert!(restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
+#[tokio::test]
+async fn a_backup_of_0_4_0_restores_its_cluster() {
+    let restored = restore_released_backup("68695bb8", &[]).await;
+    assert!(!restored.stderr.contains("new cluster"), "{restored:?}");
+}
+
+/// Checks that the recorded site, its secret and the drain return. Returns the output of `init`.
+async fn restore_released_backup(commit: &str, flags: &[&str]) -> ProcessOutput {
+    let backup =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/{commit}/backup.json"));
+    let mut cluster = InitCluster::start().await;
+    let key = cluster.home().join("key");
+    write_key(&key, "the-encryption-key-of-the-recorded-backup");
+    cluster.node_mut("fra-1").stop(Signal::TERM).await;
+    let replica = cluster.node_mut("control-1");
+    lose_replica(replica).await;
+    let restored = restore(replica, &backup, &key, flags).await;
+    assert!(restored.status.success(), "{restored:?}");
+    replica.start().await;
+
+    let origin = ScriptedOrigin::start().await;
+    origin.script("/", ok("page"));
+    cluster.add("edge", "fra").await;
+    cluster.run_json(&["config", "set", "site/shop", &format!("origin={}", origin.url())]).await;
+    cluster.run_json(&["purge", "--all", "--wait", "effective", "--timeout", "30s"]).await;
+    assert_eq!(cluster.node("fra-1").get("/").await.text(), "page");
+    assert_eq!(origin.requests("/")[0].header("x-key"), Some("recorded-secret"));
+    assert!(cluster.run(&["region", "nrt"]).await.stdout.contains("drained"));
+    restored
+}

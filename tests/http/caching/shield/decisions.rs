@@ -1,0 +1,232 @@
+//! What one edge has decided is not decided again, from changed input, after a hop.
+
+#![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
+
+use http::Method;
+use meridian_config::edge::{Edge, RangeFill};
+use meridian_tests::client::Client;
+use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
+use meridian_tests::process::Signal;
+
+use crate::caching::replica::Replica;
+use crate::caching::shield::{SECRET, ask, node, statuses, tiers};
+
+const ANNA: (&str, &str) = ("cookie", "session=anna");
+
+fn add_rule(edge: &mut Edge, keys: &str) {
+    edge.site[0].rule.push(toml::from_str(&format!("name = 'rule'\n{keys}")).unwrap());
+}
+
+fn greet(seen: &ReceivedRequest) -> Script {
+    ok(seen.header("cookie").unwrap_or("stranger").to_owned())
+}
+
+#[tokio::test]
+async fn a_rule_that_edits_vary_shares_no_users_page() {
+    let tiers = tiers(|edge| add_rule(edge, "response_set = ['Vary: Accept-Encoding']")).await;
+    for path in ["/miss", "/hit"] {
+        tiers.origin.script_fn(path, |seen| {
+            greet(seen).header("cache-control", "max-age=600").header("vary", "Cookie")
+        });
+    }
+    ask(&tiers.shield, "/hit", &[ANNA]).await;
+    for path in ["/miss", "/hit"] {
+        assert_eq!(ask(&tiers.child, path, &[ANNA]).await.text(), ANNA.1);
+        let reply = tiers.child.get(path).await;
+        assert_eq!((reply.text(), reply.header("vary")), ("stranger", Some("Accept-Encoding")));
+        assert!(statuses(&tiers.child.get(path).await).contains("fra-1; hit"));
+    }
+}
+
+#[tokio::test]
+async fn a_shield_that_passes_its_cache_still_sends_default_host() {
+    let tiers =
+        tiers(|edge| edge.site[0].default_host = Some("www.test:8000".parse().unwrap())).await;
+    let foreign = ("host", "other.test");
+    for path in ["/mixed", "/behind", "/old-child"] {
+        tiers.origin.script_fn(path, |seen| {
+            let caching = if seen.header("cookie").is_some() { "private" } else { "max-age=0" };
+            let page = ok(seen.header("host").unwrap().to_owned());
+            page.header("cache-control", caching).header("etag", "\"1\"")
+        });
+    }
+    tiers.child.get("/mixed").await;
+    ask(&tiers.shield, "/mixed", &[ANNA]).await;
+    assert_eq!(ask(&tiers.child, "/mixed", &[foreign]).await.text(), "www.test:8000");
+    let revalidation = tiers.origin.requests("/mixed").pop().unwrap();
+    assert_eq!(revalidation.header("if-none-match"), Some("\"1\""));
+
+    tiers.below.purged("p", r#"{"tag":"red"}"#, false).await;
+    assert_eq!(ask(&tiers.child, "/behind", &[foreign]).await.text(), "www.test:8000");
+
+    let old_child = [
+        foreign,
+        ("meridian-secret", SECRET),
+        ("meridian-site", "default"),
+        ("meridian-need-cursor", "c9"),
+    ];
+    assert_eq!(ask(&tiers.shield, "/old-child", &old_child).await.text(), "www.test:8000");
+
+    let url = format!("{}/mixed", tiers.child.url());
+    let posted = Client::request(Method::POST, &url, &[foreign], "".into()).await;
+    assert_eq!(posted.text(), "other.test", "an unshared request keeps its host");
+}
+
+#[tokio::test]
+async fn a_304_for_one_user_at_the_shield_is_not_cached_by_the_child() {
+    let tiers = tiers(|_| {}).await;
+    tiers.origin.script_fn("/a", |seen| {
+        let script = match seen.header("cookie") {
+            Some(_) => status(304).header("x-token", "anna"),
+            None => ok("page").header("cache-control", "max-age=600").header("age", "600"),
+        };
+        script.header("etag", "\"1\"")
+    });
+    tiers.shield.get("/a").await;
+    assert_eq!(ask(&tiers.child, "/a", &[ANNA]).await.header("x-token"), Some("anna"));
+    assert_eq!(tiers.child.get("/a").await.header("x-token"), None);
+}
+
+#[tokio::test]
+async fn a_304_with_a_shorter_vary_shares_no_users_page() {
+    let tiers = tiers(|_| {}).await;
+    for (edge, path) in [(&tiers.shield, "/direct"), (&tiers.child, "/shielded")] {
+        tiers.origin.script_fn(path, |seen| {
+            let script = match seen.header("if-none-match") {
+                Some(_) => status(304).header("vary", "Accept-Language"),
+                None => greet(seen).header("vary", "Accept-Language, Cookie").header("age", "600"),
+            };
+            script.header("cache-control", "max-age=600").header("etag", "\"1\"")
+        });
+        for _ in 0..3 {
+            assert_eq!(ask(edge, path, &[ANNA]).await.text(), ANNA.1);
+        }
+        assert_eq!(tiers.origin.count(path), 2, "the 304 has refreshed her page");
+        assert_eq!(edge.get(path).await.text(), "stranger");
+    }
+}
+
+#[tokio::test]
+async fn purges_find_tags_and_groups_that_a_rule_removes() {
+    let disks = tempfile::tempdir().unwrap();
+    let mut tiers = tiers(|edge| {
+        let folder = disks.path().join(edge.name.as_str());
+        edge.disk = Some(toml::from_str(&format!("folder = {folder:?}\ncapacity = '1GiB'")).unwrap());
+        edge.site[0].tag_headers = vec!["X-Drupal-Cache-Tags".parse().unwrap()];
+        add_rule(edge, "response_remove = ['X-*', 'xkey', 'Cache-Groups']\nresponse_set = ['X-Cache-Tags: all']");
+    })
+    .await;
+    let names = ["x-drupal-cache-tags", "xkey", "surrogate-key", "cache-groups", "x-untagged"];
+    let publish = |origin: &ScriptedOrigin, version: &'static str| {
+        for name in names {
+            let value = if name == "cache-groups" { "\"red\"" } else { "red" };
+            origin.script(
+                &format!("/{name}"),
+                ok(version).header("cache-control", "max-age=600").header(name, value),
+            );
+        }
+    };
+    publish(&tiers.origin, "old");
+    for name in names {
+        assert_eq!(tiers.child.get(&format!("/{name}")).await.header(name), None);
+    }
+    publish(&tiers.origin, "new");
+    tiers.shield.restart(Signal::TERM).await; // its tags now come from the disk
+    for replica in [&tiers.above, &tiers.below] {
+        replica.purged("p", r#"{"tag":"red"}"#, false).await;
+    }
+    tiers.origin.script("/edit", status(204).header("cache-group-invalidation", "\"red\""));
+    Client::request(Method::POST, &format!("{}/edit", tiers.child.url()), &[], "".into()).await;
+    for name in names {
+        let expected = if name == "x-untagged" { "old" } else { "new" };
+        for edge in [&tiers.shield, &tiers.child] {
+            assert_eq!(
+                edge.get(&format!("/{name}")).await.text(),
+                expected,
+                "{name} at {}",
+                edge.url()
+            );
+        }
+    }
+    for replica in [&tiers.above, &tiers.below] {
+        replica.purged("q", r#"{"tag":"all"}"#, false).await;
+    }
+    assert_eq!(tiers.child.get("/x-untagged").await.text(), "new", "a rule's own tag works");
+}
+
+#[tokio::test]
+async fn a_post_through_a_shield_invalidates_a_location_with_the_origins_host() {
+    let tiers = tiers(|_| {}).await;
+    tiers.origin.script("/page", ok("old").header("cache-control", "max-age=600"));
+    tiers.child.get("/page").await;
+    tiers.origin.script("/page", ok("new"));
+    tiers.origin.script_fn("/edit", |seen| {
+        let [scheme, host] = ["x-forwarded-proto", "host"].map(|name| seen.header(name).unwrap());
+        status(303).header("location", &format!("{scheme}://{host}/page"))
+    });
+    Client::request(Method::POST, &format!("{}/edit", tiers.child.url()), &[], "".into()).await;
+    assert_eq!(tiers.child.get("/page").await.text(), "new");
+}
+
+#[tokio::test]
+async fn the_response_of_a_parent_without_a_verdict_is_not_cached() {
+    let origin = ScriptedOrigin::start().await;
+    let parent = ScriptedOrigin::start().await;
+    for (path, name) in [("/old", "x-other"), ("/new", "meridian-verdict")] {
+        parent.script_fn(path, move |seen| {
+            let page = ok("page").header("cache-control", "max-age=600").header(name, "shared");
+            let cursor = seen.header("meridian-need-cursor").unwrap_or("c0");
+            page.header("meridian-node", "iad-1").header("meridian-fill-cursor", cursor)
+        });
+    }
+    let replica = Replica::start().await;
+    let home = tempfile::tempdir().unwrap();
+    let tolerate_lag = |edge: &mut Edge| edge.site[0].max_control_lag = "1h".parse().unwrap();
+    let child = node(&origin, &replica, &home, Some(&parent.address()), &tolerate_lag).await;
+    for path in ["/old", "/old", "/new", "/new"] {
+        assert_eq!(child.get(path).await.text(), "page");
+    }
+    assert_eq!([parent.count("/old"), parent.count("/new")], [2, 1]);
+}
+
+#[tokio::test]
+async fn response_rules_do_not_apply_to_the_shields_own_error() {
+    let tiers = tiers(|edge| add_rule(edge, "response_set = ['Cache-Control: max-age=30']")).await;
+    for (edge, path) in [(&tiers.shield, "/direct"), (&tiers.child, "/shielded")] {
+        tiers.origin.script(path, status(304)); // invalid without a condition
+        let reply = edge.get(path).await;
+        assert_eq!((reply.status.as_u16(), reply.header("cache-control")), (502, Some("no-store")));
+    }
+}
+
+#[tokio::test]
+async fn a_front_door_does_not_vouch_for_a_clients_country() {
+    let tiers = tiers(|edge| {
+        edge.geoip = toml::from_str("header = 'x-country'").unwrap();
+        edge.accept.trusted_proxies = serde_json::from_str(r#"["10.0.0.0/8"]"#).unwrap();
+        add_rule(edge, "networks.allow_countries = ['DE']");
+    })
+    .await;
+    tiers.origin.script("/a", ok("page"));
+    let mut headers =
+        vec![("meridian-secret", SECRET), ("x-forwarded-for", "192.0.2.7"), ("x-country", "DE")];
+    assert_eq!(ask(&tiers.child, "/a", &headers).await.status, 403);
+    headers.push(("meridian-trusted-proxy", "yes"));
+    assert_eq!(ask(&tiers.child, "/a", &headers).await.status, 200);
+}
+
+#[tokio::test]
+async fn an_expired_part_adds_no_origin_request_to_a_full_get() {
+    let tiers = tiers(|edge| edge.site[0].range_fill = Some(RangeFill::Pass)).await;
+    tiers.origin.script_fn("/a", |seen| {
+        let script = match (seen.header("if-none-match"), seen.header("range")) {
+            (Some(_), _) => status(304),
+            (None, Some(_)) => status(206).header("content-range", "bytes 0-1/4").body("pa"),
+            (None, None) => ok("page"),
+        };
+        script.header("etag", "\"1\"").header("cache-control", "max-age=0")
+    });
+    assert_eq!(ask(&tiers.child, "/a", &[("range", "bytes=0-1")]).await.text(), "pa");
+    assert_eq!(tiers.child.get("/a").await.text(), "page");
+    assert_eq!(tiers.origin.count("/a"), 2);
+}

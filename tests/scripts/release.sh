@@ -1,0 +1,127 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
+# The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
+
+release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
+    applications deployments seed-{2..6} simulation-{1..4} platforms)
+
+# Upgrades a running cluster of a released commit, under load.
+upgrade_release() { # COMMIT
+    local source=$target/released/$1 mode modes=(cp ap)
+    [[ $1 != 68695bb8 ]] || modes+=(tiers) # earlier releases have no region cache
+    mkdir -p "$source"
+    git archive "$1" | tar -x -C "$source"
+    (cd "$source" && cargo build --release --locked -p meridian --target-dir target)
+    cargo build --locked --release -p meridian
+    for mode in "${modes[@]}"; do
+        tests/packaging/upgrade/released "$source/target/release/meridian" "$target/release/meridian" "$mode"
+    done
+}
+
+# The last step of an optimised build uses one core, so the tests are built meanwhile.
+build_profile() { # PROFILE
+    cargo build "${workspace[@]}" --test http &
+    local tests=$!
+    cargo build --locked --profile "$1" -p meridian
+    wait "$tests"
+}
+
+test_profile() { # PROFILE
+    local test_targets=(--test http)
+    MERIDIAN_TEST_BINARY=$target/$1/meridian run_tests caching::
+}
+
+count_instructions() {
+    command -v valgrind >/dev/null || tests/install valgrind
+    tests/bench/instructions.py "$target/release/meridian"
+}
+
+measure_large_files() {
+    command -v nginx >/dev/null || tests/install nginx
+    tests/bench/large_files.py "$target/release/meridian"
+}
+
+test_over_tls() { # VARIABLE=VALUE
+    export "${1?}"
+    run_tests caching::
+}
+
+# Only the tests that use a seed: property tests, and the generated requests of `http`.
+test_seed() { # SEED
+    local test_targets=(--lib --test config)
+    PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
+    test_targets=(--test http)
+    MERIDIAN_FUZZ_SEED=$1 run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+}
+
+test_acme_with_etcd() {
+    tests/interop/etcd/run --only-install
+    MERIDIAN_BUILT='' tests/interop/acme/run --install --etcd
+    cargo build --locked -p meridian # the other steps test the program without etcd
+}
+
+run_release_part() { # PART
+    case "$1" in
+        tests)
+            require_tests
+            step 'tests without etcd' run_tests
+            step 'clippy without etcd' run_clippy
+            step 'benchmark smoke run' tests/bench/run --smoke --install
+            ;;
+        tls)
+            require_tests
+            step 'TLS to origins' test_over_tls MERIDIAN_TEST_TLS=1
+            step 'TLS and HTTP2 to origins' test_over_tls MERIDIAN_TEST_TLS=h2
+            step 'TLS from clients' test_over_tls MERIDIAN_TEST_HTTPS=1
+            step 'cache tests over HTTPS' tests/interop/cache-tests/run --install --https --h2 --profile cdn
+            step 'cache tests through a function' tests/interop/cache-tests/run --install --function
+            ;;
+        acme)
+            require_program
+            step 'ACME in the TLS handshake' tests/interop/acme/run --install --tls
+            step 'ACME at a single edge' tests/interop/acme/run --install --single
+            step 'ACME wildcards' tests/interop/acme/run --install --dns
+            step 'ACME with etcd' test_acme_with_etcd
+            step 'joining' tests/packaging/join/run --install
+            step 'alerts for slow failures' tests/interop/monitoring/run --install --all
+            step 'a bad night' tests/packaging/join/bad-night --install
+            ;;
+        profile-release)
+            require_build 'build profile release' build_profile release
+            step 'profile release' test_profile release
+            step 'instruction budgets' count_instructions
+            step 'large files' measure_large_files
+            step 'reload and upgrade under load' tests/packaging/upgrade/run
+            ;;
+        profile-dist)
+            require_build 'build profile dist' build_profile dist
+            step 'profile dist' test_profile dist
+            ;;
+        install) step 'cargo install' tests/packaging/package/cargo ;;
+        from-*) step "upgrade from ${1#from-}" upgrade_release "${1#from-}" ;;
+        applications)
+            require_program
+            step 'gRPC with silent streams' tests/interop/grpc/run --install --silence 120
+            step 'real applications' tests/interop/applications/run --install
+            step 'SeaweedFS' tests/interop/seaweedfs/run --install
+            ;;
+        deployments)
+            require_build 'build the static program' build_static_program
+            step 'package' tests/packaging/package/run --install --binary "$target/debug/meridian"
+            step 'Kubernetes and Compose' tests/packaging/deployments/run --install api_server pods app
+            ;;
+        seed-*)
+            require_tests
+            step "seed ${1#seed-}" test_seed "${1#seed-}"
+            ;;
+        simulation-*) step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}" ;;
+        # Last: it replaces the program by the portable one.
+        platforms) step 'platforms' tests/packaging/platforms/run --install ;;
+    esac
+}
+
+run_release_steps() { # PART...
+    local part
+    for part in "$@"; do
+        run_release_part "$part"
+    done
+}
