@@ -25,19 +25,11 @@ import time
 import urllib.request
 from pathlib import Path
 
+from servers import wait_until
+
 MONTH = 30 * 86_400
 INTERVAL = 2
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 60
-    while True:
-        with contextlib.suppress(OSError, subprocess.CalledProcessError):
-            if condition():
-                return
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.02)
 
 
 class Cluster:
@@ -60,7 +52,7 @@ class Cluster:
         with open(f"{name}.log", "w") as log:
             self.nodes[name] = subprocess.Popen([self.program, role, "--config", f"{port}/{role}.toml"], stderr=log)
         self.ports[name] = port
-        wait_until(lambda: OPENER.open(f"http://127.0.0.1:{port}/readyz"))
+        wait_until(f"{name} is ready", lambda: OPENER.open(f"http://127.0.0.1:{port}/readyz"), tolerate=OSError)
         return name
 
     def add(self, role, region):
@@ -119,11 +111,11 @@ def time_failover(cluster):
         lines = cluster.read_metrics("front-1").splitlines()
         return any(line.startswith("front_") and 'region="nrt"' in line and line.endswith(" 1") for line in lines)
 
-    wait_until(is_usable)
+    wait_until("the region is usable", is_usable, tolerate=OSError)
     time.sleep(random.uniform(0, INTERVAL))
     cluster.nodes["nrt-1"].send_signal(signal.SIGSTOP)
     started = time.monotonic()
-    wait_until(lambda: not is_usable())
+    wait_until("the region is unusable", lambda: not is_usable(), pause=0.02, tolerate=OSError)
     elapsed = time.monotonic() - started
     cluster.nodes["nrt-1"].send_signal(signal.SIGCONT)
     return elapsed
@@ -210,7 +202,8 @@ def run_benchmark(options):
     cluster = Cluster(options.program)
     for region in ("fra", "nrt"):
         cluster.add("control", region)
-    wait_until(lambda: len(cluster.list_nodes("leader", "follower")) == 3)
+    wait_until("three replicas vote", lambda: len(cluster.list_nodes("leader", "follower")) == 3,
+               tolerate=subprocess.CalledProcessError)
     cluster.add("edge", "nrt")
     cluster.add("front", "iad")
     before = cluster.measure(options.seconds)

@@ -13,7 +13,6 @@ import http.server
 import pathlib
 import random
 import re
-import socket
 import statistics
 import subprocess
 import sys
@@ -21,6 +20,8 @@ import tempfile
 import threading
 import time
 import urllib.request
+
+from servers import free_port, wait_until
 
 MIB = 1 << 20
 BLOCK = random.Random(1).randbytes(MIB)
@@ -85,11 +86,6 @@ class Origin(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def pick_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
 def download(port, path, *options):
     command = ["curl", "-fsS", "-o", "/dev/null", "-w", "%{time_total}", *options, f"http://127.0.0.1:{port}{path}"]
     return float(subprocess.check_output(command))
@@ -104,13 +100,8 @@ def read_url(port, path, **headers):
 def run_server(command, folder, port, path, ready=b""):
     with subprocess.Popen(command, cwd=folder, stderr=subprocess.DEVNULL) as process:
         try:
-            for _ in range(600):
-                with contextlib.suppress(OSError):
-                    if re.search(ready, read_url(port, path)[0]):
-                        break
-                time.sleep(0.1)
-            else:
-                sys.exit(f"{command[0]} did not start")
+            wait_until(f"{command[0]} is ready", lambda: re.search(ready, read_url(port, path)[0]),
+                       tolerate=OSError, processes=[process])
             yield
         finally:
             process.terminate()
@@ -145,7 +136,7 @@ def main():
     http.server.ThreadingHTTPServer.request_queue_size = 256
     origin = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Origin)
     threading.Thread(target=origin.serve_forever, daemon=True).start()
-    ports = {"origin": origin.server_port} | {name: pick_port() for name in ["edge", "admin", "nginx"]}
+    ports = {"origin": origin.server_port} | {name: free_port() for name in ["edge", "admin", "nginx"]}
     port, film, huge = ports["edge"], f"/{size * MIB}/film", f"/{10240 * MIB}/huge"
     pages = [f"/20000/{number}" for number in range(20)]
     with tempfile.TemporaryDirectory() as folder:

@@ -241,7 +241,7 @@ def herd(server, options):
 def store_on_disk(server, paths):
     """Requests each of these once, and waits until they are written."""
     clients.each_once(server, paths)
-    wait_until(server.is_written)
+    wait_until("the disk is written", server.is_written, 1800, pause=0.005)
     os.sync()  # or the kernel writes them during the first round
 
 
@@ -281,7 +281,7 @@ def know(server, options):
     """Kills a server with many objects on disk; milliseconds from its start until it knows them."""
     store_on_disk(server, (f"/1024/known-{n}" for n in range(options.known)))
     server.crash()
-    wait_until(server.knows_its_disk)
+    wait_until("the disk is read", server.knows_its_disk, 1800, pause=0.005)
     took = time.monotonic() - server.began
     if not server.admin:
         return {"figure": (took - 60) * 1e3}  # nginx begins to read its folder a minute after its start
@@ -299,11 +299,11 @@ def survive(server, options):
         after = [server.metrics("edge_requests_total", cache) for cache in ('cache="hit"', "")]
         hits, all_of_them = (late - early for early, late in zip(before, after))
         return hits / all_of_them * 100
-    wait_until(server.disk)  # it listens for operators a moment after clients
+    wait_until("the admin listener responds", server.disk, pause=0.005)  # it listens for operators a moment after clients
     ratio()  # from an empty store on
     before = ratio()
     server.crash()
-    wait_until(server.disk)  # its metrics are there, too
+    wait_until("the admin listener responds", server.disk, pause=0.005)  # its metrics are there, too
     after = ratio()
     return {"figure": before - after, "more": {"% hits before": before}}
 

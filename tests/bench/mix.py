@@ -39,7 +39,7 @@ def check_compression(server, _options):
 
     context = ssl.create_default_context(cafile=server.certificate.chain)
     connection = http.client.HTTPSConnection(server.https, timeout=PATIENCE, context=context)
-    wait_until(is_compressed, limit=PATIENCE)
+    wait_until("the response is compressed", is_compressed, pause=0.005)
     connection.close()
 
 
@@ -60,6 +60,6 @@ def replay_trace(server, _options):
     with concurrent.futures.ThreadPoolExecutor(CONNECTIONS) as pool:
         sent = sum(pool.map(replay, range(CONNECTIONS), paths))
     time.sleep(0.5)  # background work counts, too
-    wait_until(server.is_written)
+    wait_until("the disk is written", server.is_written, 1800, pause=0.005)
     requests, misses = sum(map(len, paths)), measures.count_origin_requests(server) - before
     return {"requests": requests, "more": {"% misses": misses / requests * 100, "kB each": sent / requests / 1e3}}

@@ -20,14 +20,13 @@ import pathlib
 import random
 import re
 import resource
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 
-from servers import Certificate
+from servers import Certificate, free_port, is_listening, wait_until
 
 ROUND_TRIP = 0.1
 PAUSES = [0.2, 2, 6, 20]
@@ -59,11 +58,6 @@ def application(request, start):
     start("200 OK", [("Content-Length", str(len(body))), ("Cache-Control", "no-store")])
     return [body]
 """
-
-
-def pick_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -115,14 +109,10 @@ async def relay_connection(port, near_reader, near_writer):
         await asyncio.gather(forward_delayed(near_reader, far_writer), forward_delayed(far_reader, near_writer))
 
 
-async def start_process(stack, command, folder, port):
+def start_process(stack, command, folder, port):
     process = stack.enter_context(subprocess.Popen(command, cwd=folder, stderr=subprocess.DEVNULL))
     stack.callback(process.terminate)
-    for _ in range(600):
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return
-        await asyncio.sleep(0.1)
-    sys.exit(f"{command[0]} did not start")
+    wait_until(f"{command[0]} listens", lambda: is_listening(("127.0.0.1", port)), processes=[process])
 
 
 async def start_sites(stack, options, origins):
@@ -133,14 +123,14 @@ async def start_sites(stack, options, origins):
     (folder / "origin.py").write_text(WSGI)
     links = {}
     for origin in dict.fromkeys(origins):
-        port = pick_port()
-        await start_process(stack, origin.build_command(port), folder, port)
+        port = free_port()
+        start_process(stack, origin.build_command(port), folder, port)
         link = await asyncio.start_server(functools.partial(relay_connection, port), "127.0.0.1")
         stack.callback(link.close)
         links[origin] = link.sockets[0].getsockname()[1]
-    port = pick_port()
+    port = free_port()
     lines = ['name = "bench-1"', 'region = "fra"', "cores = 1", f'listen = "127.0.0.1:{port}"',
-             f'admin = "127.0.0.1:{pick_port()}"']
+             f'admin = "127.0.0.1:{free_port()}"']
     lines += [f'peers.origin-{site} = "127.0.0.1:{links[origin]}"' for site, origin in enumerate(origins)]
     for site, origin in enumerate(origins):
         lines += ["[[origin]]", f'name = "origin-{site}"', f"always_reuse = {str(options.always_reuse).lower()}"]
@@ -148,7 +138,7 @@ async def start_sites(stack, options, origins):
             lines += [f'tls = {{ roots = "own.pem", http2 = {str(origin.kind == "node-h2").lower()} }}']
         lines += ["[[site]]", f'name = "site-{site}"', f'hosts = ["site-{site}.test"]', f'origins = ["origin-{site}"]']
     (folder / "edge.toml").write_text("\n".join(lines))
-    await start_process(stack, [options.program.resolve(), "edge", "--config", "edge.toml"], folder, port)
+    start_process(stack, [options.program.resolve(), "edge", "--config", "edge.toml"], folder, port)
     return port
 
 

@@ -93,7 +93,7 @@ rule = [{ path = "/*", cache_control = "max-age=86400" }]
         config.write_text(f'name = "{name}"\nregion = "fra"\n{listeners}\n{settings}')
         node = Server(name, [self.program, role, "--config", config], address, admin=admin, core=BOTH_CORES)
         self.callback(node.end)
-        wait_until(lambda: is_ready(node), 0.05, PATIENCE)
+        wait_until(f"the {role} is ready", lambda: is_ready(node))
         return node
 
     def start_edges(self, count, memory, region_cache=True):
@@ -116,7 +116,7 @@ site = [{{ name = "bench", default = true, origins = ["origin-1"] }}]
 {'shield = { secret_file = "node-secret", region_cache = true }' if region_cache else ""}
 """))
         if region_cache:
-            wait_until(lambda: has_members(self.nodes), 0.05, PATIENCE)
+            wait_until("all edges are members", lambda: has_members(self.nodes))
 
     def start_varnish(self, count, memory):
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
@@ -284,7 +284,7 @@ def measure_crowd(program):
         with freeze(setup.origin):
             for client in clients:
                 client.sendall(f"GET /cold HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
-            wait_until(lambda: sum_metric(setup.nodes, "edge_requests_in_flight") >= CROWD, 0.05, PATIENCE)
+            wait_until("all clients wait", lambda: sum_metric(setup.nodes, "edge_requests_in_flight") >= CROWD)
         for client in clients:
             with http.client.HTTPResponse(client) as response:
                 response.begin()
@@ -344,7 +344,7 @@ def measure_failure(program, stop):
 
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             load = pool.submit(send_requests, setup, others, generate_paths())
-            wait_until(lambda: load.done() or has_members(others), 0.2)
+            wait_until("the owner is removed", lambda: load.done() or has_members(others), 1800, pause=0.2)
             was_loaded = not load.done()
             is_removed.set()
             counts, failures = load.result()

@@ -9,15 +9,18 @@ import re
 import resource
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
 import urllib.request
 
-PATIENCE = 30  # seconds until a server answers, or has ended
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
+from support import TIME_SCALE, Failed, free_port, is_listening, wait_until
+
+PATIENCE = 30 * TIME_SCALE  # seconds for a response, or until a server has ended
 SERVER_CORE, CLIENT_CORE = "0", "1" if (os.cpu_count() or 1) > 1 else "0"
 BOTH_CORES = f"{SERVER_CORE},{CLIENT_CORE}"
 STORE = "1GiB"
@@ -25,10 +28,6 @@ REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 # What all clients offer over TLS, and nothing else.
 CIPHER, CURVE = "TLS_AES_128_GCM_SHA256", "X25519"
-
-
-class Failed(Exception):
-    """Something that makes the benchmark impossible, for people."""
 
 
 class Certificate:
@@ -133,20 +132,10 @@ class Server:
 
     def wait_until_it_answers(self):
         host, port = self.address.split(":")
-        deadline = time.monotonic() + PATIENCE
-        while True:
-            if self.process.poll() is not None:
-                raise self.ended()
-            try:
-                with socket.create_connection((host, int(port)), timeout=1) as probe:
-                    if probe.getsockname() == probe.getpeername():
-                        probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1" + bytes(7))  # frees the port
-                        raise ConnectionRefusedError  # it has connected to itself
-                return
-            except OSError:
-                if time.monotonic() > deadline:
-                    raise Failed(f"{self.name} does not answer at {self.address}") from None
-                time.sleep(0.002)
+        wait_until(f"{self.name} listens at {self.address}",
+                   lambda: self.process.poll() is not None or is_listening((host, int(port))), 300, pause=0.002)
+        if self.process.poll() is not None:
+            raise self.ended()
 
     def get(self, path, over_tls=False):
         """One request: status, length of the body, header fields."""
@@ -206,14 +195,6 @@ class Server:
                 pipe.close()
 
 
-def wait_until(condition, pause=0.005, limit=1800):
-    deadline = time.monotonic() + limit
-    while not condition():
-        if time.monotonic() > deadline:
-            raise Failed(f"waited {limit} s in vain")
-        time.sleep(pause)
-
-
 def nanoseconds(pid):
     """What the scheduler has given to each thread (the first number of schedstat)."""
     spent = 0
@@ -251,12 +232,6 @@ def family(pid):
     for one in found:
         found.extend(children.get(one, []))
     return found
-
-
-def free_port():
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        return one.getsockname()[1]
 
 
 def open_more_files():
@@ -363,7 +338,7 @@ class Cluster(Server):
                                 "--port", "0", "--direct", "--disk", "off", "--dir", self.cluster.parent], core=core)
 
     def said_address(self):
-        wait_until(lambda: self.cluster.exists() or self.process.poll() is not None, limit=PATIENCE)
+        wait_until("the cluster is ready", lambda: self.cluster.exists() or self.process.poll() is not None, pause=0.005)
         if not self.cluster.exists():
             raise self.ended()
         cluster = json.loads(self.cluster.read_text())

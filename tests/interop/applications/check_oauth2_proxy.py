@@ -5,7 +5,8 @@ import hashlib
 import secrets
 import sys
 
-from stage import Visitor, claim, find_port, is_listening
+from stage import Visitor, claim
+from support import free_port, is_listening
 
 SITE = """
 origin = "{origin}"
@@ -40,7 +41,7 @@ def start_proxy(stage):
     """Returns its URL. Users log in with a password, so the provider is never contacted."""
     digest = base64.b64encode(hashlib.sha1(b"secret").digest()).decode()
     (stage.folder / "htpasswd").write_text(f"anna:{{SHA}}{digest}\n")
-    port = find_port()
+    port = free_port()
     provider = [f"--{name}-url={stage.origin}/provider" for name in ["oidc-issuer", "oidc-jwks", "login", "redeem"]]
     stage.start(
         stage.packages / "oauth2-proxy/bin/oauth2-proxy",

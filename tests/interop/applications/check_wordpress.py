@@ -8,7 +8,8 @@ import re
 import shutil
 import socket
 
-from stage import Visitor, claim, is_listening
+from stage import Visitor, claim
+from support import is_listening
 
 CONFIG = """<?php
 define('DB_NAME', 'wordpress'); define('DB_USER', 'root'); define('DB_PASSWORD', '');

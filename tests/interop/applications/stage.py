@@ -9,25 +9,15 @@ import os
 import pathlib
 import re
 import signal
-import socket
 import subprocess
 import tempfile
 import time
 import urllib.parse
 
+from support import Failed, free_port, is_listening, wait_until
+
 REGIONS = "fra,iad,sin"
 TIMEOUT = 180
-
-
-def find_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-def is_listening(address, family=socket.AF_INET):
-    with socket.socket(family) as probe:
-        return probe.connect_ex(address) == 0
 
 
 def claim(text, holds, details=""):
@@ -85,7 +75,7 @@ class Visitor:
 class Stage(contextlib.ExitStack):
     def __init__(self, meridian, packages):
         super().__init__()
-        self.meridian, self.packages, self.port = meridian, packages, find_port()
+        self.meridian, self.packages, self.port = meridian, packages, free_port()
         self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.origin, self.site, self.edges, self.processes = f"http://127.0.0.1:{self.port}", None, [], []
 
@@ -115,11 +105,11 @@ class Stage(contextlib.ExitStack):
     def wait_until(self, what, is_done, timeout=TIMEOUT, pause=0.01):
         """Returns the seconds that it took."""
         began = time.monotonic()
-        while not is_done():
-            if time.monotonic() > began + timeout or any(process.poll() is not None for process, _ in self.processes):
-                logs = "\n".join(log.read_text()[-1500:] for _, log in self.processes)
-                raise SystemExit(f"FAIL waiting until {what}\n{logs}")
-            time.sleep(pause)
+        try:
+            wait_until(what, is_done, timeout, pause, processes=[process for process, _ in self.processes])
+        except Failed as failure:
+            logs = "\n".join(log.read_text()[-1500:] for _, log in self.processes)
+            raise SystemExit(f"FAIL {failure}\n{logs}") from None
         return time.monotonic() - began
 
     def start_cdn(self, preset):

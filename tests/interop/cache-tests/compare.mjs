@@ -7,7 +7,8 @@ import path from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 import { PROFILES } from './expected.mjs'
-import { Failed, Process, freePorts, temporaryFolder } from './processes.mjs'
+import { freePorts } from '../../scripts/support.mjs'
+import { Failed, Process, temporaryFolder } from './processes.mjs'
 import { outcomes, score, scoreTable, tests } from './score.mjs'
 import { meridian, suiteOrigin } from './servers.mjs'
 
@@ -73,7 +74,7 @@ function files (server, at) {
 }
 
 async function other (server, origin) {
-  const [port] = await freePorts(1)
+  const [port] = freePorts(1)
   const at = { folder: temporaryFolder(), port, origin }
   files(server, at)
   const started = new Process(server.name, server.command(at), { group: true })

@@ -5,6 +5,7 @@ import path from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 
+import { within } from '../../scripts/support.mjs'
 import { compare } from './compare.mjs'
 import { PROFILES, complaints, read, updated, write } from './expected.mjs'
 import { Failed, Process, bounded, temporaryFolder } from './processes.mjs'
@@ -49,9 +50,7 @@ export async function run (folder, base, protocol, id, env) {
   const command = [process.execPath, '--no-warnings', script, folder, base, protocol, file]
   const client = new Process('client', id === undefined ? command : [...command, id],
     { echo: id !== undefined, env })
-  const late = setTimeout(() => client.signal('SIGKILL'), RUN_LIMIT)
-  const code = await client.ended
-  clearTimeout(late)
+  const code = await within(RUN_LIMIT, client.ended, "the suite's client")
   if (code !== 0) throw new Failed(`the suite's client ended with ${code}:\n${client.said}`)
   return JSON.parse(fs.readFileSync(file))
 }

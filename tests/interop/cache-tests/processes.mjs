@@ -2,17 +2,15 @@
 
 import { spawn } from 'node:child_process'
 import fs from 'node:fs'
-import net from 'node:net'
 import os from 'node:os'
 import path from 'node:path'
 
-export const PATIENCE = 20_000 // milliseconds until a server answers, or has ended
+import { Failed, TIME_SCALE, waitUntil, within } from '../../scripts/support.mjs'
+
+export { Failed }
 
 const running = new Set()
 const folders = new Set()
-
-// Something that makes the run impossible, for people.
-export class Failed extends Error {}
 
 export class Process {
   // `group`: the program starts others that do not end with it, so they share a process group.
@@ -63,55 +61,29 @@ export class Process {
     for (const signal of ['SIGTERM', 'SIGKILL']) {
       if (!this.runs) break
       this.signal(signal)
-      await within(10_000, this.ended).catch(() => {})
+      await within(10_000, this.ended, `the end of ${this.name}`).catch(() => {})
     }
     if (this.group) this.signal('SIGKILL')
   }
 
   // Asks until `condition` gives something, as long as the process runs.
-  async until (what, condition, patience = PATIENCE) {
-    const deadline = Date.now() + patience
-    for (;;) {
-      const found = await condition().catch(() => undefined)
-      if (found) return found
-      if (!this.runs) throw new Failed(`${this.name} ended (${await this.ended}):\n${this.said}`)
-      if (Date.now() > deadline) throw new Failed(`${this.name}: not ${what}:\n${this.said}`)
-      await new Promise(resolve => setTimeout(resolve, 50))
-    }
+  async until (what, condition, patience) {
+    let found
+    const isSettled = async () => (found = await condition().catch(() => undefined)) || !this.runs
+    await waitUntil(`${this.name} is ${what}`, isSettled, patience).catch(error => {
+      throw new Failed(`${error.message}\n${this.said}`)
+    })
+    if (!found) throw new Failed(`${this.name} ended (${await this.ended}):\n${this.said}`)
+    return found
   }
 
   async answers (url) {
     await this.until(`answering at ${url}`, async () => {
-      const response = await fetch(url, { signal: AbortSignal.timeout(1000) })
+      const response = await fetch(url, { signal: AbortSignal.timeout(1000 * TIME_SCALE) })
       await response.arrayBuffer()
       return response.status < 500
     })
   }
-}
-
-// `promise`, or an error after so many milliseconds.
-export function within (milliseconds, promise, what = 'it') {
-  let timer
-  const late = new Promise((resolve, reject) => {
-    timer = setTimeout(() => reject(new Failed(`${what} took over ${milliseconds} ms`)),
-      milliseconds)
-  })
-  return Promise.race([promise, late]).finally(() => clearTimeout(timer))
-}
-
-// Below the range of outgoing connections, which could take a port before its server binds it.
-// Above 10080, which browsers and fetch() block.
-export async function freePorts (count) {
-  const servers = []
-  for (let port = 11000 + Math.floor(Math.random() * 8000); servers.length < count; port++) {
-    const server = net.createServer().listen(port, '127.0.0.1')
-    const error = await new Promise(resolve => server.on('listening', resolve).on('error', resolve))
-    if (!error) servers.push(server)
-    else if (error.code !== 'EADDRINUSE') throw error
-  }
-  const ports = servers.map(server => server.address().port)
-  await Promise.all(servers.map(server => new Promise(resolve => server.close(resolve))))
-  return ports
 }
 
 export function temporaryFolder () {

@@ -4,7 +4,8 @@ import { execFileSync } from 'node:child_process'
 import fs from 'node:fs'
 import path from 'node:path'
 
-import { Failed, PATIENCE, Process, freePorts, temporaryFolder } from './processes.mjs'
+import { PATIENCE, TIME_SCALE, freePorts } from '../../scripts/support.mjs'
+import { Failed, Process, temporaryFolder } from './processes.mjs'
 
 // The package's own server, on a free port.
 export async function suiteOrigin (folder, options) {
@@ -26,7 +27,7 @@ function certificate (folder) {
   const [chain, key] = ['edge.pem', 'edge.key'].map(name => path.join(folder, name))
   execFileSync('openssl', ['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256',
     '-nodes', '-days', '2', '-subj', '/CN=edge', '-addext', 'subjectAltName=IP:127.0.0.1',
-    '-keyout', key, '-out', chain], { stdio: 'pipe', timeout: PATIENCE })
+    '-keyout', key, '-out', chain], { stdio: 'pipe', timeout: PATIENCE * TIME_SCALE })
   fs.chmodSync(key, 0o600)
   return chain
 }
@@ -50,7 +51,7 @@ max_waiting = 10000`
 // An edge of one profile in front of that origin. `https`: clients reach it over TLS. `hasFunction`: requests pass one.
 export async function meridian (program, profile, origin, https = false, hasFunction = false) {
   const folder = temporaryFolder()
-  const [listen, admin, tls] = await freePorts(3)
+  const [listen, admin, tls] = freePorts(3)
   const chain = https ? certificate(folder) : undefined
   const config = path.join(folder, 'edge.toml')
   fs.writeFileSync(config, `\

@@ -3,7 +3,8 @@
 import fs from 'node:fs'
 import path from 'node:path'
 
-import { Failed, Process, freePorts, temporaryFolder, within } from '../cache-tests/processes.mjs'
+import { freePorts, within } from '../../scripts/support.mjs'
+import { Failed, Process, temporaryFolder } from '../cache-tests/processes.mjs'
 
 export const APPS = path.join(import.meta.dirname, 'apps')
 
@@ -45,7 +46,7 @@ export class Stage {
 
   // An application on a free port, once it answers: `command` makes its command line.
   async start (name, command, options) {
-    const [port] = await freePorts(1)
+    const [port] = freePorts(1)
     const url = `http://127.0.0.1:${port}`
     await this.#process(name, command(port).map(String), options).answers(url)
     return { port, url }

@@ -3,8 +3,8 @@
 
 import path from 'node:path'
 
-import { Failed, PATIENCE, Process, temporaryFolder, within }
-  from '../cache-tests/processes.mjs'
+import { PATIENCE, becomesTrue, within } from '../../scripts/support.mjs'
+import { Failed, Process, temporaryFolder } from '../cache-tests/processes.mjs'
 import { Requests } from './requests.mjs'
 
 export class Chromium {
@@ -92,7 +92,7 @@ class Tab {
   async load (order) {
     this.#log = new Requests()
     await order()
-    await within(PATIENCE, this.#log.quiet(), 'the page')
+    await this.#log.quiet()
     return this.#log
   }
 
@@ -139,12 +139,7 @@ class Tab {
   }
 
   // Whether an expression becomes true, also on a page that reloads meanwhile.
-  async becomes (expression, patience = PATIENCE) {
-    const deadline = Date.now() + patience
-    while (Date.now() < deadline) {
-      if (await this.evaluate(expression).catch(() => false)) return true
-      await new Promise(resolve => setTimeout(resolve, 50))
-    }
-    return false
+  becomes (expression, patience) {
+    return becomesTrue(expression, () => this.evaluate(expression), patience)
   }
 }

@@ -2,7 +2,8 @@
 
 import { spawnSync } from 'node:child_process'
 
-import { Failed, PATIENCE } from '../cache-tests/processes.mjs'
+import { waitUntil } from '../../scripts/support.mjs'
+import { Failed } from '../cache-tests/processes.mjs'
 
 export class Machine {
   #name = `meridian-${process.pid}`
@@ -29,10 +30,8 @@ export class Machine {
     }
     // The kernel reports the link as running up to a second later, which is such a change too.
     const isUp = (...words) => spawnSync('ip', words, { encoding: 'utf8' }).stdout.includes('state UP')
-    const deadline = Date.now() + PATIENCE
-    while (!isUp('link', 'show', this.#name) || !isUp('-netns', this.#name, 'link', 'show', 'eth0')) {
-      if (Date.now() > deadline) throw new Failed(`the link ${this.#name} does not come up`)
-    }
+    this.ready = waitUntil(`the link ${this.#name} is up`, () =>
+      isUp('link', 'show', this.#name) && isUp('-netns', this.#name, 'link', 'show', 'eth0'))
   }
 
   // Whether namespaces may be made here.

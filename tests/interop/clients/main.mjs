@@ -136,7 +136,9 @@ await bounded(LIMIT, async () => {
   }
   if (queue.length === 0) throw new Failed('nothing to check')
   const here = new Place()
-  const elsewhere = queue.some(one => one.remote) ? new Place(new Machine()) : undefined
+  const machine = queue.some(one => one.remote) ? new Machine() : undefined
+  await machine?.ready
+  const elsewhere = machine && new Place(machine)
   let broken = 0
   const work = async () => {
     while (queue.length > 0) {

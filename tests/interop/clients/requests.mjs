@@ -1,6 +1,8 @@
 // The requests of a page, as the DevTools protocol reports them, in their order; a redirect and its
 // target are two.
 
+import { waitUntil } from '../../scripts/support.mjs'
+
 const QUIET = 500 // milliseconds without a request in flight: the page is there
 
 export class Requests {
@@ -22,10 +24,8 @@ export class Requests {
   }
 
   async quiet () {
-    while (!this.#begun || this.#loading.size > 0 || this.#open.size > 0 ||
-      Date.now() - this.#last < QUIET) {
-      await new Promise(resolve => setTimeout(resolve, 50))
-    }
+    await waitUntil('the page has no request in flight', () =>
+      this.#begun && this.#loading.size === 0 && this.#open.size === 0 && Date.now() - this.#last >= QUIET)
     for (const one of this.requests) {
       const [asked, answered] = [one.asked?.shift(), one.answered?.shift()]
       one.fromNetwork = answered !== undefined

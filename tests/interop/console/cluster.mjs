@@ -1,5 +1,6 @@
 // The console of a real cluster: what its pages show and change is compared with what the nodes say.
 
+import { becomesTrue } from '../../scripts/support.mjs'
 import { Screen } from './screen.mjs'
 import { PAGES, troubles } from './states.mjs'
 
@@ -81,11 +82,7 @@ async function changing (place) {
   claim('and is left to itself again', await screen.becomes("!document.querySelector('.wires').innerText.includes('by an operator')") && (await breaker()).state === 'auto', await screen.text())
   const faults = async () => (await json(`${cluster.origins[0].admin}/v1/faults`)).faults.length
   await screen.press('503')
-  const failing = async count => {
-    const deadline = Date.now() + 10_000
-    while (Date.now() < deadline && await faults() !== count) await new Promise(resolve => setTimeout(resolve, 50))
-    return await faults() === count
-  }
+  const failing = count => becomesTrue(`the origin has ${count} faults`, async () => await faults() === count)
   claim('the origin gets a fault', await failing(1), await screen.text())
   await screen.press('None')
   claim('and loses it', await failing(0), await screen.text())

@@ -3,6 +3,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 
+import { TIME_SCALE, becomesTrue } from '../../scripts/support.mjs'
 import { MARKUP } from './fake-traffic.mjs'
 import { withSite } from './sites.mjs'
 import { PAGES, before, troubles } from './states.mjs'
@@ -129,7 +130,7 @@ async function readTotals (screen) {
 
 async function checkLoad ({ screen, claim, meridian, folder }) {
   const { stdout } = await promisify(execFile)(meridian, ['load', '--dir', folder, '--json', '--host', 'charts.example', '--objects', '3',
-    '--once', '65%', '--missing', '5%', '--requests', '400', '--regions', 'fra,nrt', '--connections', '50', '--threads', '1'], { timeout: 120_000 })
+    '--once', '65%', '--missing', '5%', '--requests', '400', '--regions', 'fra,nrt', '--connections', '50', '--threads', '1'], { timeout: 120_000 * TIME_SCALE })
   const { total, regions } = JSON.parse(stdout)
   await screen.go('traffic/charts')
   claim('the charts have all requests of the site', await showsText(screen, '.stats', `Requests\n${total.requests}\n`), await screen.text())
@@ -169,9 +170,14 @@ async function checkCluster (place) {
   claim('the history names the site of a purge', await showsText(screen, '.purges tbody', '/o/1\tcharts'), await screen.text())
 
   origin.close()
-  for (let n = 0; n < 30; n++) await visit('fra', `/gone/${n}`)
   const address = new URL(origin.url).host
-  claim('a stopped origin is in the banner and the title', await showsText(screen, '.failures', `Origin ${address}`) &&
+  // A breaker only counts recent failures, so they go on until the page reports it.
+  let failures = 0
+  const isReported = await becomesTrue('the banner names the origin', async () => {
+    await visit('fra', `/gone/${failures++}`)
+    return screen.see(`document.querySelector('.failures').innerText.includes('Origin ${address}')`)
+  })
+  claim('a stopped origin is in the banner and the title', isReported &&
     await screen.see(`document.title.includes('${address}')`), await screen.text())
   await screen.go('origins')
   claim('and first among the origins, with its error', await showsText(screen, '.origin-card', address) && await showsText(screen, '.origin-card', 'refused'), await screen.text())

@@ -4,6 +4,7 @@
 import fs from 'node:fs'
 import path from 'node:path'
 
+import { becomesTrue } from '../../scripts/support.mjs'
 import { enter, json } from './cluster.mjs'
 
 const STARTS = 90_000 // milliseconds for a cluster of its own, on a busy machine
@@ -37,14 +38,7 @@ const stage = async ({ base }) => {
 }
 
 // Waits until `look` gives true.
-const eventually = async (look, patience = RETURNS) => {
-  const deadline = Date.now() + patience
-  while (Date.now() < deadline) {
-    if (await look().catch(() => false)) return true
-    await new Promise(resolve => setTimeout(resolve, 100))
-  }
-  return false
-}
+const eventually = (look, patience = RETURNS) => becomesTrue(String(look), look, patience)
 
 const answers = ({ cluster, headers }) => Promise.all(cluster.controls.map(async ({ url }) => {
   const answer = await fetch(`${url}/v1/config/lab/cap`, { headers })

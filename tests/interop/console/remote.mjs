@@ -4,7 +4,8 @@ import fs from 'node:fs'
 import path from 'node:path'
 
 import { run } from '../clients/cdn.mjs'
-import { Process, freePorts, temporaryFolder } from '../cache-tests/processes.mjs'
+import { freePorts } from '../../scripts/support.mjs'
+import { Process, temporaryFolder } from '../cache-tests/processes.mjs'
 import { enter } from './cluster.mjs'
 import { createUser, listen } from './sites.mjs'
 
@@ -46,7 +47,7 @@ export async function checkTokens ({ claim, meridian, cluster, headers }) {
 // Such a cluster has mTLS, tokens for reads and encrypted secrets.
 export async function checkInitFolder ({ chromium, claim, meridian: relative }) {
   const meridian = path.resolve(relative)
-  const cwd = temporaryFolder(), [api, admin, http, https] = await freePorts(4), processes = []
+  const cwd = temporaryFolder(), [api, admin, http, https] = freePorts(4), processes = []
   const start = line => {
     processes.unshift(new Process(line, [meridian, ...line.split(' ')], { cwd }))
     return processes[0]

@@ -11,6 +11,7 @@ import tempfile
 
 import servers
 from cases import CASES, FILES, OFFICE
+from support import free_port
 
 PAGES = {"from-nginx.md": servers.prepare_nginx, "from-varnish.md": servers.prepare_varnish}
 # Compared on responses from a backend. The servers' own errors differ in all but the status.
@@ -42,12 +43,12 @@ def send_request(port, method, target, headers, body, source):
 
 
 def main(program, wanted):
-    with tempfile.TemporaryDirectory() as home, servers.reserve_port() as closed:
+    with tempfile.TemporaryDirectory() as home:
         web = servers.start_backend("web")
         addresses = {
             "127.0.0.1:8000": web,
             "127.0.0.1:9000": servers.start_backend("api"),
-            "127.0.0.1:8001": f"127.0.0.1:{closed.getsockname()[1]}",
+            "127.0.0.1:8001": f"127.0.0.1:{free_port()}",  # closed
             "/run/app.sock": servers.start_backend("socket", pathlib.Path(home) / "app.sock"),
             "10.0.0.0/8": f"{OFFICE}/32",
             '"10.0.0.0"/8': f'"{OFFICE}"',

@@ -5,15 +5,13 @@ import http.server
 import json
 import os
 import re
-import socket
 import socketserver
 import subprocess
 import threading
-import time
 
-# Ports are reserved on 127.0.0.1 and used on this address, so that no other suite takes them meanwhile.
+from support import Failed, free_port, is_listening, wait_until
+
 ADDRESS = "127.0.0.9"
-START_TIMEOUT = 120
 
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr;
@@ -72,12 +70,6 @@ def start_backend(name, path=None):
     return str(path) if path else f"127.0.0.1:{server.server_address[1]}"
 
 
-def reserve_port():
-    reserved = socket.socket()
-    reserved.bind(("127.0.0.1", 0))
-    return reserved
-
-
 def prepare_nginx(folder, listen, snippet, backend):
     lines = snippet.splitlines()
     outside = [line for line in lines if re.match("(map|upstream|limit_req_zone) ", line)]
@@ -105,22 +97,15 @@ def prepare_meridian(program, folder, listen, snippet, backend):
 @contextlib.contextmanager
 def run_server(folder, prepare, snippet, backend):
     """Yields the port on which it accepts connections."""
-    with reserve_port() as reserved, open(folder / "log", "w+") as log:
-        port = reserved.getsockname()[1]
+    with open(folder / "log", "w+") as log:
+        port = free_port()
         command = prepare(folder, f"{ADDRESS}:{port}", snippet, backend)
         process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
         try:
-            deadline = time.monotonic() + START_TIMEOUT
-            while not is_listening(port):
-                if process.poll() is not None or time.monotonic() > deadline:
-                    raise SystemExit(f"{command[0]} did not start:\n{(folder / 'log').read_text()}")
-                time.sleep(0.02)
+            wait_until(f"{command[0]} listens", lambda: is_listening((ADDRESS, port)), pause=0.02, processes=[process])
             yield port
+        except Failed as failure:
+            raise SystemExit(f"{failure}\n{(folder / 'log').read_text()}") from None
         finally:
             process.terminate()
             process.wait()
-
-
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex((ADDRESS, port)) == 0

@@ -5,12 +5,9 @@ import random
 
 import grpc
 from service import ERROR_MESSAGE, MESSAGES, TRAILERS, Pause
+from support import Failed
 
 SILENT_STREAMS = 45  # more than the failures or slow calls that open a breaker
-
-
-class Failed(Exception):
-    """A check that does not hold."""
 
 
 def expect(what, actual, expected):

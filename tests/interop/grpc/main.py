@@ -12,10 +12,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import grpc
-from cases import CASES, SILENT_CASES, Failed, check_shield, check_unary
+from cases import CASES, SILENT_CASES, check_shield, check_unary
 from service import start_server
+from support import TIME_SCALE, Failed, wait_until
 
-DEADLINE = 60 * int(os.environ.get("MERIDIAN_TEST_TIME_SCALE", "1"))  # seconds; only ends a hung case
+DEADLINE = 60 * TIME_SCALE  # seconds; only ends a hung case
 # No retries, which would hide failures, and one connection per channel.
 OPTIONS = [("grpc.enable_retries", 0), ("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
 SHIELD = "iad"
@@ -82,10 +83,10 @@ async def start_cluster(stack, binary, home, arguments):
     with log.open("w") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, env=environment, start_new_session=True)
     stack.callback(stop_cluster, process)
-    while not description.exists():
-        if process.poll() is not None:
-            raise Failed(f"meridian up ended: {log.read_text()[-2000:].strip()}")
-        await asyncio.sleep(0.1)
+    try:
+        await asyncio.to_thread(wait_until, "the cluster is ready", description.exists, processes=[process])
+    except Failed as failure:
+        raise Failed(f"{failure}: {log.read_text()[-2000:].strip()}") from None
     cluster = json.loads(description.read_text())
     authority = home / ".local/share/meridian/ca/ca.pem"
     edge = [edge for edge in cluster["edges"] if edge["region"] != SHIELD][-1]

@@ -15,7 +15,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from stage import MONITORING, Failed, ask, eventually
+from stage import MONITORING, ask, eventually
+from support import TIME_SCALE, Failed, free_port
 
 # Runs a command with a small file system of its own at the path in $0.
 SMALL_DISK = [
@@ -69,7 +70,7 @@ class Cluster:
 
     def create(self, role, command):
         directory = self.stage.folder.resolve() / f"node-{len(self.nodes)}"
-        admin, http, https = (self.stage.reserve_port() for _ in range(3))
+        admin, http, https = (free_port() for _ in range(3))
         listeners = [] if role == "control" else ["--listen", f"127.0.0.1:{http}", "--https", f"127.0.0.1:{https}"]
         name = self.run(*command, "--dir", directory, "--port", str(admin), *listeners)["name"]
         self.nodes[name] = Node(name, role, directory, f"127.0.0.1:{admin}", f"http://127.0.0.1:{http}")
@@ -144,7 +145,8 @@ class Cluster:
             config = config.replace(f"10.0.0.{number}:8082", self.nodes[f"control-{number}"].admin)
         config = config.replace("scrape_interval: 15s", "scrape_interval: 1s\n  evaluation_interval: 1s")
         alerts = (MONITORING / "alerts.yml").read_text()
-        alerts = re.sub(r"\[\d+m\]", "[4s]", re.sub(r"\bfor: \w+", "for: 1s", alerts))
+        # A rate needs two scrapes in its window, also on a slow machine.
+        alerts = re.sub(r"\[\d+m\]", f"[{4 * TIME_SCALE}s]", re.sub(r"\bfor: \w+", "for: 1s", alerts))
         for secret in ("ca.pem", "read-token"):
             shutil.copy(self.secrets / secret, self.stage.folder)
         return self.stage.start_prometheus(config, alerts)
@@ -220,7 +222,7 @@ def check_site(cluster, prometheus):
     refusals = [f"MeridianSiteRefused warning {edge}" for edge in ("fra-1", "iad-1")]
     expect_alerts(prometheus, "a site is rejected", refusals)
 
-    port = cluster.stage.reserve_port()
+    port = free_port()
     pages = cluster.stage.folder / "pages"
     pages.mkdir()
     (pages / "index.html").write_text("shop")

@@ -3,21 +3,17 @@
 import json
 import os
 import re
-import socket
 import subprocess
 import tempfile
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
 
+from support import TIME_SCALE, Failed, wait_until
+
 MONITORING = Path("deploy/monitoring")
-PATIENCE = 60  # seconds, for all that is awaited
-
-
-class Failed(Exception):
-    """A claim that does not hold, for people."""
+PATIENCE = 60 * TIME_SCALE  # seconds
 
 
 class KeepRedirects(urllib.request.HTTPRedirectHandler):
@@ -42,18 +38,7 @@ def ask(url, body=None, method=None, **fields):
 
 def eventually(what, condition):
     """Waits until `condition` gives something true. What it raises meanwhile is told at the end."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        problem = None
-        try:
-            found = condition()
-            if found:
-                return found
-        except (Failed, OSError, ValueError) as error:
-            problem = error
-        if time.monotonic() > deadline:
-            raise Failed(f"waited in vain until {what}: {problem or 'it is not so'}")
-        time.sleep(0.1)
+    return wait_until(what, condition, tolerate=(Failed, OSError, ValueError))
 
 
 class Stage:
@@ -62,7 +47,6 @@ class Stage:
     def __init__(self, meridian):
         self.meridian = meridian
         self.processes = []
-        self.reservations = []
 
     def __enter__(self):
         self.temporary = tempfile.TemporaryDirectory(prefix="meridian-monitoring-")
@@ -77,17 +61,7 @@ class Stage:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
-        for reservation in self.reservations:
-            reservation.close()
         self.temporary.cleanup()
-
-    def reserve_port(self):
-        """A port that a server can bind, but that the kernel gives to no connection and no other test."""
-        reservation = socket.socket()
-        self.reservations.append(reservation)
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind(("127.0.0.1", 0))
-        return reservation.getsockname()[1]
 
     def start(self, name, command):
         """Starts a program; its output is in the file `name`.log."""

@@ -4,26 +4,19 @@ import contextlib
 import http.client
 import json
 import os
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 from urllib.parse import quote, urlsplit
+
+from support import free_port, wait_until
 
 BINARY, SIZE = sys.argv[1], int(sys.argv[2])
 KEY_ID, SECRET = "reader", "a/secret+of-the-test"
 NAMES = ["index.html", "a b", "a+b", "100%", "%41", "a@b", "a(1)", "a:b", "ü", "a?b#c", "a&b=c;d", "dir/file"]
 # The key may list and write, so that only the edge prevents both.
 IDENTITY = {"name": "edge", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin"]}
-
-
-def reserve_port(stack):
-    holder = stack.enter_context(socket.socket())
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    return holder.getsockname()[1]
 
 
 def send(port, path, method="GET", headers=None, body=None):
@@ -41,13 +34,7 @@ def start(command, is_ready, **variables):
     environment = {"PATH": os.environ["PATH"], "HOME": os.getcwd(), **variables}
     with log.open("w") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:
         try:
-            deadline = time.monotonic() + 300
-            while True:
-                assert process.poll() is None and time.monotonic() < deadline, f"{command[:2]} did not start"
-                with contextlib.suppress(OSError):
-                    if is_ready():
-                        break
-                time.sleep(0.1)
+            wait_until(f"{command[:2]} is ready", is_ready, 300, tolerate=OSError, processes=[process])
             yield process
         except BaseException:
             print(log.read_text()[-2000:], file=sys.stderr)
@@ -58,7 +45,7 @@ def start(command, is_ready, **variables):
 
 def start_store(stack, large):
     servers = ["master", "volume", "filer", "s3"]
-    ports = {f"{server}.{kind}": reserve_port(stack) for server in servers for kind in ["port", "port.grpc"]}
+    ports = {f"{server}.{kind}": free_port() for server in servers for kind in ["port", "port.grpc"]}
     Path("s3.json").write_text(json.dumps({"identities": [IDENTITY]}))
     flags = """-dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=1024
         -volume.max=32 -filer.localSocket=filer.sock -s3 -s3.config=s3.json -s3.localSocket=s3.sock
@@ -101,8 +88,8 @@ def check_up(s3):
     print("ok: meridian up with a shield, path style")
 
 
-def check_edge(stack, store, s3, large):
-    port, admin = reserve_port(stack), reserve_port(stack)
+def check_edge(store, s3, large):
+    port, admin = free_port(), free_port()
     Path("edge.toml").write_text(f"""
         name = "edge"
         region = "fra"
@@ -150,7 +137,7 @@ def main():
         large = os.urandom(SIZE << 20)
         store, s3 = start_store(stack, large)
         check_up(s3)
-        check_edge(stack, store, s3, large)
+        check_edge(store, s3, large)
 
 
 if __name__ == "__main__":

@@ -4,10 +4,10 @@ import { createHash } from 'node:crypto'
 import { once } from 'node:events'
 import fs from 'node:fs'
 import http from 'node:http'
-import net from 'node:net'
 import path from 'node:path'
 import { text } from 'node:stream/consumers'
-import { setTimeout as sleep } from 'node:timers/promises'
+
+import { freePorts, waitUntil } from '../../scripts/support.mjs'
 
 const SUITES = ['streams', 'fetch/api/headers', 'url', 'encoding', 'WebCryptoAPI']
 // Crash tests, proposals, and tests that need a browser, a server or a second realm.
@@ -62,16 +62,8 @@ function runInNode (call) {
   return fs.existsSync(saved) ? JSON.parse(fs.readFileSync(saved)) : {}
 }
 
-async function findPort () {
-  const server = net.createServer().listen(0, '127.0.0.1')
-  await once(server, 'listening')
-  const { port } = server.address()
-  await once(server.close(), 'close')
-  return port
-}
-
 async function runInEdge (call) {
-  const [port, config] = [await findPort(), path.join(work, 'edge.toml')]
+  const [port, config] = [...freePorts(1), path.join(work, 'edge.toml')]
   fs.writeFileSync(path.join(work, 'test.js'), `export default { fetch: async () => new Response(await ${call}) }`)
   fs.writeFileSync(config, `name = "edge-1"
     region = "fra"
@@ -84,11 +76,12 @@ async function runInEdge (call) {
   const edge = spawn(binary, ['edge', '--config', config], { stdio: ['ignore', 'ignore', 'pipe'] })
   const log = text(edge.stderr)
   try {
-    while (edge.exitCode === null && edge.signalCode === null) {
-      const [response] = await once(http.get({ host: '127.0.0.1', port, agent: false }), 'response').catch(() => sleep(20, []))
-      if (response) return response.statusCode === 200 ? JSON.parse(await text(response)) : { setup: await text(response) }
-    }
-    throw new Error(`the edge exited: ${await log}`)
+    const [response] = await waitUntil('the edge responds', () => {
+      if (edge.exitCode !== null || edge.signalCode !== null) return []
+      return once(http.get({ host: '127.0.0.1', port, agent: false }), 'response')
+    })
+    if (!response) throw new Error(`the edge exited: ${await log}`)
+    return response.statusCode === 200 ? JSON.parse(await text(response)) : { setup: await text(response) }
   } finally { edge.kill('SIGKILL') }
 }
 

@@ -11,8 +11,9 @@ from pathlib import Path
 
 import yaml
 from cluster import Kubelet, create_nodes, start_servers
-from commands import attempt, copy_scripts, expect_failure, find_free_ports, run, wait_until
+from commands import attempt, copy_scripts, expect_failure, run
 from manifests import APPLICATION, EXTENDED, RELEASED
+from support import free_port, wait_until
 
 UPGRADE = ["helm", "upgrade", "--install", "meridian", "--timeout=3m", "--values", "-"]
 INSTALL = [*UPGRADE, "deploy/helm", "--wait"]
@@ -212,7 +213,7 @@ def translate_monitor(discovery):
 
 
 def check_discovery(folder, config):
-    address = f"127.0.0.1:{find_free_ports(1)[0]}"
+    address = f"127.0.0.1:{free_port()}"
     for job in config["scrape_configs"]:
         job["kubernetes_sd_configs"][0]["kubeconfig_file"] = os.environ["KUBECONFIG"]
         job["relabel_configs"].append({"target_label": "__address__", "replacement": address})  # the pods do not exist

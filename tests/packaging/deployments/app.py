@@ -8,10 +8,11 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from commands import attempt, copy_scripts, create_certificate, expect_failure, find_free_ports, run, wait_until
+from commands import attempt, copy_scripts, create_certificate, expect_failure, run
 from containers import IMAGE, build_image, check_console, describe_echo, describe_host_program, fetch, open_project
+from support import free_port, wait_until
 
-HTTP, HTTPS, CONSOLE, PROMETHEUS, PEBBLE = find_free_ports(5)
+HTTP, HTTPS, CONSOLE, PROMETHEUS, PEBBLE = (free_port() for _ in range(5))
 SITE = f"https://shop.example:{HTTPS}"
 WAGTAIL = f"{os.environ['TOOLS']}/wagtail"
 SETTINGS = {

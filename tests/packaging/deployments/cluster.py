@@ -13,8 +13,9 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from commands import attempt, create_certificate, find_free_ports, wait_until
+from commands import attempt, create_certificate
 from manifests import run_check
+from support import free_port, wait_until
 
 CONTROLLERS = ("deployment,replicaset,statefulset,job,disruption,garbagecollector,serviceaccount,endpoint,"
                "persistentvolume-binder,pvc-protection")
@@ -45,7 +46,7 @@ class Api:
 
 
 def start_servers(stack, folder):
-    client, peer, port = find_free_ports(3)
+    client, peer, port = (free_port() for _ in range(3))
     chain, key = create_certificate(folder, "localhost")
     token, etcd = secrets.token_hex(), f"http://127.0.0.1:{client}"
     (folder / "tokens").write_text(f"{token},test,test,system:masters\n")

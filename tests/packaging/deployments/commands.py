@@ -2,10 +2,8 @@
 
 import os
 import shutil
-import socket
 import subprocess
-import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -25,19 +23,6 @@ def run(*command, **options):
 def expect_failure(text, *command, **options):
     result = attempt(*command, **options)
     assert result.returncode != 0 and text in result.stdout + result.stderr, (text, result)
-
-
-def wait_until(what, condition):
-    deadline = time.monotonic() + 90 * float(os.environ.get("MERIDIAN_TEST_TIME_SCALE", "1"))
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.3)
-    return result
-
-
-def find_free_ports(count):
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def create_certificate(folder, name):

@@ -4,9 +4,10 @@ import json
 from base64 import b64decode
 
 import yaml
-from commands import attempt, copy_scripts, create_certificate, run, wait_until
+from commands import attempt, copy_scripts, create_certificate, run
 from containers import IMAGE, build_image, check_console, describe_echo, fetch, open_project
 from manifests import APPLICATION, EXTENDED, RELEASED, render, resolve_environment
+from support import wait_until
 
 SUBNET = "172.29.51"
 

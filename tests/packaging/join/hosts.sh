@@ -3,6 +3,7 @@
 # application, and Debian's `pebble` as the CA. It starts the calling script again inside these namespaces.
 set -Eeuo pipefail
 exec </dev/null
+source tests/scripts/support.sh
 PATH=$PATH:/usr/sbin
 
 if [[ ${1:-} != --inside ]]; then
@@ -40,13 +41,8 @@ trap 'failed_at="$LINENO ${BASH_LINENO[*]}"' ERR
 fail() { why=$1 && exit 1; }
 pass() { echo "ok at $SECONDS s: $1"; }
 expect() { [[ $1 == "$2" ]] || fail "line ${BASH_LINENO[0]}: got '$1' instead of '$2'"; }
-wait_until() {
-    local end=$((SECONDS + 90))
-    until "$@" >waiting.log 2>&1; do
-        ((SECONDS < end)) || fail "line ${BASH_LINENO[0]}: timed out: $*"
-        sleep 0.2
-    done
-}
+log_output() { "$@" >waiting.log 2>&1; }
+wait_until() { until_true log_output "$@"; }
 expect_error() { # MESSAGE COMMAND...
     ! "${@:2}" >error.log 2>&1 && grep -qF "$1" error.log && return
     fail "line ${BASH_LINENO[0]}: no error '$1'"
