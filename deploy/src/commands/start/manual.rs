@@ -73,7 +73,7 @@ fn look_up(manual: Manual, query: &str) -> Result<Help, CommandError> {
     let name = words.join("-");
     let (topic, anchor) = name.split_once('#').unwrap_or((&name, ""));
     if let Some(page) = manual.find_page(topic) {
-        return select_section(page, anchor);
+        return select_section(manual.find_section_page(page, anchor), anchor);
     }
     let all_keys = manual.find_page(REFERENCE).map(parse_keys).unwrap_or_default();
     let keys = find_keys(&all_keys, &words.join("_"));

@@ -45,6 +45,19 @@ impl Manual {
         self.pages.iter().find(is_named)
     }
 
+    /// The page with the section `anchor`: `page` itself, or one to whose section it links.
+    /// Installed alerts name sections that have since moved to another page.
+    pub(super) fn find_section_page(self, page: &'static Page, anchor: &str) -> &'static Page {
+        if page.find_section(anchor).is_some() {
+            return page;
+        }
+        let Some((before, _)) = page.text.split_once(&format!(".md#{anchor})")) else {
+            return page;
+        };
+        let stem = before.rsplit(['(', '/']).next().unwrap_or_default();
+        self.find_page(stem).unwrap_or(page)
+    }
+
     /// All pages by directory, in the order in which the index links to them.
     pub(super) fn list_pages(self) -> Vec<&'static Page> {
         const DIRECTORIES: [&str; 6] =

@@ -175,6 +175,18 @@ fn an_anchor_selects_a_section_with_its_subsections() {
 }
 
 #[test]
+fn a_moved_section_is_found_at_its_old_page() {
+    let rows = [
+        ("origins#circuit-breaker", "guides/origin-failures"),
+        ("origins#websocket", "guides/origin-protocols"),
+        ("origins#shields", "guides/shields"),
+    ];
+    for (typed, want) in rows {
+        assert_eq!(to_json(MANUAL, typed)["topic"], want, "{typed}");
+    }
+}
+
+#[test]
 fn a_command_wins_over_a_topic_and_points_to_it() {
     let text = render(SAMPLE, "upgrade", 80);
     assert!(text.contains("Usage: meridian upgrade"), "{text}");
