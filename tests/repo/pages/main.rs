@@ -32,14 +32,20 @@ mod tests {
 
     const FRONT_PAGE: &str = "README.md";
 
+    /// The pages outside the manual, which describe a folder of the repository.
+    const READMES: [&str; 2] = [FRONT_PAGE, "deploy/README.md"];
+
     /// What people look for first: where it is answered, and a word of the answer.
-    const ANSWERS: [(&str, &str, &str); 20] = [
+    const ANSWERS: [(&str, &str, &str); 23] = [
         ("install it on a server", "start/install.md#debian-package", "apt install"),
         ("put it in front of a server", "start/single-edge.md#a-full-configuration", "[[origin]]"),
         ("add a rate limit", "guides/rate-limits.md#rate-limits", "rate_limits"),
         ("basic auth for a path", "guides/authentication.md#basic-auth", "basic_auth"),
         ("ignore utm_*", "guides/caching.md#ignore-utm_-parameters", "drop"),
         ("route /api", "guides/origins.md#send-api-to-another-server", "/api/*"),
+        ("the client's IP", "guides/origins.md#headers-that-an-origin-gets", "X-Forwarded-For"),
+        ("listen on IPv6", "operate/ipv6.md#listen-on-ipv6", "[::]"),
+        ("what a version adds", "operate/release-notes.md#040", "region cache"),
         ("serve HTTPS", "guides/https.md#https", "[[certificate]]"),
         ("Let's Encrypt", "guides/https.md#get-a-lets-encrypt-certificate", "[acme]"),
         ("purge from a script", "guides/purging.md#purge-from-a-deploy-script", "--tag"),
@@ -91,7 +97,9 @@ mod tests {
 
     #[test]
     fn all_pages_are_in_the_manual() {
-        for page in Pages::of_workspace().all().filter(|page| page.path != FRONT_PAGE) {
+        for page in
+            Pages::of_workspace().all().filter(|page| !READMES.contains(&page.path.as_str()))
+        {
             assert!(page.path.starts_with("deploy/manual/"), "{}", page.path);
         }
     }
