@@ -103,7 +103,15 @@ impl Page {
     fn prose(&mut self, line: usize, text: &str) {
         let level = text.chars().take_while(|sign| *sign == '#').count();
         if level > 0 {
-            self.headings.push(Heading { line, level, anchor: anchor(&text[level..]) });
+            let first = anchor(&text[level..]);
+            let mut anchor = first.clone();
+            // GitHub and mdBook number the anchors of a repeated heading.
+            let mut repeats = 0;
+            while self.headings.iter().any(|heading| heading.anchor == anchor) {
+                repeats += 1;
+                anchor = format!("{first}-{repeats}");
+            }
+            self.headings.push(Heading { line, level, anchor });
         }
         // Code has brackets of its own.
         let plain: String = text.split('`').step_by(2).collect();

@@ -1,4 +1,5 @@
-//! Writes the reference page. `meridian help KEY` finds a key by its heading.
+//! Writes the reference page. `meridian help KEY` finds a key by its heading, or by the line
+//! "Same keys as" of its table.
 
 use crate::generated::keys::{FILES, File, Key, Kind, Reload, find_site};
 use crate::generated::wrap::wrap_text;
@@ -8,7 +9,7 @@ const WIDTH: usize = 120;
 const INTRODUCTION: &str = r#"# Configuration reference
 
 This page is generated from the doc comments in `config/src`. It has every key of every configuration file:
-[edge](#edge), [site](#site), [origin](#origin),
+[edge](#edge), [site](#site), [origin](#origin-1),
 [control replica](#control-replica), [front door](#front-door), and their [common tables](#common-tables).
 `meridian help KEY` shows one entry, and `meridian config example ROLE` prints a commented file with every key. Editors
 can complete and check keys with the JSON Schemas in `config/schema`.
@@ -44,12 +45,13 @@ pub(super) fn write_page() -> String {
         page += &write_paragraphs(&[also]);
         let (tables, plain): (Vec<_>, Vec<_>) =
             own.into_iter().partition(|key| key.table().is_some());
+        let mut written = Vec::new();
         for key in plain.into_iter().chain(tables).filter(|key| !std::ptr::eq(*key, find_site())) {
-            page += &write_entries(key, &key.doc.paragraphs);
+            page += &write_without_repeats(key, &mut written);
         }
         if file.role == "edge" {
             page += "\n## Site\n";
-            page += &write_entries(find_site(), &find_site().doc.paragraphs);
+            page += &write_without_repeats(find_site(), &mut written);
         }
     }
     page + "\n## Common tables\n" + &write_common_tables()
@@ -82,6 +84,58 @@ fn write_common_tables() -> String {
         text += &write_entries(key, &paragraphs);
     }
     text
+}
+
+/// The entry of `key` and those below it. A table that repeats one in `written` only links to it.
+fn write_without_repeats<'k>(key: &'k Key, written: &mut Vec<&'k Key>) -> String {
+    let mut text = write_entry(key, &key.doc.paragraphs);
+    if key.keys().is_empty() {
+        return text;
+    }
+    if let Some(original) = written.iter().find(|original| repeats_table(key, original)) {
+        return text + &write_same_keys(key, original);
+    }
+    let (tables, plain): (Vec<_>, Vec<_>) =
+        key.keys().iter().partition(|key| key.table().is_some());
+    for child in plain.into_iter().chain(tables) {
+        text += &write_without_repeats(child, written);
+    }
+    written.push(key);
+    text
+}
+
+/// Whether each key of `table` has the same entries in `original`, apart from their paths.
+fn repeats_table(table: &Key, original: &Key) -> bool {
+    if table.table().unwrap().id != original.table().unwrap().id {
+        return false;
+    }
+    table.keys().iter().all(|key| {
+        let entries = write_relative_entries(table, key);
+        original.keys().iter().any(|other| {
+            other.name == key.name && write_relative_entries(original, other) == entries
+        })
+    })
+}
+
+fn write_relative_entries(table: &Key, key: &Key) -> String {
+    write_entries(key, &key.doc.paragraphs)
+        .replace(&format!("### `{}.", table.path), "### `")
+        .replace(&format!("Old name: `{}.", table.path), "Old name: `")
+}
+
+fn write_same_keys(table: &Key, original: &Key) -> String {
+    let path = &original.path;
+    let link = format!("[`{path}`](#{})", path.replace('.', ""));
+    let missing: Vec<_> = original
+        .keys()
+        .iter()
+        .filter(|key| table.keys().iter().all(|own| own.name != key.name))
+        .map(|key| format!("`{}`", key.name))
+        .collect();
+    if missing.is_empty() {
+        return format!("\nSame keys as {link}.\n");
+    }
+    format!("\nSame keys as {link}, except {}.\n", missing.join(", "))
 }
 
 /// The entry of `key` with these `paragraphs`, and those of all keys below it.

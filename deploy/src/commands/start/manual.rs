@@ -126,7 +126,7 @@ fn select_section(page: &Page, anchor: &str) -> Result<Help, CommandError> {
 /// The commands, topics and keys that are spelled most like `query`.
 fn suggest_names(manual: Manual, keys: &[Key], query: &str) -> Vec<String> {
     let topics = manual.pages.iter().flat_map(|page| [page.stem(), page.topic()]);
-    let key_names = keys.iter().flat_map(|key| [key.key, key.last_part()]);
+    let key_names = keys.iter().flat_map(|key| [key.key.as_str(), key.last_part()]);
     let names = list_commands().into_iter().chain(topics.chain(key_names).map(str::to_owned));
     let mut close: Vec<(usize, String)> = names
         .map(|name| (strsim::damerau_levenshtein(&name, query), name))
@@ -179,7 +179,7 @@ fn render_keys(keys: &[Key], terminal: &Terminal) -> String {
     let entries = keys.iter().map(|key| {
         let children: String = key.children.iter().map(|child| format!("- `{child}`\n")).collect();
         let lead = if children.is_empty() { "" } else { "Keys in this table:" };
-        let name = key.key;
+        let name = &key.key;
         let files = key.files.join(", ");
         let markdown = format!("## {name} ({files})\n\n{}\n\n{lead}\n\n{children}", key.markdown);
         terminal.render_markdown(REFERENCE, &markdown)

@@ -287,6 +287,15 @@ fn finds_keys_in_the_real_reference() {
 }
 
 #[test]
+fn describes_the_keys_of_a_repeated_table() {
+    let key = &to_json(MANUAL, "site.upstream.least_rate")["keys"][0];
+    assert_eq!(key["key"], "site.upstream.min_rate");
+    assert_eq!(key["files"], json!(["Site"]));
+    let text = render(MANUAL, "site.function.when", 80);
+    assert!(text.contains("site.function.when.header") && !text.contains("when.status"), "{text}");
+}
+
+#[test]
 fn search_answers_common_questions() {
     let rows = [
         ("add a rate limit", "guides/rate-limits"),

@@ -20,25 +20,44 @@ The exit status is 0 on success, 1 on failure, 2 for a usage error and 78 for in
 
 ";
 
+/// Options that many commands define as `meridian status` does.
+const COMMON_OPTIONS: [&str; 4] = ["dir", "control", "edge", "json"];
+
 pub(super) fn generate_page() -> String {
     let mut root = build_command();
     root.build();
     let mut overview = Vec::new();
-    let mut details = String::new();
+    let common = describe_common_options(root.find_subcommand("status").unwrap());
+    let mut details = format!(
+        "## Common options\n\nEach command lists those of them that it accepts.\n\n{}\n",
+        common.concat()
+    );
     for group in GROUPS {
         details += &format!("## {}\n\n", group.title);
         let mut links = Vec::new();
         for (name, topic) in group.commands {
             let path = format!("meridian {name}");
             links.push(format!("[`{name}`](#{})", make_anchor(&path)));
-            details += &describe_command(root.find_subcommand_mut(name).unwrap(), &path, *topic);
+            let command = root.find_subcommand_mut(name).unwrap();
+            details += &describe_command(command, &path, *topic, &common);
         }
         overview.push([group.title.to_owned(), links.join(", ")]);
     }
     format!("{INTRODUCTION}{}{details}", format_table(["Task", "Commands"], &overview))
 }
 
-fn describe_command(command: &mut Command, path: &str, topic: Option<&str>) -> String {
+fn describe_common_options(status: &Command) -> [String; 4] {
+    COMMON_OPTIONS.map(|name| {
+        describe_argument(status.get_arguments().find(|one| one.get_long() == Some(name)).unwrap())
+    })
+}
+
+fn describe_command(
+    command: &mut Command,
+    path: &str,
+    topic: Option<&str>,
+    common: &[String],
+) -> String {
     let mut text = format!("### {path}\n\n{}", format_sentence(&to_text(command.get_about())));
     if let Some(topic) = topic {
         // Not the title, so that editing another page does not outdate this one.
@@ -53,7 +72,14 @@ fn describe_command(command: &mut Command, path: &str, topic: Option<&str>) -> S
     });
     let (positional, options): (Vec<&Arg>, Vec<&Arg>) =
         arguments.partition(|one| one.is_positional());
-    text.extend(positional.into_iter().chain(options).map(describe_argument));
+    // Compare the descriptions: some commands give an option of the same name another meaning.
+    let (shared, own): (Vec<&Arg>, Vec<&Arg>) =
+        options.into_iter().partition(|one| common.contains(&describe_argument(one)));
+    text.extend(positional.into_iter().chain(own).map(describe_argument));
+    if !shared.is_empty() {
+        let names = shared.iter().map(|one| format!("--{}", one.get_long().unwrap()));
+        text += &format!("- [Common options](#common-options): {}.\n", format_names(names));
+    }
     text = format!("{}\n\n", text.trim_end());
     for paragraph in
         notes.split("\n\n").filter(|one| !one.is_empty() && !one.starts_with("Manual:"))
@@ -66,7 +92,7 @@ fn describe_command(command: &mut Command, path: &str, topic: Option<&str>) -> S
     }
     for subcommand in command.get_subcommands_mut() {
         let path = format!("{path} {}", subcommand.get_name());
-        text += &describe_command(subcommand, &path, None);
+        text += &describe_command(subcommand, &path, None, common);
     }
     text
 }
