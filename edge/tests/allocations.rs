@@ -232,7 +232,7 @@ fn ask_over_http2(edge: &mut TcpStream, before: &[u8], id: u8, host: &[u8]) {
 }
 
 #[test]
-fn so_does_one_over_http2() {
+fn an_idle_http2_connection_takes_little_memory() {
     let _alone = alone();
     let all = idle(IDLE_HTTP2, |address| {
         let mut client = TcpStream::connect(address).unwrap();

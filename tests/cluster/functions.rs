@@ -147,7 +147,7 @@ async fn edges_refuse_code_that_they_cannot_load() {
 }
 
 #[tokio::test]
-async fn logs_of_all_edges_are_one() {
+async fn function_logs_of_all_edges_are_merged() {
     let home = tempfile::tempdir().unwrap();
     let code = "export default { fetch(request) { console.log('saw', new URL(request.url).pathname); return new Response('') } }";
     let file = save(home.path(), "a.js", code);
@@ -188,7 +188,7 @@ async fn a_function_runs_at_the_clients_edge_and_not_at_the_shield() {
 }
 
 #[tokio::test]
-async fn one_request_needs_no_cluster() {
+async fn a_function_can_be_tested_without_a_cluster() {
     let home = tempfile::tempdir().unwrap();
     let code = "export default { async fetch(request, env) {
         console.log('hello', env.NAME);

@@ -5,10 +5,10 @@
 //! - [`restore`] a new control plane from a backup · [`removal`] revoked nodes
 //! - [`purges`] an edge that restarts without the control plane
 //! - [`shields`] invited shields, and the members of a region
-//! - [`metrics`] scrape targets and common series · [`idle`] traffic without clients
+//! - [`metrics`] scrape targets and common series · [`idle_traffic`] traffic without clients
 
 mod commands;
-mod idle;
+mod idle_traffic;
 mod metrics;
 mod purges;
 mod removal;

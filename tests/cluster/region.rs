@@ -1,7 +1,7 @@
 //! Whole regions: their health, their limits for clients, the owners of URLs, and a new one that is
 //! empty.
 
-mod cold;
-mod health;
-mod limits;
+mod add_and_remove;
+mod failover;
 mod owners;
+mod rate_limits;

@@ -1,16 +1,16 @@
 //! An edge that is killed has its stored responses again after its start, but none that was purged.
 //!
-//! - [`content`] what answers again, with the control plane and without
+//! - [`disk_cache`] what answers again, with the control plane and without
 //! - [`purges`] each selector, while the edge runs, is away, and is back
 //! - [`rollback`] what a bad revision of a site has cached · [`rollouts`] the same in stages
-//! - [`alone`] edges that do not know of all purges, behind a shield, and with a folder from a copy
+//! - [`missed_purges`] edges that do not know of all purges, behind a shield, and with a folder from a copy
 //! - [`isolated_replica`] an edge whose only replica lacks a purge
 //!
 //! While an edge is away, `up` is stopped: it would start the edge again within a second.
 
-mod alone;
-mod content;
+mod disk_cache;
 mod isolated_replica;
+mod missed_purges;
 mod purges;
 mod rollback;
 mod rollouts;

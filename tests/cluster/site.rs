@@ -1,9 +1,9 @@
 //! One address that browsers stay on, while the edges behind it come and go; site files, their secrets and tests.
 
-mod applications;
 pub(crate) mod changes;
 mod files;
 mod outage_report;
+mod presets;
 mod secrets;
 mod static_files;
 mod test_command;

@@ -1,7 +1,5 @@
 //! Private S3 buckets as origins, against a [`mock`]. `tests/interop/seaweedfs` uses a real store.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
-
 pub(crate) mod mock;
 
 use std::fs;

@@ -21,8 +21,6 @@
 //! | `MERIDIAN_FUZZ_CASE` | runs only the sites with these numbers, such as `7,12` |
 //! | `MERIDIAN_FUZZ_LIST` | if set, prints a transcript for every kind of difference |
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
-
 mod allowed;
 mod case;
 mod compare;

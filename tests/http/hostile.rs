@@ -2,18 +2,11 @@
 //! edge process. Tests over TCP run in clear text and over TLS, and expect the same ([`both_ways`]); what HTTP/2 has
 //! words for runs over it, too ([`all_ways`], [`client`]).
 //!
-//! - [`smuggling`] ambiguous requests over HTTP/1; [`shapes`] their table, which [`http2`] says in HTTP/2 ·
-//!   [`downgrade`] what only HTTP/2 can say · [`http3`] the same from HTTP/3, its frames and its handshakes
-//! - [`answers`] of origins that are broken
+//! - [`smuggling`] ambiguous requests over HTTP/1; [`smuggling_cases`] their table, which [`http2`] says in HTTP/2 ·
+//!   [`http2_downgrade`] what only HTTP/2 can say · [`http3`] the same from HTTP/3, its frames and its handshakes
+//! - [`origin_responses`] of origins that are broken
 //! - [`poisoning`] attacks on the store
 //! - [`fuzzing`] arbitrary bytes from both sides
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "whatever fails in here fails the test, with its backtrace"
-)]
 
 /// Makes two tests of each function, which gets the [`ClientProtocol`](meridian_tests::edge::Way) that clients come.
 macro_rules! both_ways {
@@ -41,12 +34,12 @@ macro_rules! all_ways {
     };
 }
 
-mod answers;
 mod client;
-mod downgrade;
 mod fuzzing;
 mod http2;
+mod http2_downgrade;
 mod http3;
+mod origin_responses;
 mod poisoning;
-mod shapes;
 mod smuggling;
+mod smuggling_cases;

@@ -1,29 +1,27 @@
 //! HTTPS of a real edge process: to clients, and to scripted origins.
 //!
 //! - [`clients`] connections for one name or another
-//! - [`names`] protocols, certificates by name, renewed files, sessions that resume
+//! - [`handshakes`] protocols, certificates by name, renewed files, sessions that resume
 //! - [`certificates`] several key types for one name, PEM files as people save them
-//! - [`sites`] what sites demand: redirects, `Strict-Transport-Security`, schemes in keys and purges
+//! - [`redirects_and_hsts`] what sites demand: redirects, `Strict-Transport-Security`, schemes in keys and purges
 //! - [`client_certificates`] sites that require mTLS
 //! - [`limits`] handshakes that are slow, many or none, and the limits of connections
 //! - [`streams`] large bodies, tunnels and proxies over TLS
 //! - [`origins`] which origins an edge trusts, and how their connections end · [`http2_origins`] those with HTTP/2
-//! - [`between_nodes`] what passes between the nodes of a cluster, before and after they have certificates
+//! - [`node_mtls`] what passes between the nodes of a cluster, before and after they have certificates
 //! - [`functions`] code of a site over each protocol
 //! - [`http3`] the same site over QUIC · [`http3_limits`] its limits
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-
-mod between_nodes;
 mod certificates;
 mod client_certificates;
 mod clients;
 mod functions;
+mod handshakes;
 mod http2_origins;
 mod http3;
 mod http3_limits;
 mod limits;
-mod names;
+mod node_mtls;
 mod origins;
-mod sites;
+mod redirects_and_hsts;
 mod streams;

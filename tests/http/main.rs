@@ -1,10 +1,26 @@
 //! Real edge processes over the wire. One test binary, because each binary is linked separately.
+//!
+//! `tests/run --release` repeats [`caching`], [`control_plane`], [`functions`], [`origin_failures`],
+//! [`proxy`], [`reports`] and [`rules`] over TLS.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    reason = "a failing helper fails its test"
+)]
 
 mod access;
 mod buckets;
 mod caching;
+mod control_plane;
 mod differential;
+mod functions;
 mod hostile;
 mod https;
 mod matrix;
+mod origin_failures;
 mod privacy;
+mod proxy;
+mod reports;
+mod rules;

@@ -8,12 +8,6 @@
 //! - [`nodes`] the routes; [`origin`] the origin; [`client`] the clients
 //! - [`http1`], [`http2`] and [`http3`] write and read messages, also malformed ones
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "whatever fails in here fails the test, with its backtrace"
-)]
-
 mod buckets;
 mod client;
 mod compare;

@@ -34,8 +34,6 @@
 //! 3. If it needs new request headers or origin responses, extend [`generate`] and [`page`].
 //! 4. If it has an outcome of its own, add that to [`report`].
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
-
 mod auth;
 mod buckets;
 mod case;

@@ -4,7 +4,7 @@
 //! deliberately broken variants prove that the model detects errors.
 
 mod handover;
-mod linear;
+mod linearizability;
 mod purge_race;
 mod restart;
 mod search;

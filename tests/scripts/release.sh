@@ -25,9 +25,14 @@ build_profile() { # PROFILE
     wait "$tests"
 }
 
-test_profile() { # PROFILE
+# The modules of `http` that work with and without TLS. Filters match anywhere in a name, so this lists the others.
+test_http_semantics() {
     local test_targets=(--test http)
-    MERIDIAN_TEST_BINARY=$target/$1/meridian run_tests caching::
+    run_tests --skip access:: --skip buckets:: --skip differential:: --skip hostile:: --skip https:: --skip matrix:: --skip privacy::
+}
+
+test_profile() { # PROFILE
+    MERIDIAN_TEST_BINARY=$target/$1/meridian test_http_semantics
 }
 
 count_instructions() {
@@ -42,7 +47,7 @@ measure_large_files() {
 
 test_over_tls() { # VARIABLE=VALUE
     export "${1?}"
-    run_tests caching::
+    test_http_semantics
 }
 
 # Only the tests that use a seed: property tests, and the generated requests of `http`.
@@ -50,7 +55,7 @@ test_seed() { # SEED
     local test_targets=(--lib --test config)
     PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
     test_targets=(--test http)
-    MERIDIAN_FUZZ_SEED=$1 run_tests explaining:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+    MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
 }
 
 test_acme_with_etcd() {

@@ -20,9 +20,9 @@ use meridian_config::renamed::use_new_names;
 use meridian_config::role::Role;
 use toml::{Table, Value};
 
-mod changes;
 mod full_edge;
 mod other_roles;
+mod reloads;
 mod site_function;
 
 mod site_secrets;

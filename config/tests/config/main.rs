@@ -1,12 +1,12 @@
 //! Configuration files: the examples, generated files, properties of parsing, and invalid values.
 
 mod buckets;
+mod empty_access_rules;
 mod examples;
 mod generated;
-mod guards;
 mod include;
-mod laws;
-mod renamed;
+mod properties;
+mod renamed_keys;
 mod secrets;
 mod short_forms;
 mod site_files;

@@ -14,4 +14,4 @@ pub(crate) mod control;
 mod disk;
 mod front;
 
-mod reading;
+mod parsing;

@@ -13,8 +13,10 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
-use crate::cable::Cable;
-use crate::kit::{Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually, ms, timer};
+use crate::faulty_link::Cable;
+use crate::harness::{
+    Ask, CONFIGURER, DEADLINE, PURGER, ask, control_config, eventually, ms, timer,
+};
 use crate::ports::reserved;
 
 /// A cluster of replicas with the names `control-1` and so on; their indices start at 0.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::kit::{
+use crate::harness::{
     EDGE, FakeEdge, OPERATOR, Replica, ask, count, eventually, ms, now, ping, register,
     registration,
 };

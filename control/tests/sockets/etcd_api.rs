@@ -7,12 +7,12 @@ use meridian_control_wire::frame::Frame;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::agreement::{Load, tags};
-use crate::cable::Cable;
 use crate::cluster::{Cluster, shorten_timeouts};
+use crate::consensus::{Load, tags};
 use crate::etcd_server::{EtcdServer, order_at};
-use crate::kit::{FakeEdge, Replica, count, eventually, ms, now};
-use crate::listening::Listening;
+use crate::faulty_link::Cable;
+use crate::harness::{FakeEdge, Replica, count, eventually, ms, now};
+use crate::stream_client::Listening;
 
 /// Three replicas with a common etcd.
 async fn three() -> Option<(Cluster, EtcdServer)> {
@@ -132,7 +132,7 @@ async fn without_etcd_changes_fail_promptly_and_streams_continue() {
     let replica = Replica::start_with(|config| {
         order_at(cable.address, config);
         shorten_timeouts(config);
-        config.limits.call_timeout = crate::kit::NEVER; // each refusal is due to `quorum_timeout`
+        config.limits.call_timeout = crate::harness::NEVER; // each refusal is due to `quorum_timeout`
     })
     .await;
     let edge = FakeEdge::start(replica.address, "fra-1", "fra").await;
@@ -153,14 +153,15 @@ async fn without_etcd_changes_fail_promptly_and_streams_continue() {
     assert_eq!(answer.header("retry-after"), "1");
     let read = replica.get("/v1/purges").await;
     assert_eq!((read.status, read.code().as_str()), (503, "no_quorum"));
-    let local = crate::kit::ask(replica.address, "GET", "/v1/purges");
+    let local = crate::harness::ask(replica.address, "GET", "/v1/purges");
     let local = local.header("consistency", "local").send().await;
     assert_eq!(local.status, 200);
     let said = local.header("meridian-consistency");
     assert!(said.starts_with("level=local; basis=this-replica;"), "{said}");
     assert!(!said.ends_with("staleness=0s"), "{said}");
     assert_eq!(replica.get("/v1/edges").await.code(), "no_quorum");
-    let known = crate::kit::ask(replica.address, "GET", "/v1/edges").header("consistency", "local");
+    let known =
+        crate::harness::ask(replica.address, "GET", "/v1/edges").header("consistency", "local");
     assert_eq!(known.send().await.status, 200, "the front door goes on");
     // The replica still streams known changes from its own cursors, and does not judge unknown
     // ones.
@@ -189,7 +190,7 @@ async fn lost_answers_of_etcd_lose_and_repeat_nothing() {
     let cluster = Cluster::start_with(3, |config| {
         let n: usize = config.name.as_str().rsplit('-').next().unwrap().parse().unwrap();
         order_at(addresses[n - 1], config);
-        config.etcd.quorum_timeout = crate::kit::timer(200);
+        config.etcd.quorum_timeout = crate::harness::timer(200);
         config.etcd.lease = ms(2_000);
     })
     .await;
@@ -326,8 +327,8 @@ async fn more_changes_than_the_quota_of_etcd_are_accepted() {
         let target = format!("/v1/config/k{}", n % 8);
         // A busy disk may delay one write beyond its time limit.
         let written = async || {
-            let put = crate::kit::ask(replica.address, "PUT", &target);
-            let put = put.bearer(crate::kit::CONFIGURER).body(json!({ "value": value }));
+            let put = crate::harness::ask(replica.address, "PUT", &target);
+            let put = put.bearer(crate::harness::CONFIGURER).body(json!({ "value": value }));
             (put.send().await.status == 200).then_some(())
         };
         eventually("etcd takes one more write", written).await;
@@ -343,7 +344,7 @@ async fn cursors_survive_rotation_and_restarts() {
     stream.until_bookmark().await;
     assert_eq!(cluster.purge(2, "a").send().await.status, 202);
     let (id, cursor) = stream.purge().await;
-    let acked = crate::listening::ack(cluster.address(1), &edge, &cursor).await;
+    let acked = crate::stream_client::ack(cluster.address(1), &edge, &cursor).await;
     assert_eq!(acked.status, 204, "{acked:?}");
     let one = cluster.get(0, &format!("/v1/purges/{id}")).send().await.json();
     assert_eq!(one["edges"]["acked"], 1, "{one}");

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::kit::{FakeEdge, Replica, any_port, aside, registration, timer};
+use crate::harness::{FakeEdge, Replica, any_port, aside, registration, timer};
 use crate::ports::reserved;
 
 /// An admin listener that always answers `answer`, or nothing.

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::kit::{EDGE, NEVER, Replica, ask, count, eventually, ms, now, raw, registration};
+use crate::harness::{EDGE, NEVER, Replica, ask, count, eventually, ms, now, raw, registration};
 
 #[tokio::test]
 async fn serves_both_protocols_on_one_port() {

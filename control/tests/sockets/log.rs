@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::sync::{Arc, Mutex};
 
-use crate::kit::{EDGE, FakeEdge, OPERATOR, Replica, ask};
+use crate::harness::{EDGE, FakeEdge, OPERATOR, Replica, ask};
 
 /// Collects the log of one test.
 #[derive(Clone, Default)]

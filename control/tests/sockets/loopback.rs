@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::kit::{Answer, Door, OPERATOR, Replica, ask, raw};
+use crate::harness::{Answer, Door, OPERATOR, Replica, ask, raw};
 use crate::ports::reserved;
 
 const OWN_NAMES: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];

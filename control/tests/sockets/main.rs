@@ -7,43 +7,43 @@
     reason = "a panic is a test's verdict"
 )]
 
-mod cable;
 mod cluster;
 #[cfg(feature = "etcd")]
 mod etcd_server;
-mod kit;
-mod listening;
+mod faulty_link;
+mod harness;
 mod ports;
+mod stream_client;
 
-mod agreement;
-mod among;
-mod disks;
+mod change_stream;
+mod consensus;
+mod dns;
+mod edge_disks;
 mod edges;
 #[cfg(feature = "etcd")]
 mod etcd_api;
 mod explain;
-mod following;
-mod forgetting;
-mod front;
-mod identities;
-mod leasing;
+mod front_certificates;
+mod front_polling;
+mod front_proxy;
+mod front_redirects;
+mod front_restarts;
+mod health_quorum;
+mod leases;
 mod limits;
 mod log;
 mod loopback;
-mod members;
-mod mixed;
-mod naming;
-mod observing;
-mod ordering;
+mod membership;
+mod mixed_consistency;
+mod mixed_versions;
+mod mtls;
 mod peers;
 mod purges;
 mod regions;
 mod registers;
-mod renewing;
+mod replica_listener;
+mod restored_replicas;
 mod rollouts;
 mod secrets;
-mod site;
 mod site_history;
-mod start;
-mod stream;
-mod upgrading;
+mod startup_errors;

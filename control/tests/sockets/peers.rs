@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::kit::{
+use crate::harness::{
     Ask, FakeEdge, OPERATOR, Replica, ask, eventually, ping, register, registration, timer,
 };
 

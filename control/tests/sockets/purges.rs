@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::kit::{
+use crate::harness::{
     CONFIGURER, EDGE, FakeEdge, OPERATOR, PURGER, Replica, ask, eventually, is_ordered_elsewhere,
     ms, now,
 };
-use crate::listening::{Listening, ack};
+use crate::stream_client::{Listening, ack};
 
 #[tokio::test]
 async fn accepts_lists_and_finds_purges() {
@@ -143,7 +143,7 @@ async fn one_key_takes_effect_once() {
     let answers: Vec<_> = clients.join_all().await;
     let ids: BTreeSet<String> = answers.iter().map(|a| a.json()["id"].to_string()).collect();
     assert_eq!(ids.len(), 1);
-    let replayed = |answer: &&crate::kit::Answer| answer.json()["replayed"] == true;
+    let replayed = |answer: &&crate::harness::Answer| answer.json()["replayed"] == true;
     assert_eq!(answers.iter().filter(replayed).count(), 99);
     for answer in &answers {
         let marked = answer.header("idempotency-replayed") == "true";
@@ -249,7 +249,7 @@ async fn waits_for_the_requested_edges_only() {
 #[tokio::test]
 async fn pages_the_history_up_to_its_compacted_start() {
     let replica = Replica::start_with(|config| {
-        config.journal.keep = crate::kit::count(1_200);
+        config.journal.keep = crate::harness::count(1_200);
     })
     .await;
     let mut answers = Vec::new();

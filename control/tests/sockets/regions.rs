@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kit::{EDGE, FakeEdge, OPERATOR, Replica, ask, prefix};
+use crate::harness::{EDGE, FakeEdge, OPERATOR, Replica, ask, prefix};
 
 async fn region(replica: &Replica, label: &str) -> Value {
     let regions = replica.get("/v1/regions").await.json();

@@ -8,8 +8,8 @@ use meridian_config::site_secrets::is_encrypted;
 use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
-use crate::kit::{Answer, Ask, CONFIGURER, FakeEdge, PURGER, Replica, ask};
-use crate::listening::Listening;
+use crate::harness::{Answer, Ask, CONFIGURER, FakeEdge, PURGER, Replica, ask};
+use crate::stream_client::Listening;
 
 fn put(replica: &Replica, key: &str, value: Value) -> Ask {
     let target = format!("/v1/config/{key}");

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::kit::{Answer, CONFIGURER, FakeEdge, Replica, ask, eventually};
+use crate::harness::{Answer, CONFIGURER, FakeEdge, Replica, ask, eventually};
 use crate::secrets::{NEW, OLD, is_on_disk, seal};
 
 const ROLLOUT: &str = "/v1/sites/shop/rollout";

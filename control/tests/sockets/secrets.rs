@@ -10,8 +10,10 @@ use meridian_control_wire::frame::Frame;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::kit::{Answer, CONFIGURER, FakeEdge, Replica, ask, eventually, is_ordered_elsewhere};
-use crate::listening::Listening;
+use crate::harness::{
+    Answer, CONFIGURER, FakeEdge, Replica, ask, eventually, is_ordered_elsewhere,
+};
+use crate::stream_client::Listening;
 
 pub(crate) const OLD: &str = "0123456789abcdef0123456789abcdef";
 pub(crate) const NEW: &str = "fedcba9876543210fedcba9876543210";

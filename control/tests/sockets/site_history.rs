@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::kit::{Answer, CONFIGURER, Replica, ask, count, eventually};
+use crate::harness::{Answer, CONFIGURER, Replica, ask, count, eventually};
 use crate::secrets::modes;
 
 const SITE: &str = "/v1/config/site/shop";

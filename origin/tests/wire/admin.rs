@@ -6,7 +6,7 @@ use meridian_config::shared::{Scope, Token};
 use serde_json::Value;
 
 use crate::client::Client;
-use crate::running::{Running, config, sample};
+use crate::server::{Running, config, sample};
 
 #[tokio::test]
 async fn reports_health_and_metrics() {

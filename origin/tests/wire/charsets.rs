@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::running::Running;
+use crate::server::Running;
 
 /// Names, contents and their `Content-Type`.
 pub(crate) const FILES: [(&str, &[u8], &str); 9] = [

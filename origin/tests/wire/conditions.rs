@@ -1,6 +1,6 @@
 //! Conditional requests (RFC 9110 §13).
 
-use crate::running::Running;
+use crate::server::Running;
 
 #[tokio::test]
 async fn conditions_select_200_304_or_412() {
@@ -42,7 +42,7 @@ async fn conditions_select_200_304_or_412() {
 #[tokio::test]
 async fn a_304_has_freshening_fields_and_no_body() {
     let origin = Running::folder_with(&[("a.txt", b"hello")], |config| {
-        config.rule = vec![crate::running::rule("/*", Some("max-age=9"), Some("k"))];
+        config.rule = vec![crate::server::rule("/*", Some("max-age=9"), Some("k"))];
     })
     .await;
     let answer = origin.exchange("GET", "/a.txt", &["If-None-Match: *"]).await;

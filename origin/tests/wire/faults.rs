@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use crate::running::{Running, config, sample};
+use crate::server::{Running, config, sample};
 
 #[tokio::test]
 async fn a_fault_can_set_the_status() {

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::client::Client;
-use crate::running::{Running, config, sample};
+use crate::server::{Running, config, sample};
 
 async fn limited(change: impl FnOnce(&mut Limits)) -> Running {
     Running::start(|_| {

@@ -8,24 +8,24 @@
 )]
 
 mod client;
-mod running;
+mod server;
 
-mod serving;
+mod static_files;
 
 mod conditions;
 mod ranges;
 
-mod changes;
 mod charsets;
+mod file_changes;
 mod synthetic;
 
 mod faults;
-mod orders;
+mod idempotent_orders;
 
-mod damaged;
+mod damaged_releases;
 mod releases;
 
 mod admin;
-mod counts;
+mod request_counts;
 
 mod limits;

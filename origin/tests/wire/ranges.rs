@@ -2,7 +2,7 @@
 
 use meridian_origin::synthetic::fill;
 
-use crate::running::Running;
+use crate::server::Running;
 
 /// More than one chunk, so that ranges start and end within and across chunks.
 const LENGTH: usize = 200_000;

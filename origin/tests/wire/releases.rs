@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use crate::charsets::FILES;
 use crate::client::{Answer, Client};
-use crate::running::{Running, config, sample};
+use crate::server::{Running, config, sample};
 
 const SECRET: &str = "0123456789abcdef";
 

@@ -2,7 +2,7 @@
 
 use meridian_origin::synthetic::fill;
 
-use crate::running::Running;
+use crate::server::Running;
 
 #[tokio::test]
 async fn objects_have_their_size_and_reproducible_bytes() {

@@ -4,7 +4,7 @@ use meridian_tests::client::metric;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::alone::net;
+use super::missed_purges::net;
 use super::{Conditions, World, get, loaded};
 
 #[tokio::test]

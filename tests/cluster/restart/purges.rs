@@ -189,7 +189,7 @@ async fn what_an_edge_has_invalidated_itself_stays_invalid() {
 
 /// A site that writes its keys in another way for a while does not get back what it had before.
 #[tokio::test]
-async fn a_site_with_other_keys_drops_what_it_had() {
+async fn changed_cache_keys_purge_the_site() {
     let mut world = World::direct().await;
     world.be_patient("fra-1");
     world.offer("/page", Conditions::Hold, &[]);

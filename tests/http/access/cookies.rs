@@ -34,7 +34,7 @@ async fn a_page_for_a_cookie_reaches_no_other_client() {
 }
 
 #[tokio::test]
-async fn nor_does_an_error_page() {
+async fn an_error_page_for_a_cookie_reaches_no_other_client() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(
         &origin,
@@ -52,7 +52,7 @@ async fn nor_does_an_error_page() {
 }
 
 #[tokio::test]
-async fn nor_does_a_page_with_only_an_etag_replace_an_error() {
+async fn a_page_for_a_cookie_with_only_an_etag_replaces_no_error() {
     let origin = ScriptedOrigin::start().await;
     origin.script_fn("/a", |seen: &ReceivedRequest| match seen.header("cookie") {
         Some(cookie) => ok(cookie.to_owned()).header("etag", "\"1\""),

@@ -36,7 +36,7 @@ async fn a_header_that_a_function_sets_is_in_the_key_even_if_the_client_sent_it(
 }
 
 #[tokio::test]
-async fn it_stays_in_the_key_through_the_function_of_another_site() {
+async fn a_set_header_stays_in_the_key_through_the_function_of_another_site() {
     let (_first, front) = function(
         "const headers = request.headers.has('cookie') ? { 'x-user': 'anna' } : {};
          return fetch('http://back.example/a', { headers });",

@@ -125,7 +125,7 @@ async fn sends_the_url_once_if_the_header_is_known() {
 
 /// Anubis applies its policy at the check and again at the challenge.
 #[tokio::test]
-async fn the_anubis_recipe_shows_it_one_client() {
+async fn the_anubis_recipe_reports_one_client_to_the_service() {
     let page = include_str!("../../../deploy/manual/guides/authentication.md");
     let recipe = page.split("```").find(|block| block.contains("anubis/api/check")).unwrap();
     let (origin, anubis) = (ScriptedOrigin::start().await, ScriptedOrigin::start().await);
@@ -227,7 +227,7 @@ async fn a_function_neither_lends_nor_hides_a_key() {
 }
 
 #[tokio::test]
-async fn on_misses_it_protects_the_origin_and_leaves_hits_alone() {
+async fn auth_on_misses_protects_the_origin_and_skips_hits() {
     let text = rule("/staff/*", "forward_auth = { AUTH }")
         + "[[rule]]\nrequest_remove = ['Cookie']\nforward_auth = { AUTH, on = 'misses', on_401 = '/challenge?to=$url' }";
     let (origin, auth, edge) = start(&text).await;

@@ -12,8 +12,8 @@ use serde_json::json;
 use crate::access::fixtures::{
     ANNA, NETWORKS, OFFICE, PASSWORDS, SIGNED, cacheable, function, get, rule, site, start_shielded,
 };
-use crate::access::run_time::meridian;
-use crate::access::signed::{refused, sign};
+use crate::access::rule_changes::meridian;
+use crate::access::signed_urls::{refused, sign};
 
 /// How every token starts.
 const TOKEN: &str = "ZXhwaXJlcz";

@@ -1,7 +1,5 @@
 //! Cache options, the Cache API and other hosts in functions.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use http::Method;
@@ -12,8 +10,8 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use crate::caching::functions::{file, with};
-use crate::caching::site_rules::rules;
+use crate::functions::{file, with};
+use crate::rules::rules;
 
 struct Setup {
     edge: EdgeProcess,

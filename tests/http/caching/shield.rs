@@ -1,13 +1,11 @@
 //! An edge that uses another edge, its shield, before the origin: the fields between them, and
 //! purges through both.
 
-#![expect(clippy::unwrap_used, reason = "a panic is a test's verdict")]
-
+mod console_requests;
 mod decisions;
-mod failures;
-mod mismatch;
-mod race;
-mod uncounted;
+mod origin_failures;
+mod purge_race;
+mod site_mismatch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,8 +21,8 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use crate::caching::file::{File, bytes};
-use crate::caching::replica::Replica;
+use crate::caching::origin_file::{File, bytes};
+use crate::control_plane::mock_replica::Replica;
 
 const SECRET: &str = "a-secret-of-all-the-nodes";
 

@@ -6,7 +6,7 @@ use meridian_tests::hpack::NO_DYNAMIC_TABLE;
 use meridian_tests::raw_client::{RawClient, RawEvent};
 use meridian_tests::raw_h2::RawH2;
 
-/// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::hostile::downgrade`] says it all the same.
+/// What HTTP/2 has no words for (RFC 9113 §8.2.2). [`crate::hostile::http2_downgrade`] says it all the same.
 const OF_CONNECTIONS: [&[u8]; 5] =
     [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"];
 
@@ -131,7 +131,7 @@ fn next_line(text: &[u8]) -> (&[u8], &[u8]) {
 }
 
 #[test]
-fn only_one_whole_request_is_said_in_http2() {
+fn only_one_complete_request_converts_to_http2() {
     let whole = b"POST /a HTTP/1.1\r\nHost: h\r\nX-Y:  z \r\nContent-Length: 2\r\n\r\nok";
     let fields: [(&[u8], &[u8]); 6] = [
         (b":method", b"POST"),

@@ -6,8 +6,8 @@ use meridian_tests::raw_client::RawEvent;
 use meridian_tests::raw_origin::RawOrigin;
 
 use crate::hostile::client::{Client, said};
-use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Want};
 use crate::hostile::smuggling::{echo, placed, reported};
+use crate::hostile::smuggling_cases::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Want};
 
 /// A request as the origin has seen it: the rest of its target, and its body.
 type Seen = (String, String);

@@ -1,7 +1,7 @@
 //! Malicious clients over HTTP/3: no field of a request becomes framing upstream, bad frames end in the codes of RFC
 //! 9114, and half handshakes neither amplify nor hold up others.
 //!
-//! Malformed requests are those of HTTP/2 ([`crate::hostile::downgrade`]), with the same outcomes.
+//! Malformed requests are those of HTTP/2 ([`crate::hostile::http2_downgrade`]), with the same outcomes.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use meridian_tests::raw_origin::RawOrigin;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled, timer};
 use tokio::time::timeout;
 
-use crate::hostile::downgrade::{Field, MALFORMED, echo, fields};
+use crate::hostile::http2_downgrade::{Field, MALFORMED, echo, fields};
 
 const NAME: &str = "localhost";
 

@@ -24,7 +24,7 @@ use meridian_tests::edge::{ClientProtocol, EdgeProcess};
 use meridian_tests::raw_client::{RawClient, RawEvent, RawResponse};
 use meridian_tests::raw_origin::{RawOrigin, ok_response};
 
-use crate::hostile::shapes::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
+use crate::hostile::smuggling_cases::{CHUNKS, CODINGS, LENGTHS, LINES, PLACES, Shape, Want};
 
 /// When to send the request after an attempt on the same connection.
 #[derive(Debug, Clone, Copy, PartialEq)]

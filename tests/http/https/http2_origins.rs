@@ -170,7 +170,7 @@ struct Served {
 }
 
 #[tokio::test]
-async fn requests_that_were_not_looked_at_are_sent_again() {
+async fn unprocessed_requests_are_retried() {
     for (most, each, together) in [(1, usize::MAX, 1), (100, 1, 1), (5, usize::MAX, 30)] {
         let authority = TestAuthority::new();
         let (address, served) = server(&authority, most, each, together).await;

@@ -114,7 +114,7 @@ async fn halves(places: u32, timeout: HumanDuration) -> (EdgeProcess, u64, JoinS
 }
 
 #[tokio::test]
-async fn half_handshakes_take_no_more_memory_than_there_are_places() {
+async fn the_connection_limit_bounds_the_memory_of_unfinished_handshakes() {
     let bound = u64::from(PLACES) * EACH;
     let (mut edge, before, clients) = halves(PLACES, timer(1_000)).await;
     result(&edge, "handshake_timeout", f64::from(HALVES)).await;

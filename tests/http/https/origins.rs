@@ -2,8 +2,6 @@
 //!
 //! `MERIDIAN_TEST_TLS=1` runs the tests of `conformance` with such origins as well.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-
 use http::Method;
 use meridian_config::edge::Edge;
 use meridian_config::edge::origin_tls::OriginTls;
@@ -35,7 +33,7 @@ fn reach(relay: &TlsRelay, tls: OriginTls) -> impl FnOnce(&mut Edge) {
 }
 
 #[tokio::test]
-async fn only_a_proven_origin_gets_requests() {
+async fn only_a_verified_origin_gets_requests() {
     let (ours, theirs) = (TestAuthority::new(), TestAuthority::new());
     let with_name = OriginTls { name: Some("a.example".parse().unwrap()), ..ours.origin_tls() };
     let known = OriginTls { identity: Some(ours.save_identity("edge-1")), ..ours.origin_tls() };

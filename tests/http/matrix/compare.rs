@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
 
-use crate::access::deltas::{decode_delta, make_bundle};
+use crate::access::compression_dictionaries::{decode_delta, make_bundle};
 use crate::matrix::client::{Protocol, Received};
 use crate::matrix::exchange::{Exchange, Message};
 use crate::matrix::nodes::Route;

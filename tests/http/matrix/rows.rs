@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::access::deltas::{make_bundle, name_dictionary};
+use crate::access::compression_dictionaries::{make_bundle, name_dictionary};
 use crate::matrix::exchange::{Exchange, HOST, Message, Row, Timing, make_body};
 
 pub(super) fn list_rows() -> Vec<Row> {

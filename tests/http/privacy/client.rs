@@ -13,7 +13,7 @@ use meridian_tests::raw_client::{RawClient, RawEvent};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::access::deltas::{decode_delta, name_dictionary};
+use crate::access::compression_dictionaries::{decode_delta, name_dictionary};
 use crate::privacy::request::Request;
 use crate::privacy::response::Response;
 

@@ -335,7 +335,7 @@ fn keys_of_signatures_are_long_and_few() {
 }
 
 #[test]
-fn checks_where_requests_are_led() {
+fn checks_redirects_and_rewrites() {
     let star = "has $1, but the rule has no path with a star";
     let place = "must be a path such as '/new/$1', or a URL such as 'https://store.example/$1'";
     let host = "must have a '/' between the host and a variable from the request: otherwise it is an open redirect";
@@ -384,7 +384,7 @@ fn checks_where_requests_are_led() {
 }
 
 #[test]
-fn checks_who_may_ask() {
+fn checks_access_rules() {
     let code = "must be a two-letter country code, such as 'DE'";
     let code = format!("site[0].rule[0].networks.deny_countries[0] = 'Germany': {code}");
     let table = "geoip.file = 'c.csv'";
@@ -420,7 +420,7 @@ fn checks_who_may_ask() {
 }
 
 #[test]
-fn checks_what_responses_say() {
+fn checks_response_settings() {
     check_rules(&[
         ("security_headers = true", ""),
         ("security_headers = { Referrer-Policy = '' }", ""),

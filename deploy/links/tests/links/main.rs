@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failing helper fails its test")]
 
 mod api;
-mod passing;
+mod cuts;
+mod delay_and_rate;
+mod passthrough;
 mod rig;
-mod severing;
-mod shaping;

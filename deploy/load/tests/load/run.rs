@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::run::server::Server;
 use crate::run::setting::{filter_notes, finish, numbered, options, region, trace};
 
-mod paces;
+mod pacing;
 mod server;
 mod setting;
 

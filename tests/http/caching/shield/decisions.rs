@@ -1,15 +1,13 @@
 //! What one edge has decided is not decided again, from changed input, after a hop.
 
-#![expect(clippy::indexing_slicing, reason = "a panic is a test's verdict")]
-
 use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
 use meridian_tests::client::Client;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 
-use crate::caching::replica::Replica;
 use crate::caching::shield::{SECRET, ask, node, statuses, tiers};
+use crate::control_plane::mock_replica::Replica;
 
 const ANNA: (&str, &str) = ("cookie", "session=anna");
 

@@ -1,0 +1,8 @@
+//! Control replicas in each consistency mode: crashes, partitions, stalls and invalid input.
+
+mod ap_replicas;
+mod api_input;
+mod cp_replicas;
+mod mixed_consistency;
+mod pacelc;
+mod stalled_replicas;

@@ -1,0 +1,165 @@
+//! `meridian backup` and `meridian restore`, with purges that are newer than the copy.
+
+use std::fs;
+
+use http::Method;
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
+use meridian_tests::control::Control;
+use meridian_tests::process::{Process, ProcessOutput, freeze};
+use meridian_tests::site::Site;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use serde_json::{Value, json};
+
+/// Runs a command for `cluster`.
+async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
+    Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
+}
+
+/// The same for a command that must succeed; returns its output. It is repeated if the replicas could not decide in
+/// time.
+async fn done(cluster: &Cluster, words: &[&str]) -> String {
+    let ended = eventually(format!("{words:?} is decided"), WAIT_TIMEOUT, async || {
+        let ended = run(cluster, words).await;
+        let codes = ["(no_quorum)", "(outcome_unknown)"];
+        let is_undecided = codes.iter().any(|code| ended.stderr.contains(code));
+        (!is_undecided).then_some(ended)
+    })
+    .await;
+    assert_eq!(ended.status.code(), Some(0), "{words:?}: {ended:?}");
+    ended.stdout
+}
+
+/// How the edge answers `path` now.
+async fn cached(cluster: &Cluster, path: &str) -> String {
+    let reply = Client::get(&format!("{}{path}", cluster.edge("fra").url)).await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+    reply.cache_status().to_owned()
+}
+
+/// Writes a register without a condition: with `ap`, this adds a value to the others.
+async fn put(cluster: &Cluster, key: &str, value: Value) {
+    let (target, body) = (format!("/v1/config/{key}"), json!({ "value": value }).to_string());
+    let headers = [("content-type", "application/json")];
+    let reply = Control::for_cluster(cluster).call(Method::PUT, &target, &headers, body).await;
+    assert_eq!(reply.status, 200, "{}", reply.text());
+}
+
+/// All values of a register, from every replica.
+async fn values(cluster: &Cluster, key: &str) -> Vec<Value> {
+    let mut all = Vec::new();
+    for replica in Control::all(cluster) {
+        let register =
+            replica.call(Method::GET, &format!("/v1/config/{key}"), &[], "").await.json();
+        let several = register["siblings"].as_array();
+        let mut values = several.map_or_else(
+            || vec![register["value"].clone()],
+            |siblings| siblings.iter().map(|one| one["value"].clone()).collect(),
+        );
+        values.sort_by_key(Value::to_string);
+        all.push(json!(values));
+    }
+    all
+}
+
+/// Kills all replicas, and lets `up` restart them without their data.
+async fn lose_control(cluster: &mut Cluster) {
+    let up = freeze(cluster.up().pid());
+    let killed: Vec<_> =
+        cluster.file().controls.iter().map(|control| cluster.kill(&control.name)).collect();
+    for control in &killed {
+        let data = cluster.dir().join("data").join(&control.name);
+        eventually("its data is removed", WAIT_TIMEOUT, async || fs::remove_dir_all(&data).ok())
+            .await;
+    }
+    drop(up);
+    for control in &killed {
+        cluster.wait_for_restart(control).await;
+    }
+}
+
+/// Replaces the control plane behind a running edge by a new one, and restores a copy to that. The
+/// edge never got the last purge, and no replica remembers it.
+async fn a_new_control_plane_gets_the_copy(options: &[&str]) {
+    let (site, home) = (Site::small(), tempfile::tempdir().unwrap());
+    let file = home.path().join("control.json");
+    let file = file.to_str().unwrap();
+    let arguments = [&[site.argument(), "--regions", "fra"], options].concat();
+    let mut cluster = Cluster::start(&arguments).await;
+    put(&cluster, "notes", json!(1)).await;
+    put(&cluster, "notes", json!(2)).await;
+    let notes = values(&cluster, "notes").await.swap_remove(0);
+    done(&cluster, &["region", "fra", "drain"]).await;
+    done(&cluster, &["backup", file]).await;
+
+    cached(&cluster, "/style.css").await;
+    assert!(cached(&cluster, "/style.css").await.contains("; hit"));
+    let pid = cluster.edge("fra").pid;
+    let edge = freeze(pid.unwrap());
+    Control::for_cluster(&cluster).purge(&json!({"all": true}), "").await;
+    lose_control(&mut cluster).await;
+    drop(edge);
+
+    eventually("the edge has dropped what it stored", WAIT_TIMEOUT, async || {
+        cached(&cluster, "/style.css").await.contains("fwd=uri-miss").then_some(())
+    })
+    .await;
+    assert_eq!(cluster.edge("fra").pid, pid, "a restarted edge would be empty anyway");
+    done(&cluster, &["restore", file]).await;
+    eventually("every replica has the copy", WAIT_TIMEOUT, async || {
+        values(&cluster, "notes").await.iter().all(|found| *found == notes).then_some(())
+    })
+    .await;
+    assert!(done(&cluster, &["region", "fra"]).await.contains("drained"));
+    let again = done(&cluster, &["restore", file]).await;
+    assert!(again.contains("has all of"), "{again}");
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+    assert!(cached(&cluster, "/style.css").await.contains("fwd="));
+}
+
+#[tokio::test]
+async fn a_new_single_replica_restores_a_backup() {
+    a_new_control_plane_gets_the_copy(&["--replicas", "1"]).await;
+}
+
+#[tokio::test]
+async fn new_cp_replicas_restore_a_backup() {
+    a_new_control_plane_gets_the_copy(&["--replicas", "3"]).await;
+}
+
+#[tokio::test]
+async fn new_ap_replicas_restore_a_backup_with_its_conflicts() {
+    a_new_control_plane_gets_the_copy(&["--replicas", "2", "--consistency", "ap"]).await;
+}
+
+#[tokio::test]
+async fn new_mixed_replicas_restore_a_backup() {
+    a_new_control_plane_gets_the_copy(&["--replicas", "1", "--consistency", "purges=ap"]).await;
+}
+
+#[tokio::test]
+async fn a_running_control_plane_restores_a_backup_and_keeps_its_purges() {
+    let (site, home) = (Site::small(), tempfile::tempdir().unwrap());
+    let file = home.path().join("control.json");
+    let file = file.to_str().unwrap();
+    let cluster = Cluster::start(&[site.argument(), "--regions", "fra", "--replicas", "1"]).await;
+    put(&cluster, "banner", json!("old")).await;
+    done(&cluster, &["backup", file]).await;
+    put(&cluster, "banner", json!("new")).await;
+    put(&cluster, "notes", json!(1)).await;
+    cached(&cluster, "/style.css").await;
+    Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
+
+    let refused = run(&cluster, &["restore", file]).await;
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(refused.stderr.contains("in banner, notes: use --replace"), "{refused:?}");
+    assert_eq!(values(&cluster, "banner").await, [json!(["new"])]);
+
+    done(&cluster, &["restore", file, "--replace"]).await;
+    assert_eq!(values(&cluster, "banner").await, [json!(["old"])]);
+    let gone =
+        Client::get(&format!("{}/v1/config/notes", Control::for_cluster(&cluster).url())).await;
+    assert_eq!(gone.status, 404);
+    assert!(!cached(&cluster, "/style.css").await.contains("; hit"));
+    assert_eq!(Control::for_cluster(&cluster).history().await.len(), 1);
+}

@@ -1,0 +1,134 @@
+//! Signed URLs and cookies before a cache.
+
+use meridian_tests::client::{Client, Reply};
+use meridian_tests::edge::EdgeProcess;
+use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::process::Process;
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
+use tempfile::TempDir;
+
+use crate::rules::rules;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+const RULE: &str = "[[rule]]\nname = 'film'\nwhen = { path = ['/film/*'] }\n\
+                    signed = { keys = ['fedcba9876543210fedcba9876543210', \
+                    '0123456789abcdef0123456789abcdef'], cookie = 'film' }";
+
+/// What `meridian sign` prints.
+pub(super) async fn sign(words: &[&str]) -> String {
+    let home = TempDir::new().unwrap();
+    let key = home.path().join("key");
+    std::fs::write(&key, format!("{KEY}\r\n")).unwrap();
+    let ended =
+        Process::run(&[&["sign", "--key", key.to_str().unwrap()][..], words].concat()).await;
+    assert!(ended.status.success(), "{ended:?}");
+    ended.stdout.trim().to_owned()
+}
+
+async fn site() -> (ScriptedOrigin, EdgeProcess) {
+    let origin = ScriptedOrigin::start().await;
+    for path in ["/film/1.mp4", "/film/1.mp4?q=1", "/film/2.mp4"] {
+        origin.script(path, ok(path).header("cache-control", "max-age=60"));
+    }
+    let edge = EdgeProcess::start(&origin, |edge| {
+        edge.log.access = true;
+        edge.site[0].cache_status_key = true;
+        rules(RULE)(edge);
+    })
+    .await;
+    (origin, edge)
+}
+
+pub(super) fn refused(reply: &Reply) -> String {
+    assert_eq!(reply.status, 403, "{reply:?}");
+    reply.problem_code()
+}
+
+#[tokio::test]
+async fn signatures_are_not_part_of_what_is_stored() {
+    let (origin, mut edge) = site().await;
+    for (path, hits) in [("/film/1.mp4", [false, true]), ("/film/1.mp4?q=1", [false, true])] {
+        for (lifetime, is_hit) in ["1h", "2h"].into_iter().zip(hits) {
+            let url = sign(&[path, "--expires", lifetime]).await;
+            let reply = edge.get(&url).await;
+            assert_eq!((reply.status.as_u16(), reply.text()), (200, path), "{url}: {reply:?}");
+            assert_eq!(reply.cache_status().contains("hit"), is_hit, "{}", reply.cache_status());
+            assert!(!reply.cache_status().contains("mac="), "{}", reply.cache_status());
+        }
+        assert_eq!(origin.count(path), 1, "{path}");
+    }
+    let url = sign(&["/film/1.mp4"]).await.replace('&', "%26");
+    let question = format!("{}/v1/explain?url={url}", edge.admin());
+    let explained = Client::get(&question).await;
+    assert!(!explained.text().contains("mac="), "{}", explained.text());
+    assert_eq!(explained.json()["next"]["decision"], "hit", "{}", explained.text());
+    let logged = eventually("the requests are logged", WAIT_TIMEOUT, async || {
+        let text = edge.process().stderr();
+        (text.matches("/film/1.mp4").count() >= 4).then_some(text)
+    });
+    assert!(!logged.await.contains("mac="));
+}
+
+#[tokio::test]
+async fn no_header_leads_from_a_signed_path_to_another() {
+    let (origin, edge) = site().await;
+    origin.script("/film/live", ok("live").header("cache-control", "no-store"));
+    let headers = [("x-original-url", "/film/2.mp4"), ("x_rewrite_url", "/film/2.mp4")];
+    for words in [&["/film/live"][..], &["/film/live", "--in-path"]] {
+        let url = format!("{}{}", edge.url(), sign(words).await);
+        // The second request is not shared, so it keeps the headers that a shared fetch loses.
+        for _ in 0..2 {
+            assert_eq!(Client::get_with(&url, &headers).await.text(), "live");
+            let seen = origin.all_requests().pop().unwrap();
+            assert_eq!(headers.map(|(name, _)| seen.header(name)), [None; 2], "{words:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn refusals_name_their_cause() {
+    let (origin, edge) = site().await;
+    let url = sign(&["/film/1.mp4"]).await;
+    let other = url.replace("1.mp4", "2.mp4");
+    let elsewhere = sign(&["/film/1.mp4", "--address", "192.0.2.7"]).await;
+    let here = sign(&["/film/1.mp4", "--address", "127.0.0.0/8"]).await;
+    let prefix = sign(&["/film/2", "--prefix"]).await.replace("/film/2?", "/film/1.mp4?");
+    let late = "/film/1.mp4?signature=expires=1~mac=\
+                549017640d6bce288231ac64d2bedf2edad7fab1f951ed7b176bb522db4e2b19";
+    let rows = [
+        ("/film/1.mp4", "not_signed"),
+        (other.as_str(), "signature_invalid"),
+        (late, "signature_expired"),
+        (elsewhere.as_str(), "signed_for_other_address"),
+        (prefix.as_str(), "signed_for_other_path"),
+    ];
+    for (url, want) in rows {
+        assert_eq!(refused(&edge.get(url).await), want, "{url}");
+    }
+    assert_eq!(edge.get(&here).await.status, 200);
+    let claim = [("x-forwarded-for", "192.0.2.7")];
+    let reply = Client::get_with(&format!("{}{elsewhere}", edge.url()), &claim).await;
+    assert_eq!(refused(&reply), "signed_for_other_address", "clients do not choose their address");
+    let whole = format!("{}{url}", edge.url());
+    let reply = Client::request(http::Method::DELETE, &whole, &[], "".into()).await;
+    assert_eq!(refused(&reply), "signature_only_reads");
+    let other_method = [("x-http-method-override", "DELETE")];
+    let reply = Client::get_with(&format!("{}{url}", edge.url()), &other_method).await;
+    assert_eq!(refused(&reply), "signature_only_reads");
+    assert_eq!(origin.count("/film/1.mp4"), 1, "only what was signed reaches it");
+}
+
+#[tokio::test]
+async fn a_signed_cookie_opens_all_segments_of_a_video() {
+    let (origin, edge) = site().await;
+    let line = sign(&["/film/", "--prefix", "--cookie", "--name", "film"]).await;
+    let (cookie, attributes) = line.split_once("; ").unwrap();
+    assert_eq!(attributes, "Path=/film/; Max-Age=3600; HttpOnly; SameSite=Lax");
+    for path in ["/film/1.mp4", "/film/2.mp4"] {
+        let fields = [("cookie", format!("a=1; {cookie}; b=2"))];
+        let fields = fields.each_ref().map(|(name, value)| (*name, value.as_str()));
+        let reply = Client::get_with(&format!("{}{path}", edge.url()), &fields).await;
+        assert_eq!(reply.text(), path, "{reply:?}");
+        assert_eq!(origin.requests(path)[0].header("cookie"), Some("a=1; b=2"));
+    }
+}

@@ -1,0 +1,14 @@
+//! The edge as a proxy, apart from its cache: messages, connections and their limits.
+
+mod early_hints;
+mod fast_path;
+mod forwarding;
+mod idle_connections;
+mod limit_messages;
+mod limits;
+mod message_syntax;
+mod min_rate;
+mod origin_keepalive;
+mod private_requests;
+mod uploads;
+mod websockets;
