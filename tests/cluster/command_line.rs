@@ -7,11 +7,6 @@ use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
-    let dir = cluster.dir().to_str().unwrap();
-    Process::run(&[words, &["--dir", dir]].concat()).await
-}
-
 #[tokio::test]
 async fn purges_say_how_many_responses_they_removed() {
     let origin = ScriptedOrigin::start().await;
@@ -29,13 +24,13 @@ async fn purges_say_how_many_responses_they_removed() {
         (["purge", "/nothing.html"], "removed 0 cached responses across"),
     ];
     for (words, want) in rows {
-        let ended = run(&cluster, &[&words[..], &["--count", "--timeout", "30s"]].concat()).await;
+        let ended = cluster.run(&[&words[..], &["--count", "--timeout", "30s"]].concat()).await;
         assert!(ended.status.success() && ended.stdout.contains(want), "{words:?}: {ended:?}");
     }
-    let refused = run(&cluster, &["purge", "--tag", "*"]).await;
+    let refused = cluster.run(&["purge", "--tag", "*"]).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(refused.stderr.contains("--all"), "{}", refused.stderr);
-    let explained = run(&cluster, &["explain", "/über uns.html"]).await;
+    let explained = cluster.run(&["explain", "/über uns.html"]).await;
     assert!(explained.stdout.contains("/%C3%BCber%20uns.html"), "{explained:?}");
 }
 
@@ -45,7 +40,7 @@ async fn explain_names_the_real_origin_and_the_rule_behind_a_bypass() {
     let url = origin.url();
     let arguments = [&url, "--preset", "wordpress", "--regions", "fra", "--replicas", "1"];
     let cluster = Cluster::start(&arguments).await;
-    let explained = run(&cluster, &["explain", "/wp-admin/"]).await.stdout;
+    let explained = cluster.run(&["explain", "/wp-admin/"]).await.stdout;
     assert!(explained.contains(&format!("origin-1 at {url}:")), "{explained}");
     assert!(explained.contains("bypass: the rule wordpress-paths skips the cache"), "{explained}");
 }
@@ -54,14 +49,14 @@ async fn explain_names_the_real_origin_and_the_rule_behind_a_bypass() {
 async fn config_commands_use_what_the_edges_know() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let site = async || -> Value {
-        let ended = run(&cluster, &["config", "get", "site/default"]).await;
+        let ended = cluster.run(&["config", "get", "site/default"]).await;
         serde_json::from_str(&ended.stdout).unwrap_or_else(|error| panic!("{error}: {ended:?}"))
     };
     let before = site().await;
     assert_eq!(before["origins"], json!(["origin-1"]), "{before}");
 
     let wrong = r#"{"default":true,"origins":["nope"]}"#;
-    let refused = run(&cluster, &["config", "put", "site/default", wrong]).await;
+    let refused = cluster.run(&["config", "put", "site/default", wrong]).await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     for word in ["nope", "origin-1"] {
         assert!(refused.stderr.contains(word), "{}", refused.stderr);
@@ -71,7 +66,7 @@ async fn config_commands_use_what_the_edges_know() {
     {
         let mut want = site().await;
         want[name] = value;
-        let set = run(&cluster, &["config", "set", "site/default", change]).await;
+        let set = cluster.run(&["config", "set", "site/default", change]).await;
         assert!(set.status.success(), "{set:?}");
         assert_eq!(site().await, want);
     }
@@ -81,8 +76,8 @@ async fn config_commands_use_what_the_edges_know() {
 async fn seeds_take_paths_with_a_wildcard() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let (typed, prefix) = (["seed", "/*", "--json"], ["seed", "--prefix", "/", "--json"]);
-    let typed = run(&cluster, &typed).await;
-    let prefix = run(&cluster, &prefix).await;
+    let typed = cluster.run(&typed).await;
+    let prefix = cluster.run(&prefix).await;
     let urls = |ended: &ProcessOutput| {
         serde_json::from_str::<Value>(&ended.stdout).unwrap()["urls"].clone()
     };
@@ -95,7 +90,7 @@ async fn control_urls_of_an_own_cluster_need_no_token() {
     let cluster = Cluster::start(&["--regions", "fra", "--replicas", "1"]).await;
     let control = cluster.file().controls.first().unwrap().url.clone();
     let purge = ["purge", "/", "--control", &control];
-    let own = run(&cluster, &purge).await;
+    let own = cluster.run(&purge).await;
     assert!(own.status.success(), "{own:?}");
     let elsewhere = tempfile::tempdir().unwrap();
     let other = ["--dir", elsewhere.path().to_str().unwrap()];
@@ -110,7 +105,7 @@ async fn commands_answer_what_people_type() {
     // The edge is unhealthy for a moment if a stall delays its heartbeats.
     let healthy = ("region FRA", 0, "fra, Frankfurt: active, 1 of 1 edges healthy");
     eventually(healthy.2, WAIT_TIMEOUT, async || {
-        wrong(healthy, &run(&cluster, &["region", "FRA"]).await).is_none().then_some(())
+        wrong(healthy, &cluster.run(&["region", "FRA"]).await).is_none().then_some(())
     })
     .await;
     let rows = [
@@ -187,7 +182,7 @@ type Row = (&'static str, i32, &'static str);
 async fn judge(cluster: &Cluster, rows: &[Row]) {
     let mut all = Vec::new();
     for row in rows {
-        let ended = run(cluster, &Vec::from_iter(row.0.split(' '))).await;
+        let ended = cluster.run(&Vec::from_iter(row.0.split(' '))).await;
         all.extend(wrong(*row, &ended));
     }
     assert!(all.is_empty(), "{}", all.join("\n"));

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::EdgeProcess;
-use meridian_tests::origin::{Gate, ScriptedOrigin, ok, status};
+use meridian_tests::origin::{ScriptedOrigin, ok, status};
 
 /// `Last-Modified` of `hours` ago, in the format of RFC 9110 section 5.6.7.
 fn hours_ago(hours: u64) -> String {
@@ -69,37 +69,6 @@ async fn validates_and_freshens_stale_responses() {
     let fresh = edge.get("/a").await;
     assert!(fresh.cache_status().contains("; hit"), "{fresh:?}");
     assert_eq!(origin.count("/a"), 2);
-}
-
-#[tokio::test]
-async fn followers_get_bytes_while_the_leader_receives_them() {
-    let origin = ScriptedOrigin::start().await;
-    let gate = Gate::closed();
-    let script = ok("first ").header("cache-control", "max-age=60").then_wait_for(&gate, "second");
-    origin.script("/stream", script);
-    let edge = EdgeProcess::start(&origin, |_| {}).await;
-
-    let mut clients = Vec::new();
-    for _ in 0..3 {
-        let mut client = Client::http1(edge.url()).await.unwrap();
-        let mut answer =
-            client.send_streaming(meridian_tests::client::get("/stream")).await.unwrap();
-        let mut said = Vec::new();
-        while said.len() < "first ".len() {
-            let frame = http_body_util::BodyExt::frame(answer.body_mut()).await.unwrap().unwrap();
-            said.extend_from_slice(frame.data_ref().unwrap());
-        }
-        assert_eq!(said, b"first ", "before the origin sent the rest");
-        clients.push((client, answer));
-    }
-    gate.open();
-    for (_client, answer) in clients {
-        let rest = http_body_util::BodyExt::collect(answer.into_body()).await.unwrap().to_bytes();
-        assert_eq!(rest.as_ref(), b"second");
-    }
-    assert_eq!(origin.count("/stream"), 1);
-    assert_eq!(edge.get("/stream").await.text(), "first second");
-    assert_eq!(origin.count("/stream"), 1);
 }
 
 #[tokio::test]

@@ -12,7 +12,6 @@ use std::net::SocketAddr;
 
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 /// Restarts the replicas and edges after `change` has edited their configuration.
@@ -33,13 +32,6 @@ fn edit_node(cluster: &Cluster, name: &str, change: impl FnOnce(&mut toml::Table
     let mut table: toml::Table = fs::read_to_string(&config).unwrap().parse().unwrap();
     change(&mut table);
     fs::write(&config, table.to_string()).unwrap();
-}
-
-/// Runs a command for `cluster` that must succeed, and returns its output.
-pub(crate) async fn run(cluster: &Cluster, words: &[&str]) -> String {
-    let ended = Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {ended:?}");
-    ended.stdout
 }
 
 /// Restarts the front door, waits until it knows an edge, and returns its admin URL.

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use meridian_tests::client::{Client, Reply};
-use meridian_tests::cluster::{Cluster, Node};
+use meridian_tests::client::Client;
+use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
@@ -20,10 +20,6 @@ fn save(folder: &Path, name: &str, code: &str) -> PathBuf {
     let file = folder.join(name);
     std::fs::write(&file, code).unwrap();
     file
-}
-
-async fn get(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
 }
 
 async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
@@ -43,17 +39,17 @@ async fn up_reloads_a_function_when_it_is_saved() {
     let file = save(home.path(), "hello.js", &answering("one"));
     let words = ["--regions", "fra,nrt", "--function", file.to_str().unwrap()];
     let cluster = Cluster::start(&words).await;
-    assert_eq!(get(&cluster.edge("fra"), "/").await.text(), "one");
+    assert_eq!(cluster.edge("fra").get("/").await.text(), "one");
     save(home.path(), "hello.js", &answering("two"));
     for region in ["fra", "nrt"] {
         let edge = cluster.edge(region);
-        let is_new = async || (get(&edge, "/").await.text() == "two").then_some(());
+        let is_new = async || (edge.get("/").await.text() == "two").then_some(());
         eventually("the edge has what was saved", WAIT_TIMEOUT, is_new).await;
     }
     save(home.path(), "hello.js", "export default {\n  fetch(");
     let said = async || cluster.up().stderr().contains("function not loaded").then_some(());
     eventually("the terminal shows the error", WAIT_TIMEOUT, said).await;
-    assert_eq!(get(&cluster.edge("fra"), "/").await.text(), "two");
+    assert_eq!(cluster.edge("fra").get("/").await.text(), "two");
 }
 
 #[tokio::test]
@@ -83,8 +79,7 @@ async fn versions_go_to_some_clients_to_all_and_back() {
     .map(|(name, code)| save(home.path(), name, &code).to_str().unwrap().to_owned());
     let mut cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
     let (fra, nrt) = (cluster.edge("fra"), cluster.edge("nrt"));
-    let now =
-        async || [get(&fra, "/").await.text().to_owned(), get(&nrt, "/").await.text().to_owned()];
+    let now = async || [fra.get("/").await.text().to_owned(), nrt.get("/").await.text().to_owned()];
 
     let first = run(&cluster, &["deploy", "default", &one, "--region", "nrt"]).await;
     assert_eq!(first.status.code(), Some(2), "there is nothing for the others yet: {first:?}");
@@ -107,7 +102,7 @@ async fn versions_go_to_some_clients_to_all_and_back() {
     assert_eq!(now().await, ["one!", "one!"]);
     let gone = cluster.kill(&fra.name);
     let fra = cluster.wait_for_restart(&gone).await;
-    assert_eq!(get(&fra, "/").await.text(), "one!", "after a restart, too");
+    assert_eq!(fra.get("/").await.text(), "one!", "after a restart, too");
 }
 
 #[tokio::test]
@@ -143,7 +138,7 @@ async fn edges_refuse_code_that_they_cannot_load() {
     .await;
     assert!(done(&cluster, &["logs", "default"]).await.contains("not loaded"));
     assert_eq!(refused["version"], format!("sha256:{hash}"));
-    assert_eq!(get(&fra, "/").await.text(), "good", "the last good one stays");
+    assert_eq!(fra.get("/").await.text(), "good", "the last good one stays");
 }
 
 #[tokio::test]
@@ -153,8 +148,8 @@ async fn function_logs_of_all_edges_are_merged() {
     let file = save(home.path(), "a.js", code);
     let cluster = Cluster::start(&["--regions", "fra,nrt"]).await;
     done(&cluster, &["deploy", "default", file.to_str().unwrap()]).await;
-    get(&cluster.edge("fra"), "/one").await;
-    get(&cluster.edge("nrt"), "/two").await;
+    cluster.edge("fra").get("/one").await;
+    cluster.edge("nrt").get("/two").await;
     let text = done(&cluster, &["logs", "default"]).await;
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].contains("fra-1") && lines[0].ends_with("saw /one"), "{text}");
@@ -181,7 +176,7 @@ async fn a_function_runs_at_the_clients_edge_and_not_at_the_shield() {
         [&url, "--regions", "iad,fra,nrt", "--shield", "iad", "--function", file.to_str().unwrap()];
     let cluster = Cluster::start(&words).await;
     for region in ["fra", "nrt", "iad"] {
-        let reply = get(&cluster.edge(region), "/a").await;
+        let reply = cluster.edge(region).get("/a").await;
         assert_eq!(reply.text(), "1", "{region}: {reply:?}");
     }
     assert_eq!(origin.count("/a"), 1, "the shield has it under the same key");
@@ -241,11 +236,11 @@ async fn large_code_is_deployed_in_parts_and_removed_with_them() {
         assert!(deploy(&cluster, "", (5 << 20) + 1).await.stderr.contains("at most 5242880 bytes"));
         for (text, size) in [("one", 5 << 20), ("two", 200_000)] {
             let ended = deploy(&cluster, text, size).await;
-            assert_eq!(get(&fra, "/").await.text(), text, "{ended:?}");
+            assert_eq!(fra.get("/").await.text(), text, "{ended:?}");
         }
         done(&cluster, &["rollback", "default"]).await;
         let gone = cluster.kill(&fra.name);
-        assert_eq!(get(&cluster.wait_for_restart(&gone).await, "/").await.text(), "one");
+        assert_eq!(cluster.wait_for_restart(&gone).await.get("/").await.text(), "one");
 
         // As if the history were full.
         let config = async |words: &[&str]| {
@@ -288,7 +283,7 @@ async fn other_hosts_must_be_in_origin_networks() {
                 .await;
         done(&cluster, &["deploy", "default", file.to_str().unwrap(), "--fetch-origin", &url])
             .await;
-        get(&cluster.edge("fra"), "/").await;
+        cluster.edge("fra").get("/").await;
         let log = done(&cluster, &["logs", "default"]).await;
         assert_eq!(
             (other.count("/"), log.contains("origin_networks")),
@@ -317,7 +312,7 @@ async fn a_shield_does_not_undo_the_options_of_a_fetch() {
     .await;
     for round in 1..=2 {
         for path in ["/a", "/a", "/b", "/b"] {
-            get(&cluster.edge("fra"), path).await;
+            cluster.edge("fra").get(path).await;
         }
         assert_eq!((origin.count("/a"), origin.count("/b")), (round, 2 * round));
         Control::for_cluster(&cluster).purge_everywhere(&json!({"tag": "own"})).await;

@@ -38,10 +38,6 @@ async fn order(cluster: &Cluster, words: &str) -> ProcessOutput {
     ended
 }
 
-async fn get(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
-}
-
 /// The edge that the front door chooses for clients from `from`.
 async fn steered(cluster: &Cluster, from: &str) -> String {
     let url = format!("{}/", cluster.file().front);
@@ -86,23 +82,23 @@ async fn edges_without_an_origin_serve_stored_responses_and_fail_in_time() {
     let cluster = Cluster::with_origin_settings(&short_timeouts(), &arguments).await;
     let (edge, other) = (cluster.edge("fra"), cluster.edge("iad"));
     for path in ["/fresh", "/stale"] {
-        assert_eq!(get(&edge, path).await.status, 200);
+        assert_eq!(edge.get(path).await.status, 200);
     }
     order(&cluster, "cut fra origin").await;
 
-    let fresh = get(&edge, "/fresh").await;
+    let fresh = edge.get("/fresh").await;
     assert!(fresh.cache_status().contains("; hit"), "{fresh:?}");
-    let miss = get(&edge, "/miss").await;
+    let miss = edge.get("/miss").await;
     assert_short_timeout(&miss);
     is_stale(&edge, "/stale").await;
-    let stale = get(&edge, "/stale").await;
+    let stale = edge.get("/stale").await;
     assert_eq!((stale.status.as_u16(), stale.text()), (200, "stale"), "{stale:?}");
     assert!(stale.cache_status().contains("fwd=stale"), "{stale:?}");
     assert_eq!((origin.count("/stale"), origin.count("/miss")), (1, 0), "nothing got through");
-    assert_eq!(get(&other, "/other").await.status, 200, "another edge's link is whole");
+    assert_eq!(other.get("/other").await.status, 200, "another edge's link is whole");
 
     order(&cluster, "heal").await;
-    let healed = get(&edge, "/miss").await;
+    let healed = edge.get("/miss").await;
     assert_eq!((healed.status.as_u16(), healed.text()), (200, "miss"), "{healed:?}");
     assert_eq!(origin.count("/miss"), 1, "what was asked during the cut is not delivered later");
     let seen = origin.requests("/miss");
@@ -120,7 +116,7 @@ async fn edges_without_control_lose_their_clients_but_still_serve() {
     for cut in ["cut fra-1 control", "cut fra-1 control --one-way", "cut control fra-1 --one-way"] {
         order(&cluster, cut).await;
         is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
-        assert_eq!(get(&edge, "/style.css").await.status, 200);
+        assert_eq!(edge.get("/style.css").await.status, 200);
         order(&cluster, "heal").await;
         is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
     }
@@ -155,13 +151,13 @@ async fn slow_origin_links_delay_only_misses() {
         Cluster::with_origin_settings(&short_timeouts(), &[&origin.url(), "--regions", "fra"])
             .await;
     let edge = cluster.edge("fra");
-    assert_eq!(get(&edge, "/fresh").await.status, 200);
+    assert_eq!(edge.get("/fresh").await.status, 200);
     order(&cluster, "delay edge origin 1h").await;
-    assert!(get(&edge, "/fresh").await.cache_status().contains("; hit"));
-    let miss = get(&edge, "/miss").await;
+    assert!(edge.get("/fresh").await.cache_status().contains("; hit"));
+    let miss = edge.get("/miss").await;
     assert_short_timeout(&miss);
     order(&cluster, "heal edge origin").await;
-    assert_eq!(get(&edge, "/other").await.status, 200);
+    assert_eq!(edge.get("/other").await.status, 200);
 }
 
 #[tokio::test]
@@ -176,7 +172,7 @@ async fn isolated_regions_serve_stored_responses() {
     ])
     .await;
     let edge = cluster.edge("fra");
-    assert_eq!(get(&edge, "/style.css").await.status, 200);
+    assert_eq!(edge.get("/style.css").await.status, 200);
     let cut = order(&cluster, "cut fra rest --json").await;
     let reported: Value = serde_json::from_str(&cut.stdout).unwrap();
     let links = reported.get("links").and_then(Value::as_array).unwrap();
@@ -188,11 +184,11 @@ async fn isolated_regions_serve_stored_responses() {
     // Those of the edge, and those of the region's replica, which has two with each other replica.
     assert_eq!(links.len(), 16, "{}", cut.stdout);
     is_steered_to(&cluster, "fra", "iad", WAIT_TIMEOUT).await;
-    assert!(get(&edge, "/style.css").await.cache_status().contains("; hit"));
-    assert_eq!(get(&cluster.edge("iad"), "/img/all.png").await.status, 200);
+    assert!(edge.get("/style.css").await.cache_status().contains("; hit"));
+    assert_eq!(cluster.edge("iad").get("/img/all.png").await.status, 200);
     order(&cluster, "heal fra rest").await;
     is_steered_to(&cluster, "fra", "fra", WAIT_TIMEOUT).await;
-    assert_eq!(get(&edge, "/img/all.png").await.status, 200);
+    assert_eq!(edge.get("/img/all.png").await.status, 200);
 }
 
 #[tokio::test]
@@ -203,7 +199,7 @@ async fn restarted_nodes_keep_their_links() {
     let before = order(&cluster, "show --json").await.stdout;
     let killed = cluster.kill("origin-1");
     cluster.wait_for_restart(&killed).await;
-    assert_eq!(get(&edge, "/style.css").await.status, 200);
+    assert_eq!(edge.get("/style.css").await.status, 200);
     let listens = |text: &str| -> Vec<Value> {
         let reported: Value = serde_json::from_str(text).unwrap();
         let links = reported.get("links").and_then(Value::as_array).unwrap();
@@ -246,7 +242,7 @@ async fn shows_links_and_rejects_unknown_names() {
 async fn direct_links_cannot_be_changed() {
     let cluster = Cluster::start(&["--regions", "fra", "--direct"]).await;
     assert_eq!(cluster.file().net, None);
-    assert_eq!(get(&cluster.edge("fra"), "/").await.status, 200);
+    assert_eq!(cluster.edge("fra").get("/").await.status, 200);
     let refused = net(&cluster, "show").await;
     assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
     assert!(refused.stderr.contains("started with --direct"), "{}", refused.stderr);
@@ -271,7 +267,7 @@ async fn misses_take_real_round_trips() {
     let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra", "--rtt", "real"]).await;
     let took = async |edge: &Node| {
         let start = Instant::now();
-        assert_eq!(get(edge, "/style.css").await.status, 200);
+        assert_eq!(edge.get("/style.css").await.status, 200);
         start.elapsed()
     };
     // Frankfurt to Washington and back takes about 90 ms, once for connecting and once for the
@@ -304,5 +300,5 @@ async fn nodes_freeze_and_links_drop_packets_until_healed() {
     assert_eq!(net(&cluster, "loss edge origin 100%").await.status.code(), Some(2));
     assert!(!order(&cluster, "heal").await.stdout.contains("loss"));
     wait_for_frozen(Value::Array(Vec::new())).await;
-    assert_eq!(get(&cluster.edge("fra"), "/").await.status, 200);
+    assert_eq!(cluster.edge("fra").get("/").await.status, 200);
 }

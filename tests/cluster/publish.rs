@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::site::Site;
 use meridian_tests::wait::pause;
 use serde_json::{Value, json};
@@ -38,14 +37,9 @@ fn shop() -> Site {
     ])
 }
 
-async fn meridian(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
-    let dir = cluster.dir().to_str().unwrap();
-    Process::run(&[words, &["--dir", dir]].concat()).await
-}
-
 /// Runs a command that must succeed, and returns its JSON output.
 async fn reported(cluster: &Cluster, words: &[&str]) -> Value {
-    let ended = meridian(cluster, &[words, &["--json"]].concat()).await;
+    let ended = cluster.run(&[words, &["--json"]].concat()).await;
     assert_eq!(ended.status.code(), Some(0), "{words:?}: {ended:?}");
     serde_json::from_str(&ended.stdout).unwrap()
 }
@@ -117,7 +111,7 @@ async fn releases_are_effective_at_once_and_keep_old_assets() {
     reported(&cluster, &["rollback", "previous", "--verify"]).await;
     assert_eq!(everywhere(&cluster, "/?from=mail").await.body, old.body);
     assert_eq!(everywhere(&cluster, &format!("/{new_css}")).await.status, 200);
-    let listed = meridian(&cluster, &["rollback"]).await;
+    let listed = cluster.run(&["rollback"]).await;
     assert!(listed.stdout.contains("current") && listed.stdout.contains("kept"), "{listed:?}");
 
     // The folder itself, as it is now.

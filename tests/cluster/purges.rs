@@ -6,7 +6,7 @@ mod parent_cursors;
 
 use std::time::{Duration, Instant};
 
-use meridian_tests::client::{Client, Reply, get, metric};
+use meridian_tests::client::{Client, get, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ReceivedRequest, Script, ScriptedOrigin, ok, status};
@@ -42,7 +42,7 @@ impl World {
             for (path, _) in PAGES {
                 edge.get_path(path).await;
                 let warm = edge.get_path(path).await;
-                assert!(is_hit(&warm), "{path}: {warm:?}");
+                assert!(warm.is_hit(), "{path}: {warm:?}");
             }
         }
     }
@@ -62,10 +62,6 @@ fn page(tags: &'static str) -> impl Fn(&ReceivedRequest) -> Script {
         let script = script.header("cache-control", "max-age=600").header("etag", "\"same\"");
         if tags.is_empty() { script } else { script.header("surrogate-key", tags) }
     }
-}
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().contains("; hit")
 }
 
 /// Purges, and the pages that they match.
@@ -109,7 +105,7 @@ async fn purges_apply_to_matching_pages_at_every_edge() {
                     let what = format!("{order} is seen for {path}");
                     let reply = eventually(what, WAIT_TIMEOUT, async || {
                         let reply = edge.get_path(path).await;
-                        (!is_hit(&reply)).then_some(reply)
+                        (!reply.is_hit()).then_some(reply)
                     })
                     .await;
                     assert_eq!((reply.status.as_u16(), reply.text()), (200, "the page"));
@@ -123,7 +119,7 @@ async fn purges_apply_to_matching_pages_at_every_edge() {
             for edge in &mut world.edges {
                 for (path, _) in PAGES {
                     let reply = edge.get_path(path).await;
-                    assert!(is_hit(&reply), "{order} is about {path}: {reply:?}");
+                    assert!(reply.is_hit(), "{order} is about {path}: {reply:?}");
                 }
             }
             for ((path, _), before) in PAGES.into_iter().zip(before) {
@@ -224,7 +220,7 @@ async fn race(world: &World, point: Point, path: &str, tag: &str, order: &Value)
     for url in &edges {
         let reply = Client::get(url).await;
         assert_eq!(reply.text(), "new bytes", "{order}, {point:?}: {reply:?}");
-        assert!(is_hit(&reply), "{order}, {point:?}: {reply:?}");
+        assert!(reply.is_hit(), "{order}, {point:?}: {reply:?}");
     }
 }
 
@@ -248,9 +244,9 @@ async fn the_command_waits_for_edges_and_shows_the_history() {
     assert!(!purged.stdout.contains("pending"), "{}", purged.stdout);
     for edge in &mut world.edges {
         for (path, again) in [("/a/one", true), ("/a/two", true), ("/b/one", true)] {
-            assert_eq!(is_hit(&edge.get_path(path).await), !again, "{path}");
+            assert_eq!(edge.get_path(path).await.is_hit(), !again, "{path}");
         }
-        assert!(is_hit(&edge.get_path("/b/two?x=1").await));
+        assert!(edge.get_path("/b/two?x=1").await.is_hit());
     }
 
     let soft = purge(&["--all", "--soft", "--wait", "quorum", "--json"]).await;
@@ -286,7 +282,7 @@ async fn tags_are_typed_as_the_origin_spells_them() {
         for typed in [true, false] {
             for edge in &mut world.edges {
                 edge.get_path("/a").await;
-                assert!(is_hit(&edge.get_path("/a").await));
+                assert!(edge.get_path("/a").await.is_hit());
             }
             if typed {
                 let purged =
@@ -296,7 +292,7 @@ async fn tags_are_typed_as_the_origin_spells_them() {
                 world.control.purge_everywhere(&json!({"tag": tag})).await;
             }
             for edge in &mut world.edges {
-                assert!(!is_hit(&edge.get_path("/a").await), "{tag:?} names it, typed: {typed}");
+                assert!(!edge.get_path("/a").await.is_hit(), "{tag:?} names it, typed: {typed}");
             }
         }
     }

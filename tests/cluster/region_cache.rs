@@ -73,21 +73,12 @@ fn public(body: &str) -> Script {
     ok(body.to_owned()).header("cache-control", "max-age=600")
 }
 
-async fn fetch(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
-}
-
 async fn post(edge: &Node, path: &str) -> Reply {
     Client::request(Method::POST, &format!("{}{path}", edge.url), &[], Bytes::new()).await
 }
 
-fn join_statuses(reply: &Reply) -> String {
-    let lines = reply.headers.get_all("cache-status").iter();
-    lines.map(|line| line.to_str().unwrap()).collect::<Vec<_>>().join(", ")
-}
-
 fn is_local_hit(edge: &Node, reply: &Reply) -> bool {
-    join_statuses(reply).contains(&format!("{}; hit", edge.name))
+    reply.cache_statuses().contains(&format!("{}; hit", edge.name))
 }
 
 #[tokio::test]
@@ -97,7 +88,7 @@ async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
     for number in 0..30 {
         let path = format!("/{number}");
         for edge in &region.edges {
-            let reply = fetch(edge, &path).await;
+            let reply = edge.get(&path).await;
             assert_eq!(reply.text(), "page");
             let internal = reply.headers.keys().find(|name| name.as_str().starts_with("meridian-"));
             assert_eq!(internal, None);
@@ -111,7 +102,7 @@ async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
     // Only the owner knows why it missed.
     let [owner, other, _] = region.rank("/0");
     Control::for_cluster(&region.cluster).purge_everywhere(&json!({"url": "/0"})).await;
-    fetch(other, "/0").await;
+    other.get("/0").await;
     assert_eq!(read_requests(other).await["by_cause"]["purged"], 1);
     assert_eq!(read_requests(owner).await["by_cause"].get("purged"), None);
 
@@ -124,9 +115,9 @@ async fn a_url_costs_one_origin_request_and_a_request_counts_once() {
 async fn only_popular_urls_are_copied_and_a_crowd_costs_one_fetch() {
     let region = Region::start().await;
     let [owner, other, _] = region.rank("/hot");
-    fetch(owner, "/hot").await;
+    owner.get("/hot").await;
     let mut from_owner = 0;
-    while !is_local_hit(other, &fetch(other, "/hot").await) {
+    while !is_local_hit(other, &other.get("/hot").await) {
         from_owner += 1;
         assert!(from_owner <= 10, "no copy is kept");
     }
@@ -167,20 +158,20 @@ async fn an_unsafe_request_invalidates_at_the_owners() {
             if seen.method == Method::POST { after_post.clone() } else { public(version) }
         });
     };
-    let read = async |path: &str| fetch(edge, path).await.text().to_owned();
+    let read = async |path: &str| edge.get(path).await.text().to_owned();
     publish("1", status(500));
     assert_eq!([read(&page).await, read(&target).await, read(&member).await], ["1"; 3]);
     publish("2", status(303).header("location", &target));
     assert_eq!(post(edge, &page).await.status, 303);
     assert_eq!([read(&page).await, read(&target).await], ["2"; 2]);
-    assert_eq!(fetch(grouped, &member).await.text(), "1");
+    assert_eq!(grouped.get(&member).await.text(), "1");
     publish("3", status(204).header("cache-group-invalidation", "\"news\""));
     post(edge, &page).await;
     assert_eq!([read(&page).await, read(&member).await], ["3"; 2]);
 
     // Without the secret, the same message does nothing.
     eventually("the owner has the page again", WAIT_TIMEOUT, async || {
-        (fetch(own, &page).await.text() == "3").then_some(())
+        (own.get(&page).await.text() == "3").then_some(())
     })
     .await;
     let explained = Client::get(&format!("{}/v1/explain?url={}{page}", own.admin(), own.url)).await;
@@ -193,7 +184,7 @@ async fn an_unsafe_request_invalidates_at_the_owners() {
         ("max-forwards", "0"),
     ];
     Client::request(Method::OPTIONS, &own.url, &forged, Bytes::new()).await;
-    assert!(is_local_hit(own, &fetch(own, &page).await));
+    assert!(is_local_hit(own, &own.get(&page).await));
 
     // An owner that does not confirm gets no fetch, and applies the invalidation when it thaws.
     publish("4", status(204));
@@ -205,7 +196,7 @@ async fn an_unsafe_request_invalidates_at_the_owners() {
     assert!(metric(edge.admin(), failed).await < failures + 0.5, "it has waited for the owner");
     drop(frozen);
     eventually("the owner has the new page", WAIT_TIMEOUT, async || {
-        (fetch(own, &page).await.text() == "4").then_some(())
+        (own.get(&page).await.text() == "4").then_some(())
     })
     .await;
 }
@@ -234,7 +225,7 @@ async fn a_frozen_or_killed_owner_costs_no_request() {
 
     let _frozen = freeze(frozen.pid.unwrap());
     for path in [killed, frozen].iter().flat_map(|owner| region.list_paths(owner).skip(1).take(8)) {
-        let reply = fetch(edge, &path).await;
+        let reply = edge.get(&path).await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "page"), "{reply:?}");
     }
     assert!(metric(edge.admin(), "edge_peer_fetches_total{result=\"failed\"}").await > 0.5);
@@ -305,5 +296,5 @@ async fn edges_that_take_each_other_for_the_owner_make_no_loop() {
     let relayed: Vec<_> = relayed.filter(|(name, _)| *name != "host").collect();
     let reply = Client::get_with(&format!("{}/back", second.url()), &relayed).await;
     assert_eq!(reply.text(), "page", "{reply:?}");
-    assert!(join_statuses(&reply).starts_with("first; fwd=uri-miss"), "{reply:?}");
+    assert!(reply.cache_statuses().starts_with("first; fwd=uri-miss"), "{reply:?}");
 }

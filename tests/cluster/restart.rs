@@ -97,10 +97,10 @@ impl World {
     async fn keep(&self, edge: &Node, paths: &[&str]) {
         for path in paths {
             for _ in 1..REQUESTS {
-                get(edge, path).await;
+                edge.get(path).await;
             }
-            let reply = get(edge, path).await;
-            assert!(is_hit(&reply), "{path}: {reply:?}");
+            let reply = edge.get(path).await;
+            assert!(reply.is_hit(), "{path}: {reply:?}");
         }
         written(edge, paths.len()).await;
     }
@@ -147,10 +147,6 @@ impl World {
     }
 }
 
-async fn get(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
-}
-
 /// The answer to the first request that a starting edge takes.
 async fn first(edge: &Node, path: &str) -> Reply {
     let url = format!("{}{path}", edge.url);
@@ -166,10 +162,6 @@ async fn loaded(edge: &Node) {
         (status.pointer("/disk/state")? == "on").then_some(())
     })
     .await;
-}
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().contains("; hit")
 }
 
 /// Waits until an edge has so many URLs on its disk, and nothing left to write.

@@ -82,6 +82,19 @@ impl Reply {
     pub fn cache_status(&self) -> &str {
         self.header("cache-status").unwrap_or_default()
     }
+
+    /// All `Cache-Status` headers as one list. The edge nearest to the client is last.
+    pub fn cache_statuses(&self) -> String {
+        let lines = self.headers.get_all("cache-status").iter();
+        lines.map(|line| line.to_str().unwrap()).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Whether it was a hit at the edge nearest to the client, not just at a shield or peer.
+    pub fn is_hit(&self) -> bool {
+        let statuses = self.cache_statuses();
+        let nearest = statuses.rsplit(", ").next().unwrap_or_default();
+        nearest.split("; ").nth(1) == Some("hit")
+    }
 }
 
 /// Sends a request to a control replica until its outcome is known.

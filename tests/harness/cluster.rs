@@ -94,6 +94,11 @@ impl Node {
         self.admin.as_deref().unwrap()
     }
 
+    /// Requests a path over a new connection.
+    pub async fn get(&self, path: &str) -> Reply {
+        Client::get(&format!("{}{path}", self.url)).await
+    }
+
     /// Whether its health check succeeds.
     pub async fn is_healthy(&self) -> bool {
         let listener = self.admin.as_deref().unwrap_or(&self.url);
@@ -211,6 +216,23 @@ impl Cluster {
     /// The `meridian up` process itself.
     pub fn up(&self) -> &Process {
         &self.up
+    }
+
+    /// Runs a command of `meridian` against this cluster.
+    pub async fn run(&self, words: &[&str]) -> ProcessOutput {
+        Process::run(&[words, &["--dir", self.dir.to_str().unwrap()]].concat()).await
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub async fn run_ok(&self, words: &[&str]) -> String {
+        let ended = self.run(words).await;
+        assert!(ended.status.success(), "{words:?}: {ended:?}");
+        ended.stdout
+    }
+
+    /// Runs `meridian net`, which must succeed.
+    pub async fn net(&self, words: &[&str]) {
+        self.run_ok(&[&["net"], words].concat()).await;
     }
 
     /// The first edge of a region.

@@ -219,6 +219,11 @@ impl EdgeProcess {
         Client::get(&format!("{}{path}", self.url)).await
     }
 
+    /// Requests a path with these headers.
+    pub async fn get_with(&self, path: &str, headers: &[(&str, &str)]) -> Reply {
+        Client::get_with(&format!("{}{path}", self.url), headers).await
+    }
+
     /// The value of a metric without labels, or the sum over them.
     pub async fn metric(&self, name: &str) -> f64 {
         metric(&self.admin, name).await

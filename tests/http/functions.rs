@@ -5,7 +5,7 @@ mod streams;
 use bytes::Bytes;
 use http::Method;
 use meridian_config::edge::Edge;
-use meridian_tests::client::{Client, Reply, get};
+use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
@@ -36,10 +36,6 @@ pub(crate) async fn edge(
     (EdgeProcess::start(origin, with(&file, more)).await, file)
 }
 
-pub(crate) async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
-    Client::get_with(&format!("{}{path}", edge.url()), fields).await
-}
-
 fn cached(body: &'static str) -> meridian_tests::origin::Script {
     ok(body).header("cache-control", "max-age=60")
 }
@@ -64,7 +60,7 @@ async fn a_function_changes_requests_and_responses() {
     } };";
     let (edge, _file) = edge(&origin, code, "env = { LANGUAGE = 'de' }").await;
     for (agent, state) in [("one", "fwd=uri-miss"), ("two", "hit")] {
-        let reply = ask(&edge, "/a", &[("user-agent", agent)]).await;
+        let reply = edge.get_with("/a", &[("user-agent", agent)]).await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "seite"), "{reply:?}");
         assert!(reply.cache_status().contains(state), "{}", reply.cache_status());
         assert_eq!(reply.header("x-hello"), Some(agent), "for this client alone");
@@ -111,9 +107,9 @@ async fn headers_set_by_a_function_select_the_cached_response() {
     } };";
     let (edge, _file) = edge(&origin, code, "").await;
     for _ in 0..2 {
-        assert_eq!(ask(&edge, "/a", &[("user-agent", "Mobile 1")]).await.text(), "phone");
-        assert_eq!(ask(&edge, "/a", &[("user-agent", "Mobile 2")]).await.text(), "phone");
-        assert_eq!(ask(&edge, "/a", &[("user-agent", "Desktop")]).await.text(), "none");
+        assert_eq!(edge.get_with("/a", &[("user-agent", "Mobile 1")]).await.text(), "phone");
+        assert_eq!(edge.get_with("/a", &[("user-agent", "Mobile 2")]).await.text(), "phone");
+        assert_eq!(edge.get_with("/a", &[("user-agent", "Desktop")]).await.text(), "none");
     }
     assert_eq!(origin.count("/a"), 2, "one for each device");
 }
@@ -131,13 +127,13 @@ async fn conditions_and_ranges_apply_to_the_response_of_a_function() {
     } };";
     origin.script("/a?loud", cached("abc").header("etag", "\"2\""));
     let (edge, _file) = edge(&origin, code, "").await;
-    let part = ask(&edge, "/a", &[("range", "bytes=2-4")]).await;
+    let part = edge.get_with("/a", &[("range", "bytes=2-4")]).await;
     assert_eq!((part.status.as_u16(), part.text()), (206, "234"), "{part:?}");
     assert_eq!(part.header("content-range"), Some("bytes 2-4/10"));
-    assert_eq!(ask(&edge, "/a", &[("if-none-match", "\"1\"")]).await.status, 304);
+    assert_eq!(edge.get_with("/a", &[("if-none-match", "\"1\"")]).await.status, 304);
     assert!(origin.requests("/a").iter().all(|seen| seen.header("range").is_none()));
 
-    let loud = ask(&edge, "/a?loud", &[("if-none-match", "\"2\"")]).await;
+    let loud = edge.get_with("/a?loud", &[("if-none-match", "\"2\"")]).await;
     assert_eq!((loud.status.as_u16(), loud.text()), (200, "abc!"), "another body than that tag's");
     assert_eq!((loud.header("etag"), loud.header("content-length")), (None, Some("4")));
 }
@@ -226,7 +222,7 @@ async fn a_function_gets_assets_under_the_rules_of_its_site() {
         ("https://assets.example/staff", 403, ""),
     ];
     for (url, status, text) in rows {
-        let reply = ask(&edge, "/", &[("x-url", url)]).await;
+        let reply = edge.get_with("/", &[("x-url", url)]).await;
         assert!(reply.status == status && reply.text().contains(text), "{url}: {reply:?}");
     }
     assert_eq!([origin.count("/a?v=1"), origin.count("/staff"), other.count("/a?v=1")], [1, 0, 0]);

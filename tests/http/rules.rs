@@ -7,7 +7,7 @@ mod redirects_and_rewrites;
 
 use http::Method;
 use meridian_config::edge::{Edge, Site};
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
@@ -22,10 +22,6 @@ pub(crate) fn rules(text: &str) -> impl Fn(&mut Edge) + use<> {
 
 async fn explained(edge: &EdgeProcess, url: &str, header: &str) -> Value {
     Client::get(&format!("{}/v1/explain?url={url}&header={header}", edge.admin())).await.json()
-}
-
-fn hits(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
 }
 
 #[tokio::test]
@@ -73,7 +69,7 @@ async fn rules_can_store_errors() {
     origin.script("/once", ok("x").header("x-kind", "once").header("cache-control", "max-age=60"));
     for (path, is_hit) in [("/missing", true), ("/403", false), ("/once", false)] {
         let first = edge.get(path).await;
-        assert_eq!(hits(&edge.get(path).await), is_hit, "{path}: {}", first.cache_status());
+        assert_eq!(edge.get(path).await.is_hit(), is_hit, "{path}: {}", first.cache_status());
     }
     let reported = explained(&edge, "/missing", "a:b").await;
     assert_eq!(reported["stored"][0]["lifetime_seconds"], 9, "{reported:#}");
@@ -97,8 +93,8 @@ async fn bypass_ignores_the_store_and_the_last_rule_wins() {
     let url = edge.url().to_owned();
     let passed = Client::get_with(&format!("{url}/a"), &session).await;
     assert_eq!(passed.cache_status(), "fra-1; fwd=bypass; fwd-status=200; detail=rule");
-    assert!(hits(&Client::get_with(&format!("{url}/a.css"), &session).await));
-    assert!(hits(&edge.get("/a").await), "what is stored stays for others");
+    assert!(Client::get_with(&format!("{url}/a.css"), &session).await.is_hit());
+    assert!(edge.get("/a").await.is_hit(), "what is stored stays for others");
     let reported = explained(&edge, "/a", "Cookie:%20session=1").await;
     assert_eq!(reported["next"]["fwd"], "bypass", "{reported:#}");
     assert_eq!(reported["rules"][0]["name"], "session");
@@ -128,18 +124,18 @@ async fn single_clients_cannot_influence_shared_answers() {
         let fields = [("x-beta", "1"), ("x-secret", "s"), ("x-tenant", "mine")];
         let reply = Client::get_with(&url, &fields).await;
         assert_eq!((reply.text(), reply.header("x-beta")), ("b", Some("yes")));
-        assert_eq!(hits(&reply), is_hit);
+        assert_eq!(reply.is_hit(), is_hit);
         let reply = edge.get("/a").await;
         assert_eq!((reply.text(), reply.header("x-beta")), ("a", None));
-        assert_eq!(hits(&reply), is_hit);
+        assert_eq!(reply.is_hit(), is_hit);
     }
     let seen = &beta.requests("/a")[0];
     assert_eq!((seen.header("x-tenant"), seen.header("x-secret")), (Some("beta"), None));
     assert_eq!((origin.count("/a"), beta.count("/a")), (1, 1));
     // An unsafe method invalidates both.
     Client::request(Method::POST, &url, &[], "x".into()).await;
-    assert!(!hits(&Client::get_with(&url, &[("x-beta", "1")]).await));
-    assert!(!hits(&edge.get("/a").await));
+    assert!(!Client::get_with(&url, &[("x-beta", "1")]).await.is_hit());
+    assert!(!edge.get("/a").await.is_hit());
 }
 
 #[tokio::test]
@@ -203,7 +199,7 @@ async fn set_cookie_is_stripped_stored_or_passed() {
         origin.script(path, answer);
         let first = edge.get(path).await;
         let second = edge.get(path).await;
-        assert_eq!(hits(&second), is_hit, "{path}");
+        assert_eq!(second.is_hit(), is_hit, "{path}");
         for reply in [first, second] {
             assert_eq!(reply.header("set-cookie"), cookie, "{path}");
         }
@@ -234,7 +230,7 @@ async fn rules_add_to_the_key_and_change_its_query() {
     ];
     for (path, fields, is_hit) in rows {
         let reply = Client::get_with(&first(path), fields).await;
-        assert_eq!(hits(&reply), is_hit, "{path} {fields:?}: {}", reply.cache_status());
+        assert_eq!(reply.is_hit(), is_hit, "{path} {fields:?}: {}", reply.cache_status());
     }
 }
 

@@ -4,19 +4,13 @@
 use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Process, freeze};
+use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
 const NAMES: [&str; 3] = ["control-1", "control-2", "control-3"];
-
-async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {}", ended.stderr);
-}
 
 /// The reported staleness of an answer in milliseconds; `None` if unknown.
 async fn staleness(control: &Control) -> Option<f64> {
@@ -66,7 +60,7 @@ async fn harmed() {
         writers.wait_for_more(51 / cuts.len() + 1).await;
         for link in cut {
             let words: Vec<&str> = ["cut"].into_iter().chain(link.split(' ')).collect();
-            net(&cluster, &words).await;
+            cluster.net(&words).await;
         }
         for control in &controls {
             eventually(
@@ -82,7 +76,7 @@ async fn harmed() {
         }
         let killed = cluster.kill(NAMES[round % NAMES.len()]);
         cluster.wait_for_restart(&killed).await;
-        net(&cluster, &["heal"]).await;
+        cluster.net(&["heal"]).await;
         let frozen = freeze(cluster.file().node(NAMES[(round + 1) % NAMES.len()]).pid.unwrap());
         let awake = &controls[(round + 2) % NAMES.len()];
         let order = json!({"tag": "other"});
@@ -123,7 +117,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     // A replica that never reached another one cannot know what it lacks.
     eventually("it has heard both others", WAIT_TIMEOUT, async || staleness(alone).await).await;
     for name in ["control-1", "control-3"] {
-        net(&cluster, &["cut", "control-2", name]).await;
+        cluster.net(&["cut", "control-2", name]).await;
     }
     eventually("it says that it may be stale", WAIT_TIMEOUT, async || {
         staleness(alone).await.filter(|ms| *ms > 1_000.0)
@@ -143,7 +137,7 @@ async fn both_sides_of_a_cut_accept_and_keep_changes() {
     let write = other.call(Method::POST, "/v1/purges", &quorum, r#"{"tag":"r"}"#).await;
     assert_eq!(write.status, 202, "two of three are a majority");
 
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     for control in &controls {
         let register = eventually("both values are there", WAIT_TIMEOUT, async || {
             let reply = control.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;

@@ -7,18 +7,11 @@ use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::linear::{RecordedCall, Register, RegisterCall, WriteOutcome, is_linearizable};
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 use tokio_util::sync::CancellationToken;
-
-async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {}", ended.stderr);
-}
 
 /// The status of a replica.
 async fn status(control: &Control) -> Option<Value> {
@@ -130,7 +123,7 @@ async fn minorities_refuse_in_time_and_catch_up() {
     let minority = leader(&controls).await;
     let names = ["control-1", "control-2", "control-3"];
     for other in names.iter().filter(|name| **name != minority) {
-        net(&cluster, &["cut", &minority, other]).await;
+        cluster.net(&["cut", &minority, other]).await;
     }
     let at = names.iter().position(|name| **name == minority).unwrap();
     let (cut_off, other) = (&controls[at], &controls[(at + 1) % names.len()]);
@@ -161,7 +154,7 @@ async fn minorities_refuse_in_time_and_catch_up() {
         (put.status == 200).then_some(())
     })
     .await;
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     for control in &controls {
         eventually("it tells what the majority wrote", WAIT_TIMEOUT, async || {
             let reply = control.send(Method::GET, "/v1/config/a", &[], "").await.ok()?;
@@ -184,14 +177,14 @@ async fn five_replicas_tolerate_two_failures_and_one_way_links() {
     let names: Vec<String> = (1..=5).map(|n| format!("control-{n}")).collect();
     let at = |name: &str| &controls[names.iter().position(|other| other == name).unwrap()];
     for other in names.iter().filter(|name| **name != first) {
-        net(&cluster, &["cut", &first, other, "--one-way"]).await;
+        cluster.net(&["cut", &first, other, "--one-way"]).await;
     }
     let others: Vec<&String> = names.iter().filter(|name| **name != first).collect();
     takes(at(others[0]), "unheard").await;
     reads_nothing(at(&first)).await; // its forwarded requests are lost
 
     // One more is cut off: three of five are a majority.
-    net(&cluster, &["cut", others[3], "control"]).await;
+    cluster.net(&["cut", others[3], "control"]).await;
     takes(at(others[0]), "three").await;
     refuses(at(others[3])).await;
     for (level, basis) in [("lease", "lease"), ("bounded=1s", "quorum-ack")] {
@@ -205,9 +198,9 @@ async fn five_replicas_tolerate_two_failures_and_one_way_links() {
         .await;
     }
     // Two of five are not.
-    net(&cluster, &["cut", others[2], "control"]).await;
+    cluster.net(&["cut", others[2], "control"]).await;
     refuses(at(others[0])).await;
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     takes(at(&first), "healed").await;
     let history = same_history(&controls).await;
     let tags: Vec<&Value> = history.iter().map(|purge| &purge["selectors"][0]["tag"]).collect();
@@ -267,7 +260,7 @@ async fn judged() {
     for round in 0..ROUNDS {
         let victim = names[round % names.len()];
         for other in names.iter().filter(|name| **name != victim) {
-            net(&cluster, &["cut", victim, other]).await;
+            cluster.net(&["cut", victim, other]).await;
         }
         let others: Vec<&Control> = names
             .iter()
@@ -280,7 +273,7 @@ async fn judged() {
             (put.await.ok()?.status == 200).then_some(())
         })
         .await;
-        net(&cluster, &["heal"]).await;
+        cluster.net(&["heal"]).await;
         let killed = cluster.kill(victim);
         cluster.wait_for_restart(&killed).await;
     }

@@ -5,15 +5,8 @@ use http::Method;
 use meridian_tests::client::{Client, Reply, metric};
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
-
-async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {}", ended.stderr);
-}
 
 /// A site whose responses show the edge's current setting.
 fn site(setting: &str) -> String {
@@ -65,7 +58,7 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     other.purge_everywhere(&json!({"tag": "before"})).await;
 
     for name in ["control-1", "control-2"] {
-        net(&cluster, &["cut", "control-3", name]).await;
+        cluster.net(&["cut", "control-3", name]).await;
     }
     // It may have had a majority a moment ago.
     eventually("it reads no configuration", WAIT_TIMEOUT, async || {
@@ -88,7 +81,7 @@ async fn isolated_replicas_accept_purges_and_refuse_configuration() {
     })
     .await;
 
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     obeyed(&cluster, "second").await;
     for control in &controls {
         for id in &purges {

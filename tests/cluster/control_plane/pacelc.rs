@@ -3,15 +3,8 @@
 use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
-
-async fn meridian(cluster: &Cluster, words: &[&str]) -> String {
-    let ended = Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {}", ended.stderr);
-    ended.stdout
-}
 
 /// A row of a replica's table.
 async fn row(control: &Control, operation: &str, condition: &str) -> Option<Value> {
@@ -32,7 +25,7 @@ async fn partitions_have_their_own_rows() {
         row(third, "purge", "healthy").await
     })
     .await;
-    meridian(&cluster, &["net", "cut", "control-3", "control"]).await;
+    cluster.run_ok(&["net", "cut", "control-3", "control"]).await;
     let cut = eventually("purges fail for want of a majority", WAIT_TIMEOUT, async || {
         drop(third.try_purge(&tag, "", None).await);
         let row = row(third, "purge", "partitioned").await?;
@@ -45,7 +38,7 @@ async fn partitions_have_their_own_rows() {
     assert!(cut["p50_ms"].as_f64() > Some(500.0), "{cut}");
     assert!(healthy["error_share"].as_f64() < Some(1.0), "{healthy}");
 
-    let shown = meridian(&cluster, &["status", "--pacelc"]).await;
+    let shown = cluster.run_ok(&["status", "--pacelc"]).await;
     let is_told = |line: &str| line.contains("partitioned") && line.contains("control-3");
     assert!(shown.lines().any(is_told), "{shown}");
 }

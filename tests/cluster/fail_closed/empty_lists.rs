@@ -11,8 +11,6 @@ use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::fail_closed::run;
-
 const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
 const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuVWu8RjbNovPZWAMRdd7iqaaG0mI53Uu";
 const RULES: &str = "
@@ -74,7 +72,7 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
         ("/6/when/path", json!([]), "is empty"),
     ];
     for source in ["the file", "the control plane"] {
-        let shown = run(&cluster, &["config", "get", "site/default"]).await;
+        let shown = cluster.run_ok(&["config", "get", "site/default"]).await;
         let shown: Value = serde_json::from_str(&shown).unwrap();
         for (list, empty, want) in &edits {
             let mut site = shown.clone();
@@ -93,7 +91,7 @@ async fn config_put_rejects_a_list_that_lost_its_last_entry() {
         assert_eq!(read_status(&cluster, "a", "/0/open").await, 200);
     }
     // Confirmed only if the edge shows the site as the command has written it.
-    run(&cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+    cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
 }
 
 #[tokio::test]
@@ -116,15 +114,15 @@ async fn long_forms_of_earlier_releases_are_restored_and_written_back() {
     let backup =
         json!({"meridian_backup": 1, "at": "", "drained": [], "config": {"site/old": site}});
     fs::write(&file, backup.to_string()).unwrap();
-    run(&cluster, &["restore", file.to_str().unwrap()]).await;
+    cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     eventually("the edge has the site", WAIT_TIMEOUT, async || {
         (read_status(&cluster, "old.example", "/staff/pay").await == 401).then_some(())
     })
     .await;
     assert_eq!(read_status(&cluster, "old.example", "/staff/open").await, 200);
-    let again = run(&cluster, &["restore", file.to_str().unwrap()]).await;
+    let again = cluster.run_ok(&["restore", file.to_str().unwrap()]).await;
     assert!(again.contains("already"), "{again}");
 
     site["default_ttl"] = json!("1m");
-    run(&cluster, &["config", "put", "site/old", &site.to_string()]).await;
+    cluster.run_ok(&["config", "put", "site/old", &site.to_string()]).await;
 }

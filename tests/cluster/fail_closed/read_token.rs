@@ -8,7 +8,7 @@ use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::fail_closed::{edit_node, reconfigure, restart_front, run};
+use crate::fail_closed::{edit_node, reconfigure, restart_front};
 
 const READER: &str = "reader-0123456789abcdef";
 const PURGER: &str = "purger-0123456789abcdef";
@@ -81,7 +81,7 @@ async fn reads_need_a_token_and_commands_and_the_console_send_one() {
     assert_eq!(status_with(&format!("{control}/v1/edges/fra-1/explain?url=/"), READER).await, 200);
     assert_eq!(Client::get(&cluster.file().site).await.status, 200);
 
-    let status = run(&cluster, &["status", "--json"]).await;
+    let status = cluster.run_ok(&["status", "--json"]).await;
     let variables = [("MERIDIAN_READ_TOKEN", READER)];
     let remote = Process::run_with(&variables, &["status", "--json", "--control", &control]).await;
     for status in [status, remote.stdout] {
@@ -90,8 +90,8 @@ async fn reads_need_a_token_and_commands_and_the_console_send_one() {
             |key: &str| status["nodes"].as_array().unwrap().iter().any(|n| n[key].is_object());
         assert!(has("traffic") && has("replica"), "{status}");
     }
-    run(&cluster, &["status", "--pacelc"]).await;
-    run(&cluster, &["explain", "/"]).await;
+    cluster.run_ok(&["status", "--pacelc"]).await;
+    cluster.run_ok(&["explain", "/"]).await;
     let purge = [
         "purge",
         "--all",

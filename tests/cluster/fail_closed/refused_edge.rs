@@ -9,7 +9,7 @@ use meridian_tests::control::Control;
 use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::fail_closed::{edit_node, reconfigure, run};
+use crate::fail_closed::{edit_node, reconfigure};
 
 const OLD: &str = "old-0123456789abcdef";
 const NEW: &str = "new-0123456789abcdef";
@@ -102,9 +102,9 @@ async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_vali
     assert!(!page.cache_status().contains("; hit"), "{page:?}");
 
     let control = Control::for_cluster(&cluster);
-    let status = run(&cluster, &["status", "--control", control.url()]).await;
+    let status = cluster.run_ok(&["status", "--control", control.url()]).await;
     assert!(status.contains("the control plane refuses fra-1"), "{status}");
-    let said = run(&cluster, &["purge", "--all", "--timeout", "30s"]).await;
+    let said = cluster.run_ok(&["purge", "--all", "--timeout", "30s"]).await;
     assert!(said.contains("reached no edge"), "{said}");
     let dir = cluster.dir().to_str().unwrap();
     let waited =
@@ -115,5 +115,5 @@ async fn a_refused_edge_applies_control_loss_and_is_reported_until_it_has_a_vali
     fs::write(cluster.home().join("sent"), NEW).unwrap();
     wait_for_hit(&cluster).await;
     assert!(edge.is_healthy().await);
-    assert!(!run(&cluster, &["status"]).await.contains("refuses"));
+    assert!(!cluster.run_ok(&["status"]).await.contains("refuses"));
 }

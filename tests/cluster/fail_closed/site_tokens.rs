@@ -12,7 +12,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
 use serde_json::{Value, json};
 
-use crate::fail_closed::{edit_node, reconfigure, run};
+use crate::fail_closed::{edit_node, reconfigure};
 
 /// Limited to the site `shop`.
 const SHOP: &str = "shop-0123456789abcdef";
@@ -44,9 +44,10 @@ async fn start(origin: &ScriptedOrigin, mode: &str) -> Cluster {
         node["token"].as_array_mut().unwrap().extend(tokens.clone());
     })
     .await;
-    run(&cluster, &["site", "add", "shop", "*.shop.example", "shop.example", "--origin", &url])
+    cluster
+        .run_ok(&["site", "add", "shop", "*.shop.example", "shop.example", "--origin", &url])
         .await;
-    run(&cluster, &["site", "add", "blog", BLOG_HOST, "--origin", &url]).await;
+    cluster.run_ok(&["site", "add", "blog", BLOG_HOST, "--origin", &url]).await;
     cluster
 }
 
@@ -183,7 +184,7 @@ async fn a_site_token_changes_rules_but_not_routing() {
             let ended = run_as_shop(&cluster, words).await;
             assert!(ended.status.success(), "{words:?}: {ended:?}");
         }
-        run(&cluster, &["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
+        cluster.run_ok(&["purge", "--host", BLOG_HOST, "--idempotency-key", "deploy-1"]).await;
 
         let file = file.to_str().unwrap();
         let start = ["site", "put", "shop", file, "--stages", "fra", "--detach"];
@@ -217,11 +218,11 @@ async fn a_site_token_changes_rules_but_not_routing() {
                 "{key}: {reply:?}"
             );
         }
-        run(&cluster, &["config", "set", "site/shop", "hosts=[\"shop.example\"]"]).await;
+        cluster.run_ok(&["config", "set", "site/shop", "hosts=[\"shop.example\"]"]).await;
         let ended = run_as_shop(&cluster, &["site", "rollback", "shop"]).await;
         assert!(ended.stderr.contains("cannot change hosts"), "{ended:?}");
         assert!(!run_as_shop(&cluster, &["site", "remove", "shop"]).await.status.success());
-        run(&cluster, &["site", "remove", "shop"]).await;
+        cluster.run_ok(&["site", "remove", "shop"]).await;
         assert_eq!(put(&stored["value"]).await.status, 403);
     }
 }

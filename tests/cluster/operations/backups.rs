@@ -6,21 +6,16 @@ use http::Method;
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
-use meridian_tests::process::{Process, ProcessOutput, freeze};
+use meridian_tests::process::freeze;
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
-
-/// Runs a command for `cluster`.
-async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
-    Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
-}
 
 /// The same for a command that must succeed; returns its output. It is repeated if the replicas could not decide in
 /// time.
 async fn done(cluster: &Cluster, words: &[&str]) -> String {
     let ended = eventually(format!("{words:?} is decided"), WAIT_TIMEOUT, async || {
-        let ended = run(cluster, words).await;
+        let ended = cluster.run(words).await;
         let codes = ["(no_quorum)", "(outcome_unknown)"];
         let is_undecided = codes.iter().any(|code| ended.stderr.contains(code));
         (!is_undecided).then_some(ended)
@@ -150,7 +145,7 @@ async fn a_running_control_plane_restores_a_backup_and_keeps_its_purges() {
     cached(&cluster, "/style.css").await;
     Control::for_cluster(&cluster).purge_everywhere(&json!({"url": "/style.css"})).await;
 
-    let refused = run(&cluster, &["restore", file]).await;
+    let refused = cluster.run(&["restore", file]).await;
     assert_eq!(refused.status.code(), Some(1));
     assert!(refused.stderr.contains("in banner, notes: use --replace"), "{refused:?}");
     assert_eq!(values(&cluster, "banner").await, [json!(["new"])]);

@@ -4,7 +4,6 @@ use std::fs;
 
 use meridian_config::identity::Identity;
 use meridian_config::shared::{Scope, Token};
-use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -20,9 +19,8 @@ async fn start_origin() -> ScriptedOrigin {
     origin
 }
 
-async fn is_hit(edge: &EdgeProcess) -> bool {
-    let url = format!("{}/a", edge.url());
-    Client::get_with(&url, &[("host", "shop.example")]).await.cache_status().contains("; hit")
+async fn is_page_cached(edge: &EdgeProcess) -> bool {
+    edge.get_with("/a", &[("host", "shop.example")]).await.is_hit()
 }
 
 /// Runs the three commands with `target`, and asserts that each has reached `edge`.
@@ -32,13 +30,13 @@ async fn operate(edge: &EdgeProcess, variables: &[(&str, &str)], target: &[&str]
         assert!(ended.status.success(), "{words:?} {target:?}: {ended:?}");
         serde_json::from_str(&ended.stdout).unwrap()
     };
-    is_hit(edge).await;
-    assert!(is_hit(edge).await);
+    is_page_cached(edge).await;
+    assert!(is_page_cached(edge).await);
     assert_eq!(run(&["status", "--check"]).await["nodes"][0]["name"], "fra-1");
     assert_eq!(run(&["explain", "/a"]).await[0]["stored"][0]["status"], 200);
     let purge = ["purge", "/a", "--count", "--wait", "effective", "--timeout", "30s"];
     assert_eq!(run(&purge).await["removed"], 1);
-    assert!(!is_hit(edge).await, "{target:?}");
+    assert!(!is_page_cached(edge).await, "{target:?}");
 }
 
 async fn assert_fails(words: &[&str], code: i32, want: &str) {
@@ -104,7 +102,7 @@ async fn commands_use_tokens_and_tls() {
         "{ended:?}"
     );
     assert!(origin.all_requests().iter().all(|seen| seen.header("authorization").is_none()));
-    assert!(is_hit(&edge).await);
+    assert!(is_page_cached(&edge).await);
 }
 
 #[tokio::test]
@@ -115,7 +113,7 @@ async fn a_purge_that_leaves_the_page_fails() {
         edge.site[0].hosts = vec!["shop.example".parse().unwrap()];
     })
     .await;
-    is_hit(&edge).await;
+    is_page_cached(&edge).await;
     let purge = ["purge", "--timeout", "30s", "--edge", edge.admin()];
     for (urls, want) in [
         (&["/a"][..], "not purged: url:/a"),
@@ -123,11 +121,11 @@ async fn a_purge_that_leaves_the_page_fails() {
         (&["/a", "shop.example/b"], "not purged: url:/a"),
     ] {
         assert_fails(&[&purge, urls].concat(), 1, want).await;
-        assert!(is_hit(&edge).await, "{urls:?}");
+        assert!(is_page_cached(&edge).await, "{urls:?}");
     }
     let ended = Process::run(&[&purge[..], &["shop.example/a"]].concat()).await;
     assert_eq!(ended.stdout, "purged url:shop.example/a, at fra-1\n", "{ended:?}");
-    assert!(!is_hit(&edge).await);
+    assert!(!is_page_cached(&edge).await);
 
     let cluster = Cluster::start(&[]).await;
     let file = cluster.dir().join("nodes/fra-1.toml");

@@ -13,7 +13,7 @@ use meridian_tests::process::{Process, Signal, freeze};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::fail_closed::{reconfigure, run};
+use crate::fail_closed::reconfigure;
 
 /// The problems as `node code subject`. Asserts that the exit code agrees with them.
 async fn check(target: &[&str]) -> Vec<String> {
@@ -77,7 +77,7 @@ async fn a_rejected_site_is_reported_even_if_only_a_replica_is_reachable() {
     for target in [local, remote] {
         wait_for_exactly(&target, &["fra-1 site_rejected shop", "nrt-1 site_rejected shop"]).await;
     }
-    let text = run(&cluster, &["status", "--control", &control]).await; // exits with 0
+    let text = cluster.run_ok(&["status", "--control", &control]).await; // exits with 0
     assert!(text.contains("site_rejected shop at fra-1, nrt-1: "), "{text}");
     assert!(text.contains("nowhere") && text.contains("does not accept connections"), "{text}");
 

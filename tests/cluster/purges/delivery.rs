@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use meridian_tests::client::{Client, Reply, metric};
+use meridian_tests::client::{Reply, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -13,14 +13,6 @@ use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, LocalSet};
 
-async fn get(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
-}
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().contains("; hit")
-}
-
 /// A page with its own tag and a long lifetime.
 fn script(origin: &ScriptedOrigin, path: &str, tag: &str) {
     let page = ok(format!("{path} of old"));
@@ -28,16 +20,9 @@ fn script(origin: &ScriptedOrigin, path: &str, tag: &str) {
 }
 
 async fn warm(edge: &Node, path: &str) {
-    get(edge, path).await;
-    let reply = get(edge, path).await;
-    assert!(is_hit(&reply), "{path} at {}: {reply:?}", edge.name);
-}
-
-/// Changes the links of a cluster.
-async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+    edge.get(path).await;
+    let reply = edge.get(path).await;
+    assert!(reply.is_hit(), "{path} at {}: {reply:?}", edge.name);
 }
 
 /// An edge that gets no purges, because it is frozen or its link is cut.
@@ -51,17 +36,17 @@ async fn isolated_edges_are_named_and_catch_up() {
         warm(&away, "/page").await;
         let frozen = stands_still.then(|| freeze(away.pid.unwrap()));
         if !stands_still {
-            net(&cluster, &["cut", &away.name, "control"]).await;
+            cluster.net(&["cut", &away.name, "control"]).await;
         }
         let id = purge_without(&cluster, &away, &format!("frozen-{stands_still}")).await;
         if !stands_still {
-            assert!(is_hit(&get(&away, "/page").await), "it cannot know of the purge");
-            net(&cluster, &["heal"]).await;
+            assert!(away.get("/page").await.is_hit(), "it cannot know of the purge");
+            cluster.net(&["heal"]).await;
         }
         drop(frozen);
         Control::for_cluster(&cluster).wait_until_applied(&id, WAIT_TIMEOUT).await;
-        assert!(!is_hit(&get(&away, "/page").await), "a purged page was a hit afterwards");
-        assert!(is_hit(&get(&away, "/page").await));
+        assert!(!away.get("/page").await.is_hit(), "a purged page was a hit afterwards");
+        assert!(away.get("/page").await.is_hit());
     }
 }
 
@@ -183,7 +168,7 @@ async fn catches_up_exactly_with_100000_missed_purges() {
         warm(&away, path).await;
     }
 
-    net(&cluster, &["cut", &away.name, "control"]).await;
+    cluster.net(&["cut", &away.name, "control"]).await;
     // Every other page: half of them in single purges, half in a batch.
     let mut alone: Vec<String> = (0..PAGES).step_by(4).map(|at| format!("page-{at}")).collect();
     alone.extend((alone.len()..ALONE).map(|at| format!("alone-{at}")));
@@ -197,16 +182,16 @@ async fn catches_up_exactly_with_100000_missed_purges() {
     control.purge_sequentially(batches).await;
     let last = control.purge(&json!({"tag": "last"}), "ack=none").await;
     for path in &paths {
-        assert!(is_hit(&get(&away, path).await), "{path}: it cannot know of any purge");
+        assert!(away.get(path).await.is_hit(), "{path}: it cannot know of any purge");
     }
 
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     let began = Instant::now();
     control.wait_until_applied(last["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
     eprintln!("caught up in {:?}", began.elapsed());
     for (at, path) in paths.iter().enumerate() {
-        let reply = get(&away, path).await;
-        assert_eq!(is_hit(&reply), at % 2 == 1, "{path}: {reply:?}");
+        let reply = away.get(path).await;
+        assert_eq!(reply.is_hit(), at % 2 == 1, "{path}: {reply:?}");
     }
     let applied = metric(away.admin(), "edge_purge_operations_total").await;
     assert_eq!(applied, (ALONE + BATCHES + 1) as f64, "each once");
@@ -244,7 +229,7 @@ async fn restoring_the_control_node_drops_everything_once() {
     let control_node = cluster.wait_for_restart(&killed).await;
     control.purge_everywhere(&json!({"tag": "after-a-restart"})).await;
     for edge in &edges {
-        assert!(is_hit(&get(edge, "/page").await), "a restart alone costs nothing");
+        assert!(edge.get("/page").await.is_hit(), "a restart alone costs nothing");
     }
 
     let data = cluster.dir().join("data").join("control-1");
@@ -262,13 +247,13 @@ async fn restoring_the_control_node_drops_everything_once() {
 
     for edge in &edges {
         eventually("everything is dropped", WAIT_TIMEOUT, async || {
-            (!is_hit(&get(edge, "/page").await)).then_some(())
+            (!edge.get("/page").await.is_hit()).then_some(())
         })
         .await;
     }
     control.purge_everywhere(&json!({"tag": "after-the-restore"})).await;
     for edge in &edges {
-        assert!(is_hit(&get(edge, "/page").await), "it was dropped more than once");
+        assert!(edge.get("/page").await.is_hit(), "it was dropped more than once");
     }
     assert_eq!(origin.count("/page"), 2 * edges.len());
 }

@@ -3,7 +3,7 @@
 
 use http::Method;
 use http::header::ETAG;
-use meridian_tests::client::{Client, Reply, metric};
+use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -31,15 +31,6 @@ async fn start_origin(body: &str) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
     publish(&origin, body);
     origin
-}
-
-async fn get(edge: &Node, path: &str) -> Reply {
-    Client::get(&format!("{}{path}", edge.url)).await
-}
-
-fn join_statuses(reply: &Reply) -> String {
-    let lines = reply.headers.get_all("cache-status").iter();
-    lines.map(|line| line.to_str().unwrap()).collect::<Vec<_>>().join(", ")
 }
 
 impl Tiers {
@@ -108,8 +99,8 @@ impl Tiers {
             eventually("the child reaches its parent", WAIT_TIMEOUT, async || {
                 self.serial += 1;
                 let path = format!("/held/{}", self.serial);
-                get(&self.parent, &path).await;
-                let statuses = join_statuses(&get(&self.child, &path).await);
+                self.parent.get(&path).await;
+                let statuses = self.child.get(&path).await.cache_statuses();
                 statuses.starts_with(&self.parent.name).then_some((path, statuses))
             })
             .await;
@@ -164,7 +155,7 @@ async fn an_owner_that_restarts_after_its_only_replica_is_used() {
 async fn a_lagging_shield_is_bypassed_only_after_a_change_that_purges() {
     for consistency in ["cp", "ap"] {
         let mut tiers = Tiers::start_with_site(consistency).await;
-        assert_eq!(get(&tiers.child, "/page").await.text(), "old");
+        assert_eq!(tiers.child.get("/page").await.text(), "old");
         tiers.change_links(&["cut", "iad-1", "control"]).await;
         tiers.put_site(&tiers.origin.url()).await;
         tiers.assert_parent_is_used().await;
@@ -173,8 +164,8 @@ async fn a_lagging_shield_is_bypassed_only_after_a_change_that_purges() {
         tiers.put_site(&standby.url()).await;
         publish(&tiers.origin, "new");
         tiers.put_site(&tiers.origin.url()).await;
-        let reply = get(&tiers.child, "/page").await;
-        assert_eq!(reply.text(), "new", "{consistency}: {}", join_statuses(&reply));
+        let reply = tiers.child.get("/page").await;
+        assert_eq!(reply.text(), "new", "{consistency}: {}", reply.cache_statuses());
     }
 }
 
@@ -182,13 +173,13 @@ async fn a_lagging_shield_is_bypassed_only_after_a_change_that_purges() {
 async fn a_lagging_shield_leaves_no_page_of_a_replaced_origin() {
     for consistency in ["cp", "purges=cp,config=ap"] {
         let mut tiers = Tiers::start_with_site(consistency).await;
-        assert_eq!(get(&tiers.child, "/cached").await.text(), "old");
+        assert_eq!(tiers.child.get("/cached").await.text(), "old");
         tiers.change_links(&["cut", "iad-1", "control"]).await;
         let replacement = start_origin("new").await;
         tiers.put_site(&replacement.url()).await;
         for path in ["/cached", "/uncached", "/cached", "/uncached"] {
-            let reply = get(&tiers.child, path).await;
-            assert_eq!(reply.text(), "new", "{consistency} {path}: {}", join_statuses(&reply));
+            let reply = tiers.child.get(path).await;
+            assert_eq!(reply.text(), "new", "{consistency} {path}: {}", reply.cache_statuses());
         }
     }
 }

@@ -16,12 +16,6 @@ use tokio::task::JoinSet;
 /// Concurrent clients.
 const CLIENTS: usize = 4;
 
-async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert!(ended.status.success(), "{words:?}: {}", ended.stderr);
-}
-
 /// The edge that the front door chooses for clients from `from`.
 async fn steered(front: &str, from: &str) -> Option<String> {
     let (url, fields) = (format!("{front}/style.css"), [("meridian-from", from)]);
@@ -87,10 +81,10 @@ async fn losing_a_region_with_the_leader_moves_its_clients() {
     is_steered_to(&cluster, "fra", "fra").await;
     let stored = format!("{}/style.css", cluster.edge("fra").url);
     assert_eq!(Client::get(&stored).await.status, 200);
-    net(&cluster, &["cut", "fra", "rest"]).await;
+    cluster.net(&["cut", "fra", "rest"]).await;
     is_steered_to(&cluster, "fra", "iad").await;
     assert_eq!(Client::get(&stored).await.status, 200, "who is there already is served");
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     is_steered_to(&cluster, "fra", "fra").await;
 }
 
@@ -99,7 +93,7 @@ async fn one_replica_cannot_mark_an_edge_as_down() {
     let cluster =
         Cluster::with_default_timeouts(&["--regions", "iad,fra", "--replicas", "3"]).await;
     is_steered_to(&cluster, "fra", "fra").await;
-    net(&cluster, &["cut", "fra-1", "control-1"]).await;
+    cluster.net(&["cut", "fra-1", "control-1"]).await;
     let first = Control::for_cluster(&cluster);
     eventually("control-1 does not hear fra-1", WAIT_TIMEOUT, async || {
         let seen = first.send(Method::GET, "/v1/observations", &[], "").await.ok()?.json();
@@ -107,7 +101,7 @@ async fn one_replica_cannot_mark_an_edge_as_down() {
     })
     .await;
     stays_steered_to(&cluster, "fra", "fra").await;
-    net(&cluster, &["cut", "fra-1", "control-3"]).await;
+    cluster.net(&["cut", "fra-1", "control-3"]).await;
     is_steered_to(&cluster, "fra", "iad").await;
 }
 
@@ -121,7 +115,7 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     };
     region("nrt", "drain").await;
     is_steered_to(&cluster, "nrt", "iad").await;
-    net(&cluster, &["cut", "edge", "control"]).await;
+    cluster.net(&["cut", "edge", "control"]).await;
     let (front, first) = (cluster.file().front, Control::for_cluster(&cluster));
     eventually("no edge is healthy", WAIT_TIMEOUT, async || {
         assert!(steered(&front, "fra").await.is_some(), "a client was refused");
@@ -135,7 +129,7 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     stays_steered_to(&cluster, "nrt", "iad").await;
     region("fra", "drain").await;
     is_steered_to(&cluster, "fra", "iad").await;
-    net(&cluster, &["heal"]).await;
+    cluster.net(&["heal"]).await;
     region("fra", "undrain").await;
     is_steered_to(&cluster, "fra", "fra").await;
 }

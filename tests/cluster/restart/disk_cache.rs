@@ -10,7 +10,7 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Conditions, World, get, is_hit, loaded};
+use super::{Conditions, World, loaded};
 
 /// Small pages.
 const PAGES: usize = 60;
@@ -79,8 +79,8 @@ async fn a_killed_edge_serves_hits_from_its_disk() {
     has_loaded.cancel();
     let back = world.cluster.wait_for_restart(&killed).await;
     for path in &all {
-        let reply = get(&back, path).await;
-        assert!(is_hit(&reply), "{path}: {}", reply.cache_status());
+        let reply = back.get(path).await;
+        assert!(reply.is_hit(), "{path}: {}", reply.cache_status());
         if let Some(size) = path.strip_prefix("/large/") {
             assert!(reply.body == body(size.parse().unwrap()), "{path} has other bytes");
         }
@@ -106,11 +106,11 @@ async fn old_content_answers_without_the_control_plane() {
     let killed = world.cluster.kill("fra-1");
     let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
-    let confirmed = get(&back, "/page").await;
+    let confirmed = back.get("/page").await;
     assert!(confirmed.cache_status().contains("fwd-status=304"), "{confirmed:?}");
-    let old = get(&back, "/page").await;
-    assert!(is_hit(&old) && old.text() == "version 0", "{old:?}");
-    assert_eq!(get(&back, "/purged").await.text(), new);
+    let old = back.get("/page").await;
+    assert!(old.is_hit() && old.text() == "version 0", "{old:?}");
+    assert_eq!(back.get("/purged").await.text(), new);
     drop(silent);
 }
 
@@ -133,7 +133,7 @@ async fn old_content_answers_after_everything_was_killed() {
         (metric(edge.admin(), r#"edge_disk_gate{state="current"}"#).await > 0.0).then_some(())
     })
     .await;
-    let old = get(&edge, "/page").await;
-    assert!(is_hit(&old) && old.text() == "version 0", "{old:?}");
-    assert_eq!(get(&edge, "/purged").await.text(), new);
+    let old = edge.get("/page").await;
+    assert!(old.is_hit() && old.text() == "version 0", "{old:?}");
+    assert_eq!(edge.get("/purged").await.text(), new);
 }

@@ -4,8 +4,7 @@ use meridian_tests::client::metric;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::missed_purges::net;
-use super::{Conditions, World, get, loaded};
+use super::{Conditions, World, loaded};
 
 #[tokio::test]
 async fn an_isolated_replica_confirms_nothing_on_disk() {
@@ -17,7 +16,7 @@ async fn an_isolated_replica_confirms_nothing_on_disk() {
     world.control.purge_everywhere(&json!({"tag": "first"})).await;
     world.keep(&world.cluster.edge("fra"), &pages).await;
     for node in ["control-2", "fra-1"] {
-        net(&world.cluster, &["cut", "control-1", node]).await;
+        world.cluster.net(&["cut", "control-1", node]).await;
     }
     let new = world.change();
     world.control.purge(&json!({"url": "/purged"}), "ack=none").await;
@@ -28,15 +27,15 @@ async fn an_isolated_replica_confirms_nothing_on_disk() {
         (metric(edge.admin(), r#"edge_disk_gate{state="current"}"#).await > 0.0).then_some(())
     })
     .await;
-    let reply = get(&edge, "/purged").await;
+    let reply = edge.get("/purged").await;
     assert_eq!(reply.text(), new, "{}", reply.cache_status());
 
-    net(&world.cluster, &["heal"]).await;
+    world.cluster.net(&["heal"]).await;
     eventually("the edge is in sync", WAIT_TIMEOUT, async || {
-        let reply = get(&edge, "/purged").await;
+        let reply = edge.get("/purged").await;
         let status = reply.cache_status();
         (status.contains("; hit") && !status.contains("control-lag")).then_some(())
     })
     .await;
-    assert_eq!(get(&edge, "/kept").await.text(), "version 0", "from the disk");
+    assert_eq!(edge.get("/kept").await.text(), "version 0", "from the disk");
 }

@@ -7,19 +7,11 @@ use std::path::Path;
 use bytes::Bytes;
 use http::Method;
 use meridian_tests::client::Client;
-use meridian_tests::cluster::Cluster;
-use meridian_tests::process::{Process, freeze};
+use meridian_tests::process::freeze;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
-use super::{Conditions, World, first, get, is_hit, loaded};
-
-/// Changes the links of a cluster.
-pub(super) async fn net(cluster: &Cluster, words: &[&str]) {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[&["net"], words, &["--dir", dir]].concat()).await;
-    assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-}
+use super::{Conditions, World, first, loaded};
 
 /// A restarted edge without contact asks the origin for a page whose purge it cannot know.
 #[tokio::test]
@@ -35,19 +27,19 @@ async fn an_edge_that_is_cut_off_serves_nothing_purged() {
         world.keep(&edge, &["/known", "/missed"]).await;
         world.control.purge_everywhere(&json!({"url": "/known"})).await;
         let new = world.change();
-        net(&world.cluster, &["cut", "fra-1", "control"]).await;
+        world.cluster.net(&["cut", "fra-1", "control"]).await;
         let receipt = world.control.purge(&json!({"url": "/missed"}), "ack=none").await;
         let killed = world.cluster.kill("fra-1");
         edge = world.cluster.wait_for_restart(&killed).await;
         loaded(&edge).await;
 
-        assert_eq!(get(&edge, "/known").await.text(), new, "{loss}");
-        let missed = get(&edge, "/missed").await;
+        assert_eq!(edge.get("/known").await.text(), new, "{loss}");
+        let missed = edge.get("/missed").await;
         assert_eq!(missed.text(), new, "{loss}: {}", missed.cache_status());
 
-        net(&world.cluster, &["heal"]).await;
+        world.cluster.net(&["heal"]).await;
         world.control.wait_until_applied(receipt["id"].as_str().unwrap(), WAIT_TIMEOUT).await;
-        assert_eq!(get(&edge, "/missed").await.text(), new, "{loss}, healed");
+        assert_eq!(edge.get("/missed").await.text(), new, "{loss}, healed");
     }
 }
 
@@ -67,13 +59,13 @@ async fn a_restarted_shield_gives_nothing_that_was_purged() {
     let away = world.kill("iad-1").await;
     let killed = away.killed.clone();
     world.control.purge(&json!({"tag": "page"}), "ack=region:fra&timeout=20s").await;
-    assert_eq!(get(&edge, "/one").await.text(), new, "without the shield");
+    assert_eq!(edge.get("/one").await.text(), new, "without the shield");
     drop(away);
     loaded(&shield).await;
     assert_eq!(first(&shield, "/three").await.text(), new, "the shield itself");
     world.cluster.wait_for_restart(&killed).await;
     for path in pages {
-        let reply = get(&edge, path).await;
+        let reply = edge.get(path).await;
         assert_eq!(reply.text(), new, "{path}: {}", reply.cache_status());
     }
 }
@@ -109,7 +101,7 @@ async fn a_folder_from_an_older_copy_brings_nothing_back() {
     for path in ["/form", "/tagged"] {
         let reply = first(&edge, path).await;
         assert_eq!(reply.text(), new, "{path}: {}", reply.cache_status());
-        assert!(!is_hit(&reply), "{path}: {}", reply.cache_status());
+        assert!(!reply.is_hit(), "{path}: {}", reply.cache_status());
     }
     world.cluster.wait_for_restart(&killed).await;
 }

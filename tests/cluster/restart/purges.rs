@@ -7,7 +7,7 @@ use meridian_tests::cluster::{Node, address};
 use meridian_tests::origin::status;
 use serde_json::{Value, json};
 
-use super::{Conditions, World, first, get, is_hit, loaded};
+use super::{Conditions, World, first, loaded};
 
 /// When a purge comes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ async fn play(when: When) {
     let host = address(&edge.url).to_owned();
     for (orders, effect) in rounds(&host) {
         world.keep(&edge, &PAGES.map(|(path, _)| path)).await;
-        let old = get(&edge, "/hard/none").await.text().to_owned();
+        let old = edge.get("/hard/none").await.text().to_owned();
         let new = world.change();
         if when == When::Before {
             purge(&world, &orders).await;
@@ -137,7 +137,7 @@ async fn check(
     };
     assert_eq!(reply.text(), text, "{orders:?}, {path}: {}", reply.cache_status());
     assert_eq!(conditions, want, "{orders:?}, {path}: {}", reply.cache_status());
-    assert_eq!(is_hit(&reply), effect == Effect::Nothing, "{path}: {}", reply.cache_status());
+    assert_eq!(reply.is_hit(), effect == Effect::Nothing, "{path}: {}", reply.cache_status());
 }
 
 #[tokio::test]
@@ -181,10 +181,10 @@ async fn what_an_edge_has_invalidated_itself_stays_invalid() {
     let killed = world.cluster.kill("fra-1"); // at once after the answers
     let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
-    assert_eq!(get(&back, "/form").await.text(), new);
-    assert_eq!(get(&back, "/member").await.text(), new);
-    let other = get(&back, "/stranger").await;
-    assert!(is_hit(&other) && other.text() == "version 0", "{other:?}");
+    assert_eq!(back.get("/form").await.text(), new);
+    assert_eq!(back.get("/member").await.text(), new);
+    let other = back.get("/stranger").await;
+    assert!(other.is_hit() && other.text() == "version 0", "{other:?}");
 }
 
 /// A site that writes its keys in another way for a while does not get back what it had before.
@@ -202,6 +202,6 @@ async fn changed_cache_keys_purge_the_site() {
     let back = world.cluster.wait_for_restart(&killed).await;
     loaded(&back).await;
     world.configure(&back, json!({"preserve_host": false})).await;
-    let reply = get(&back, "/page").await;
+    let reply = back.get("/page").await;
     assert_eq!(reply.text(), new, "{}", reply.cache_status());
 }

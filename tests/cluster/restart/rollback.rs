@@ -4,8 +4,7 @@ use meridian_tests::origin::{Gate, ok};
 use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
-use crate::fail_closed::run;
-use crate::restart::{World, get, loaded};
+use crate::restart::{World, loaded};
 
 /// Lets a bad rule cache Ann's page. The origin then answers with Bob's.
 async fn cache_private_page(mode: &str) -> World {
@@ -17,7 +16,7 @@ async fn cache_private_page(mode: &str) -> World {
     let file = world.cluster.home().join("site.toml");
     for rule in ["", "default_ttl = '1h'"] {
         std::fs::write(&file, format!("origin = 'origin-1'\n{rule}")).unwrap();
-        run(&world.cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+        world.cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
     }
     world.origin.script("/account", ok("Ann"));
     world.keep(&edge, &["/account"]).await;
@@ -32,12 +31,12 @@ async fn a_rollback_purges_memory_and_disk() {
         [("cp", &[][..], "Bob"), ("ap", &[], "Bob"), ("cp", &["--keep-cached"], "Ann")]
     {
         let mut world = cache_private_page(mode).await;
-        run(&world.cluster, &[&["site", "rollback", "default"], flags].concat()).await;
-        assert_eq!(get(&world.cluster.edge("fra"), "/account").await.text(), want, "{mode}");
+        world.cluster.run_ok(&[&["site", "rollback", "default"], flags].concat()).await;
+        assert_eq!(world.cluster.edge("fra").get("/account").await.text(), want, "{mode}");
         let killed = world.cluster.kill("fra-1");
         let edge = world.cluster.wait_for_restart(&killed).await;
         loaded(&edge).await;
-        assert_eq!(get(&edge, "/account").await.text(), want, "{mode}, from disk");
+        assert_eq!(edge.get("/account").await.text(), want, "{mode}, from disk");
     }
 }
 
@@ -55,21 +54,21 @@ async fn a_fetch_that_starts_after_the_purge_does_not_cache_by_the_bad_rule() {
         );
         for ttl in ["", "default_ttl = '1h'"] {
             std::fs::write(&file, format!("origin = 'origin-1'\n{ttl}\n{rule}")).unwrap();
-            run(&world.cluster, &["site", "put", "default", file.to_str().unwrap()]).await;
+            world.cluster.run_ok(&["site", "put", "default", file.to_str().unwrap()]).await;
         }
         world.origin.script(path, ok("Ann"));
-        let (first, ()) = tokio::join!(get(&edge, path), async {
+        let (first, ()) = tokio::join!(edge.get(path), async {
             eventually("the request is admitted", WAIT_TIMEOUT, async || {
                 world.origin.requests(&auth).pop()
             })
             .await;
-            run(&world.cluster, &[&["site", "rollback", "default"], flags].concat()).await;
+            world.cluster.run_ok(&[&["site", "rollback", "default"], flags].concat()).await;
             assert_eq!(world.origin.count(path), 0);
             gate.open();
         });
         assert_eq!((first.text(), world.origin.count(path)), ("Ann", 1));
         world.origin.script(path, ok("Bob"));
-        assert_eq!(get(&edge, path).await.text(), want);
+        assert_eq!(edge.get(path).await.text(), want);
     }
 }
 
@@ -84,7 +83,7 @@ async fn an_edge_that_missed_a_rollback_does_not_serve_from_its_disk() {
     drop(away);
     let edge = world.cluster.wait_for_restart(&killed).await;
     loaded(&edge).await;
-    assert_eq!(get(&edge, "/account").await.text(), "Bob");
+    assert_eq!(edge.get("/account").await.text(), "Bob");
 }
 
 #[tokio::test]
@@ -92,11 +91,11 @@ async fn a_backup_brings_the_history_to_a_new_cluster() {
     let (old, new) = (cache_private_page("ap").await.cluster, World::direct().await.cluster);
     let file = old.home().join("backup.json");
     let (file, history) = (file.to_str().unwrap(), ["site", "history", "default"]);
-    run(&old, &["backup", file]).await;
-    run(&new, &["restore", file]).await;
-    assert_eq!(run(&new, &history).await, run(&old, &history).await);
-    assert!(run(&new, &["site", "diff", "default"]).await.contains("\n+default_ttl = \"1h\"\n"));
-    run(&new, &["site", "rollback", "default"]).await;
-    run(&new, &["restore", file, "--replace"]).await;
-    assert!(run(&new, &history).await.contains("rollback to 1"));
+    old.run_ok(&["backup", file]).await;
+    new.run_ok(&["restore", file]).await;
+    assert_eq!(new.run_ok(&history).await, old.run_ok(&history).await);
+    assert!(new.run_ok(&["site", "diff", "default"]).await.contains("\n+default_ttl = \"1h\"\n"));
+    new.run_ok(&["site", "rollback", "default"]).await;
+    new.run_ok(&["restore", file, "--replace"]).await;
+    assert!(new.run_ok(&history).await.contains("rollback to 1"));
 }

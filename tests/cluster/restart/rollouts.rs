@@ -10,8 +10,7 @@ use meridian_tests::process::{Process, ProcessOutput};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::fail_closed::run;
-use crate::restart::{World, get, is_hit, loaded};
+use crate::restart::{World, loaded};
 
 const REGIONS: [&str; 3] = ["nrt", "fra", "iad"];
 const DENY: &str = "respond = { status = 403 }";
@@ -46,7 +45,7 @@ async fn put_site(world: &World, version: &str, rule: &str, flags: &str) -> Proc
 }
 
 async fn await_version(edge: &Node, version: &str) {
-    let has_it = async || (get(edge, "/version").await.text() == version).then_some(());
+    let has_it = async || (edge.get("/version").await.text() == version).then_some(());
     eventually(format!("{} has {version}", edge.name), WAIT_TIMEOUT, has_it).await;
 }
 
@@ -78,7 +77,7 @@ async fn run_under_load<T>(
         for edge in edges {
             tokio::select! {
                 done = &mut work => return (done, Vec::from_iter(denying)),
-                reply = get(edge, path) => denying.extend((reply.status == 403).then(|| edge.name.clone())),
+                reply = edge.get( path) => denying.extend((reply.status == 403).then(|| edge.name.clone())),
             }
         }
     }
@@ -94,7 +93,7 @@ async fn a_rule_that_denies_everything_stays_in_the_first_region_and_rolls_back(
     assert!(ended.stdout.contains("rolled back in stage 1 of 3 (nrt): 4xx responses"), "{ended:?}");
     assert_eq!((ended.status.code(), denying), (Some(1), vec!["nrt-1".to_owned()]));
     await_version(&edges[0], "old").await;
-    assert!(is_hit(&get(&edges[1], "/kept").await), "other regions keep their cache");
+    assert!(edges[1].get("/kept").await.is_hit(), "other regions keep their cache");
 
     // The broken variant.
     let flags = format!("{flags} --tolerate 100% --min-requests 20");
@@ -132,17 +131,17 @@ async fn a_shield_never_mixes_two_versions() {
     put_site(&world, "old", "", "").await;
     for (stage, staged, path) in [("nrt", &nrt, "/a"), ("iad", &iad, "/b")] {
         stage_site(&world, "new", rule, stage).await;
-        assert_eq!(get(staged, path).await.text(), "new");
-        assert_eq!(get(&fra, path).await.text(), "old", "{stage}");
-        run(&world.cluster, &["site", "abort", "default"]).await;
+        assert_eq!(staged.get(path).await.text(), "new");
+        assert_eq!(fra.get(path).await.text(), "old", "{stage}");
+        world.cluster.run_ok(&["site", "abort", "default"]).await;
         await_version(staged, "old").await;
-        assert_eq!(get(staged, path).await.text(), "old");
+        assert_eq!(staged.get(path).await.text(), "old");
     }
     stage_site(&world, "new", rule, "iad").await;
-    run(&world.cluster, &["site", "promote", "default"]).await;
+    world.cluster.run_ok(&["site", "promote", "default"]).await;
     for edge in [&nrt, &fra] {
         await_version(edge, "new").await;
-        assert_eq!(get(edge, "/c").await.text(), "new");
+        assert_eq!(edge.get("/c").await.text(), "new");
     }
     assert_eq!(world.origin.count("/c"), 1, "the last stage uses the shield");
 }
@@ -160,12 +159,12 @@ async fn a_stage_survives_a_restart_and_an_edge_that_missed_its_end_purges_its_d
         world.origin.script(&path, ok("Bob"));
         for (verb, want) in [("status", "Ann"), (end, want)] {
             let away = world.kill("fra-1").await;
-            run(&world.cluster, &["site", verb, "default"]).await;
+            world.cluster.run_ok(&["site", verb, "default"]).await;
             let killed = away.killed.clone();
             drop(away);
             let edge = world.cluster.wait_for_restart(&killed).await;
             loaded(&edge).await;
-            assert_eq!(get(&edge, &path).await.text(), want, "{end} {verb}");
+            assert_eq!(edge.get(&path).await.text(), want, "{end} {verb}");
         }
     }
 }
@@ -180,13 +179,13 @@ async fn other_changes_end_a_rollout() {
         if put {
             put_site(&world, want, "", "").await;
         } else {
-            run(&world.cluster, &["site", "rollback", "default"]).await;
+            world.cluster.run_ok(&["site", "rollback", "default"]).await;
         }
-        assert_eq!(get(&nrt, "/version").await.text(), want);
+        assert_eq!(nrt.get("/version").await.text(), want);
         await_status(&world, "aborted").await;
     }
     stage_site(&world, "new", "", "nrt").await;
-    run(&world.cluster, &["site", "remove", "default"]).await;
+    world.cluster.run_ok(&["site", "remove", "default"]).await;
     await_version(&nrt, "page").await;
 }
 
@@ -211,13 +210,15 @@ async fn functions_and_secrets_are_staged_and_broken_code_rolls_back() {
     });
     for (hash, code, rule) in [&good, &broken] {
         assert!(put_site(&world, "new", rule, "--stages nrt").await.stderr.contains("needs code/"));
-        run(&world.cluster, &["config", "put", &format!("code/{hash}"), &json!(code).to_string()])
+        world
+            .cluster
+            .run_ok(&["config", "put", &format!("code/{hash}"), &json!(code).to_string()])
             .await;
     }
     let ended = put_site(&world, "new", &broken.2, "--stages nrt").await;
     assert!(ended.stdout.contains("nrt-1 rejects the site: its function"), "{ended:?}");
     stage_site(&world, "new", &good.2, "nrt").await;
-    assert_eq!((get(&nrt, "/").await.text(), get(&fra, "/").await.text()), ("swordfish", "page"));
-    let shown = run(&world.cluster, &["site", "status", "default"]).await;
+    assert_eq!((nrt.get("/").await.text(), fra.get("/").await.text()), ("swordfish", "page"));
+    let shown = world.cluster.run_ok(&["site", "status", "default"]).await;
     assert!(shown.contains("(secret 1)") && !shown.contains("swordfish"), "{shown}");
 }

@@ -7,20 +7,10 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::edge::{bound_address, reserve_port};
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 const SMALL: [&str; 4] = ["--regions", "fra", "--replicas", "1"];
-
-async fn run(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
-    Process::run(&[words, &["--dir", cluster.dir().to_str().unwrap()]].concat()).await
-}
-
-async fn run_ok(cluster: &Cluster, words: &[&str]) -> String {
-    let ended = run(cluster, words).await;
-    assert!(ended.status.success(), "{words:?}: {ended:?}");
-    ended.stdout
-}
 
 async fn start_origin(text: &'static str) -> ScriptedOrigin {
     let origin = ScriptedOrigin::start().await;
@@ -80,14 +70,14 @@ async fn explain_seed_and_purge_mean_the_urls_of_visitors() {
     let cluster = Cluster::start(&[&[file.to_str().unwrap()], &SMALL[..]].concat()).await;
     let site = cluster.file().site;
     let visit = async |path: &str| Client::get(&format!("{site}{path}")).await;
-    let explained = run_ok(&cluster, &["explain", "/a"]).await;
+    let explained = cluster.run_ok(&["explain", "/a"]).await;
     assert!(explained.contains("cached  nothing"), "{explained}");
     visit("/a").await;
-    let explained = run_ok(&cluster, &["explain", "/a"]).await;
+    let explained = cluster.run_ok(&["explain", "/a"]).await;
     assert!(explained.contains("next    hit"), "{explained}");
-    run_ok(&cluster, &["seed", "/b"]).await;
+    cluster.run_ok(&["seed", "/b"]).await;
     assert!(visit("/b").await.cache_status().contains("hit"));
-    run_ok(&cluster, &["purge", "/b"]).await;
+    cluster.run_ok(&["purge", "/b"]).await;
     visit("/b").await;
     assert_eq!(web.count("/b"), 2);
 }
@@ -101,10 +91,10 @@ async fn sites_come_and_go_without_a_change_to_any_edge() {
         Client::get_with(&format!("{edge}{path}"), &[("host", "blog.example")]).await
     };
     let add = ["site", "add", "blog", "blog.example", "--origin", &blog.url()];
-    run_ok(&cluster, &add).await;
+    cluster.run_ok(&add).await;
     assert_eq!(visit("/").await.text(), "blog");
-    assert!(run(&cluster, &add).await.stderr.contains("site blog exists"));
-    let listed = run_ok(&cluster, &["site", "list"]).await;
+    assert!(cluster.run(&add).await.stderr.contains("site blog exists"));
+    let listed = cluster.run_ok(&["site", "list"]).await;
     assert!(listed.contains(&blog.url()) && listed.contains("default"), "{listed}");
 
     let file = folder.path().join("blog.toml");
@@ -113,30 +103,29 @@ async fn sites_come_and_go_without_a_change_to_any_edge() {
          [[rule]]\nredirects_file = 'moved.csv'\n",
         api.url()
     );
-    save(&file, &(run_ok(&cluster, &["site", "get", "blog"]).await + &rules));
+    save(&file, &(cluster.run_ok(&["site", "get", "blog"]).await + &rules));
     save(&folder.path().join("moved.csv"), "/old,/new\n");
     assert!(Process::run(&["check", file.to_str().unwrap()]).await.status.success());
-    run_ok(&cluster, &["site", "put", "blog", file.to_str().unwrap()]).await;
+    cluster.run_ok(&["site", "put", "blog", file.to_str().unwrap()]).await;
     let routed = visit("/api/a").await;
     assert_eq!((routed.text(), routed.header("x-you")), ("api", Some("127.0.0.1")));
     assert_eq!(visit("/old").await.header("location"), Some("/new"));
 
-    run_ok(&cluster, &["site", "remove", "blog"]).await;
+    cluster.run_ok(&["site", "remove", "blog"]).await;
     let is_gone = async || (visit("/").await.text() != "blog").then_some(());
     eventually("the edge has removed the site", WAIT_TIMEOUT, is_gone).await;
-    assert!(run(&cluster, &["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
+    assert!(cluster.run(&["site", "get", "blog"]).await.stderr.contains("there is no site blog"));
 }
 
 #[tokio::test]
 async fn edges_refuse_origins_outside_their_networks() {
     let origin = start_origin("inside").await;
     let cluster = Cluster::start(&[&SMALL[..], &["--origin-networks", "public"]].concat()).await;
-    let refused =
-        run(&cluster, &["site", "add", "a", "a.example", "--origin", &origin.url()]).await;
+    let refused = cluster.run(&["site", "add", "a", "a.example", "--origin", &origin.url()]).await;
     assert!(!refused.status.success() && refused.stderr.contains("origin_networks"), "{refused:?}");
     // A name is checked when it is resolved.
     let by_name = origin.url().replace("127.0.0.1", "localhost");
-    run_ok(&cluster, &["site", "add", "b", "b.example", "--origin", &by_name]).await;
+    cluster.run_ok(&["site", "add", "b", "b.example", "--origin", &by_name]).await;
     let reply = Client::get_with(&cluster.edge("fra").url, &[("host", "b.example")]).await;
     assert_eq!(reply.status, 502, "{reply:?}");
     assert!(origin.all_requests().is_empty());

@@ -14,7 +14,7 @@ use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::fail_closed::{reconfigure, run};
+use crate::fail_closed::reconfigure;
 
 /// What the origin asks for.
 const CREDENTIALS: &str = "Basic b3JpZ2luOnNlY3JldC1vbmU";
@@ -215,14 +215,14 @@ async fn without_an_encryption_key_edits_and_backups_keep_redacted_secrets() {
     .await;
     // First from the edge's file, then from the control plane.
     for stale_max in ["2d", "3d"] {
-        let shown = run(&cluster, &["config", "get", "site/default"]).await;
+        let shown = cluster.run_ok(&["config", "get", "site/default"]).await;
         assert!(!shown.contains(CREDENTIALS), "{shown}");
         let mut site: Value = serde_json::from_str(&shown).unwrap();
         site["stale_max"] = json!(stale_max);
-        run(&cluster, &["config", "put", "site/default", &site.to_string()]).await;
+        cluster.run_ok(&["config", "put", "site/default", &site.to_string()]).await;
     }
     let backup = cluster.home().join("backup.json");
-    run(&cluster, &["backup", backup.to_str().unwrap()]).await;
+    cluster.run_ok(&["backup", backup.to_str().unwrap()]).await;
     let saved: Value = serde_json::from_slice(&fs::read(backup).unwrap()).unwrap();
     let site = &saved["config"]["site/default"];
     assert_eq!(site["stale_max"], "3d");

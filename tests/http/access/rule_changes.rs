@@ -3,7 +3,6 @@
 use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::origin::{ScriptedOrigin, ok};
-use meridian_tests::process::Process;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -38,13 +37,6 @@ async fn put_keys(cluster: &Cluster, keys: &[&str]) {
     put(cluster, &json!({"name": "s", "signed": {"keys": keys}})).await;
 }
 
-pub(super) async fn meridian(cluster: &Cluster, words: &[&str]) -> String {
-    let dir = cluster.dir().to_str().unwrap();
-    let ended = Process::run(&[words, &["--dir", dir]].concat()).await;
-    assert!(ended.status.success(), "{ended:?}");
-    ended.stdout
-}
-
 #[tokio::test]
 async fn a_new_rule_protects_what_is_stored_at_every_listener() {
     let origin = ScriptedOrigin::start().await;
@@ -63,9 +55,9 @@ async fn a_new_rule_protects_what_is_stored_at_every_listener() {
         assert_eq!(Client::get_with(page, &ANNA).await.text(), CONTENT);
     }
     // What operators may ask does not tell the page, and a seed opens nothing.
-    assert!(!meridian(&cluster, &["explain", PAGE]).await.contains(CONTENT));
-    meridian(&cluster, &["seed", PAGE]).await;
-    meridian(&cluster, &["purge", "--url", PAGE, "--wait", "effective"]).await;
+    assert!(!cluster.run_ok(&["explain", PAGE]).await.contains(CONTENT));
+    cluster.run_ok(&["seed", PAGE]).await;
+    cluster.run_ok(&["purge", "--url", PAGE, "--wait", "effective"]).await;
     for page in &pages {
         assert_eq!(Client::get(page).await.status, 401);
     }
@@ -101,13 +93,13 @@ async fn keys_are_replaced_while_clients_use_them() {
     let page = format!("{}{PAGE}", cluster.edge("fra").url);
     put_keys(&cluster, &[old]).await;
     becomes(&page, 403).await;
-    let by_old = meridian(&cluster, &["sign", &page]).await.trim().to_owned();
+    let by_old = cluster.run_ok(&["sign", &page]).await.trim().to_owned();
     assert_eq!(Client::get(&by_old).await.text(), CONTENT, "{by_old}");
-    let by_file = meridian(&cluster, &["sign", &page, "--key", file.to_str().unwrap()]).await;
+    let by_file = cluster.run_ok(&["sign", &page, "--key", file.to_str().unwrap()]).await;
     assert_eq!(Client::get(by_file.trim()).await.status, 403);
     put_keys(&cluster, &[new, old]).await;
     becomes(by_file.trim(), 200).await;
-    let by_new = meridian(&cluster, &["sign", &page]).await.trim().to_owned();
+    let by_new = cluster.run_ok(&["sign", &page]).await.trim().to_owned();
     for url in [&by_old, &by_new] {
         assert_eq!(Client::get(url).await.text(), CONTENT, "{url}");
     }

@@ -12,7 +12,6 @@ use serde_json::json;
 use crate::access::fixtures::{
     ANNA, NETWORKS, OFFICE, PASSWORDS, SIGNED, cacheable, function, get, rule, site, start_shielded,
 };
-use crate::access::rule_changes::meridian;
 use crate::access::signed_urls::{refused, sign};
 
 /// How every token starts.
@@ -223,13 +222,13 @@ async fn commands_and_the_front_door_accept_signed_links() {
         .unwrap();
     let cluster = Cluster::start(&[file.to_str().unwrap()]).await;
     let (path, front) = ("/film/1/hd/a.ts", cluster.file().site);
-    let link = meridian(&cluster, &["sign", &format!("{front}{path}"), "--in-path=/film/1/"]).await;
+    let link = cluster.run_ok(&["sign", &format!("{front}{path}"), "--in-path=/film/1/"]).await;
     let link = link.trim();
-    meridian(&cluster, &["seed", link]).await;
+    cluster.run_ok(&["seed", link]).await;
     assert_eq!(origin.count(path), 1);
     assert_eq!(Client::get(link).await.text(), "video");
     assert_eq!(Client::get(&link.replace("/hd/", "/sd/")).await.text(), "video");
-    let explained = meridian(&cluster, &["explain", link, "--json"]).await;
+    let explained = cluster.run_ok(&["explain", link, "--json"]).await;
     assert!(explained.contains("\"hit\"") && !explained.contains(TOKEN), "{explained}");
     let directory = link.strip_suffix("a.ts").unwrap();
     let purges = [
@@ -238,7 +237,7 @@ async fn commands_and_the_front_door_accept_signed_links() {
         ("--prefix", directory.strip_prefix(&front).unwrap()),
     ];
     for (fetches, (flag, target)) in (2..).zip(purges) {
-        meridian(&cluster, &["purge", flag, target, "--wait", "effective"]).await;
+        cluster.run_ok(&["purge", flag, target, "--wait", "effective"]).await;
         assert_eq!(Client::get(link).await.text(), "video");
         assert_eq!(origin.count(path), fetches, "{flag} {target}");
     }

@@ -104,8 +104,9 @@ async fn followers_read_while_the_body_arrives() {
     for (_client, body) in bodies {
         assert_eq!(body.collect().await.unwrap().to_bytes(), Bytes::from("second"));
     }
+    let cached = edge.get("/a").await;
+    assert_eq!((cached.is_hit(), cached.text()), (true, "firstsecond"));
     assert_eq!(origin.count("/a"), 1);
-    assert!(edge.get("/a").await.cache_status().starts_with("fra-1; hit"));
 }
 
 #[tokio::test]

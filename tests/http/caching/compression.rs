@@ -27,12 +27,8 @@ pub(crate) fn page() -> Script {
         .header("etag", "\"v1\"")
 }
 
-async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
-    Client::get_with(&format!("{}{path}", edge.url()), fields).await
-}
-
 async fn accepting(edge: &EdgeProcess, path: &str, accept: &str) -> Reply {
-    ask(edge, path, &[("accept-encoding", accept)]).await
+    edge.get_with(path, &[("accept-encoding", accept)]).await
 }
 
 /// The answer to a client with this `accept`, as soon as it has `coding`.
@@ -179,7 +175,7 @@ async fn clients_can_forbid_transformations() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     coded(&edge, "/a", "gzip", "gzip").await;
     let fields = [("accept-encoding", "gzip"), ("cache-control", "no-transform")];
-    let reply = ask(&edge, "/a", &fields).await;
+    let reply = edge.get_with("/a", &fields).await;
     assert_eq!((reply.header("content-encoding"), reply.header("etag")), (None, Some("\"v1\"")));
 }
 
@@ -280,7 +276,7 @@ async fn ranges_match_the_form_in_if_range() {
     };
     let plain = text().into_bytes();
     for fields in [part(None), part(Some("\"v1\""))] {
-        let reply = ask(&edge, "/a", &fields).await;
+        let reply = edge.get_with("/a", &fields).await;
         assert_eq!((reply.status.as_u16(), &reply.body[..]), (206, &plain[3..=9]));
         assert_eq!(
             (reply.header("content-encoding"), reply.header("etag")),
@@ -289,15 +285,15 @@ async fn ranges_match_the_form_in_if_range() {
     }
     let mut fields = part(None);
     fields.push(("if-range", tag));
-    let reply = ask(&edge, "/a", &fields).await;
+    let reply = edge.get_with("/a", &fields).await;
     assert_eq!((reply.status.as_u16(), &reply.body[..]), (206, &whole.body[3..=9]));
     assert_eq!((reply.header("content-encoding"), reply.header("etag")), (Some("gzip"), Some(tag)));
     let total = format!("bytes 3-9/{}", whole.body.len());
     assert_eq!(reply.header("content-range"), Some(total.as_str()));
     // All forms have this date, so it identifies none.
-    let reply = ask(&edge, "/a", &part(Some(modified))).await;
+    let reply = edge.get_with("/a", &part(Some(modified))).await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &whole.body));
-    let reply = ask(&edge, "/a", &part(Some("\"v1-gzip-0123456789abcdef\""))).await;
+    let reply = edge.get_with("/a", &part(Some("\"v1-gzip-0123456789abcdef\""))).await;
     assert_eq!((reply.status.as_u16(), &reply.body), (200, &whole.body));
 }
 
@@ -350,7 +346,7 @@ async fn coded_forms_survive_a_304_but_not_a_new_response() {
     let tag = first.header("etag").unwrap();
     let before = origin.count("/a");
     let fields = [("accept-encoding", "gzip"), ("if-none-match", tag)];
-    let again = ask(&edge, "/a", &fields).await;
+    let again = edge.get_with("/a", &fields).await;
     assert_eq!((again.status.as_u16(), again.header("etag")), (304, Some(tag)));
     let again = accepting(&edge, "/a", "gzip").await;
     assert_eq!((&again.body, again.header("etag")), (&first.body, Some(tag)));
@@ -362,7 +358,7 @@ async fn coded_forms_survive_a_304_but_not_a_new_response() {
     assert_compressions(&edge, 1.0).await; // made once
 
     version.store(2, Ordering::SeqCst);
-    let new = ask(&edge, "/a", &fields).await;
+    let new = edge.get_with("/a", &fields).await;
     assert_eq!(new.status, 200);
     assert!(decoded(&new).starts_with("2<"));
     let new = coded(&edge, "/a", "gzip", "gzip").await;

@@ -9,10 +9,6 @@ async fn ask(edge: &EdgeProcess, method: Method, path: &str, fields: &[(&str, &s
     Client::request(method, &format!("{}{path}", edge.url()), fields, "".into()).await
 }
 
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
-
 #[tokio::test]
 async fn head_freshens_or_outdates_stored_responses() {
     type Fields = &'static [(&'static str, &'static str)];
@@ -45,7 +41,7 @@ async fn head_freshens_or_outdates_stored_responses() {
         assert_eq!((head.status.as_u16(), head.header("x-n")), want, "{path}");
         assert!(head.cache_status().starts_with("fra-1; fwd=stale"), "{}", head.cache_status());
         let after = edge.get(path).await;
-        assert_eq!(is_hit(&after), updated, "{path}: {}", after.cache_status());
+        assert_eq!(after.is_hit(), updated, "{path}: {}", after.cache_status());
         assert_eq!(after.header("x-n"), Some(if updated { "2" } else { "1" }), "{path}");
         assert_eq!((after.text(), after.header("content-length")), ("body", Some("4")), "{path}");
     }
@@ -62,8 +58,8 @@ async fn head_is_forwarded_if_nothing_is_stored() {
         assert_eq!((head.header("content-length"), head.body.len()), (Some("4"), 0));
         assert_eq!(origin.requests("/a").len(), round);
     }
-    assert!(!is_hit(&edge.get("/a").await), "a HEAD brings no body to store");
-    assert!(is_hit(&ask(&edge, Method::HEAD, "/a", &[]).await));
+    assert!(!edge.get("/a").await.is_hit(), "a HEAD brings no body to store");
+    assert!(ask(&edge, Method::HEAD, "/a", &[]).await.is_hit());
 }
 
 #[tokio::test]
@@ -79,7 +75,7 @@ async fn private_head_requests_do_not_update_the_store() {
     for fields in [[("authorization", "Basic eDp5")], [("host", "evil.example")]] {
         ask(&edge, Method::HEAD, "/a", &fields).await;
         let after = edge.get("/a").await;
-        assert!(!is_hit(&after), "{fields:?}: {}", after.cache_status());
+        assert!(!after.is_hit(), "{fields:?}: {}", after.cache_status());
         assert_ne!(after.header("x-told"), Some("evil.example"));
     }
 }
@@ -110,7 +106,7 @@ async fn a_304_freshens_all_selected_responses() {
     let rows = [(("x-one", "1"), true), (("x-two", "1"), true), (("x-two", "9"), false)];
     for (field, fresh) in rows {
         let reply = ask(&edge, Method::GET, "/a", &[field]).await;
-        assert_eq!(is_hit(&reply), fresh, "{field:?}: {}", reply.cache_status());
+        assert_eq!(reply.is_hit(), fresh, "{field:?}: {}", reply.cache_status());
     }
 }
 
@@ -129,7 +125,7 @@ async fn a_304_can_change_the_selecting_fields() {
     with("1").await;
     let validated = with("2").await;
     assert_eq!(validated.header("vary"), Some("x-two"), "in the very answer");
-    assert!(is_hit(&with("2").await));
+    assert!(with("2").await.is_hit());
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();
     assert_eq!(explained["stored"].as_array().unwrap().len(), 1, "{explained:#}");
     let other = with("1").await;

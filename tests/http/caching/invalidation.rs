@@ -13,10 +13,6 @@ use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
-
 async fn send(edge: &EdgeProcess, method: &str, path: &str) -> Reply {
     let method = Method::from_bytes(method.as_bytes()).unwrap();
     Client::request(method, &format!("{}{path}", edge.url()), &[], "x".into()).await
@@ -29,7 +25,7 @@ async fn warm(edge: &EdgeProcess, origin: &ScriptedOrigin, paths: &[(&str, &[(&s
         let answer = fields.iter().fold(answer, |answer, (name, value)| answer.header(name, value));
         origin.script(path, answer);
         edge.get(path).await;
-        assert!(is_hit(&edge.get(path).await), "{path}");
+        assert!(edge.get(path).await.is_hit(), "{path}");
     }
 }
 
@@ -51,7 +47,7 @@ async fn unsafe_methods_invalidate_target_and_locations() {
             origin.script("/t", answer.header("content-location", content_location));
             assert_eq!(send(&edge, method, "/t").await.status, 200);
             for path in all {
-                let hit = is_hit(&edge.get(path).await);
+                let hit = edge.get(path).await.is_hit();
                 assert_eq!(hit, !forgotten.contains(&path), "{method} {location}: {path}");
             }
             warm(&edge, &origin, &all.map(|path| (path, &[][..]))).await;
@@ -63,7 +59,7 @@ async fn unsafe_methods_invalidate_target_and_locations() {
         origin.script("/fails", status(500).header("location", "/client"));
         send(&edge, method, "/fails").await;
         for path in ["/loc", "/content", "/client"] {
-            assert!(is_hit(&edge.get(path).await), "{method}: {path}");
+            assert!(edge.get(path).await.is_hit(), "{method}: {path}");
         }
     }
 }
@@ -100,7 +96,7 @@ async fn invalidation_includes_responses_in_flight() {
     for _ in 0..2 {
         let reply = edge.get("/a").await;
         assert_eq!(reply.text(), "v1", "nor does the old fetch replace the new");
-        assert!(is_hit(&reply), "{}", reply.cache_status());
+        assert!(reply.is_hit(), "{}", reply.cache_status());
     }
 }
 
@@ -137,14 +133,14 @@ async fn groups_are_invalidated_only_by_their_origin() {
     origin.script("/broken", ok("").header("cache-group-invalidation", "\"shop\", 1"));
     send(&edge, "POST", "/broken").await;
     for (path, _) in groups {
-        assert!(is_hit(&edge.get(path).await), "{path}");
+        assert!(edge.get(path).await.is_hit(), "{path}");
     }
     origin.script("/buy", ok("").header("cache-group-invalidation", named));
     send(&edge, "POST", "/buy").await;
     for (path, stays) in [("/cart", false), ("/list", true), ("/item", false), ("/tag", true)] {
-        assert_eq!(is_hit(&edge.get(path).await), stays, "{path}");
+        assert_eq!(edge.get(path).await.is_hit(), stays, "{path}");
     }
-    assert!(is_hit(&Client::get_with(&url("/cart"), &elsewhere).await), "another origin's group");
+    assert!(Client::get_with(&url("/cart"), &elsewhere).await.is_hit(), "another origin's group");
 }
 
 #[tokio::test]
@@ -199,7 +195,7 @@ async fn stores_post_answers_for_get_where_allowed() {
             assert!(reported.starts_with("fra-1; fwd=method; fwd-status=2"), "{path}: {reported}");
             assert_eq!(reported.contains("stored"), kept, "{path}: {reported}");
             let got = edge.get(path).await;
-            assert_eq!(is_hit(&got), kept, "{path}: {}", got.cache_status());
+            assert_eq!(got.is_hit(), kept, "{path}: {}", got.cache_status());
             let want = if kept { "POST" } else { "GET" };
             assert_eq!(got.text(), format!("{want} of {path}"));
         }

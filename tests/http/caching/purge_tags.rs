@@ -3,7 +3,7 @@
 
 use http::Method;
 use meridian_config::edge::RangeFill;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use serde_json::{Value, json};
@@ -11,12 +11,6 @@ use serde_json::{Value, json};
 use crate::caching::origin_file::{File, bytes};
 use crate::caching::purges::{Followed, followed};
 use crate::caching::shield::{Tiers, tiers};
-
-/// Whether the asked edge had the response; a shield adds its own member.
-fn is_hit(reply: &Reply) -> bool {
-    let mut lines = reply.headers.get_all("cache-status").iter();
-    lines.any(|line| line.to_str().unwrap().starts_with("fra-1; hit"))
-}
 
 /// What an edge reports about the stored response for `path`.
 async fn explained(edge: &EdgeProcess, path: &str) -> Value {
@@ -48,10 +42,10 @@ async fn each_valid_tag_can_be_purged() {
         edge.get(&path).await;
         assert_eq!(explained(&edge, &path).await["tags"], json!(tags), "{path}");
         for (m, tag) in tags.iter().enumerate() {
-            assert!(is_hit(&edge.get(&path).await), "{path} is stored");
+            assert!(edge.get(&path).await.is_hit(), "{path} is stored");
             let selector = json!({"tag": format!(" {tag} ")}).to_string();
             replica.purged(&format!("{n}-{m}"), &selector, false).await;
-            assert!(!is_hit(&edge.get(&path).await), "{path} is purged by {tag:?}");
+            assert!(!edge.get(&path).await.is_hit(), "{path} is purged by {tag:?}");
         }
     }
 }
@@ -99,12 +93,12 @@ async fn edges_behind_a_shield_have_the_same_tags() {
                     "{path}, stored at the shield: {is_stored}"
                 );
             }
-            assert!(is_hit(&child.get(&path).await), "{path}");
+            assert!(child.get(&path).await.is_hit(), "{path}");
             let selector = json!({"tag": tags[n % 2]}).to_string();
             for replica in [above, below] {
                 replica.purged(&format!("{n}-{is_stored}"), &selector, false).await;
             }
-            assert!(!is_hit(&child.get(&path).await), "{path} is purged by {selector}");
+            assert!(!child.get(&path).await.is_hit(), "{path} is purged by {selector}");
             for replica in [above, below] {
                 replica.purged(&format!("{n}-{is_stored}-all"), r#"{"all":true}"#, false).await;
             }
@@ -130,9 +124,9 @@ async fn combined_parts_keep_all_tags() {
     assert_eq!(explained(shield, "/a").await["tags"], json!(["third", "second", "first"]));
     range(child, "bytes=0-299").await;
     let again = range(child, "bytes=0-299").await;
-    assert!(is_hit(&again), "{again:?}");
+    assert!(again.is_hit(), "{again:?}");
     below.purged("p", r#"{"tag":"first"}"#, false).await;
-    assert!(!is_hit(&range(child, "bytes=0-299").await), "a part of it had that tag");
+    assert!(!range(child, "bytes=0-299").await.is_hit(), "a part of it had that tag");
 
     let answer = ok("").header("cache-group-invalidation", "\"first group\"");
     origin.script("/change", answer);

@@ -56,10 +56,6 @@ pub(crate) fn follow(edge: &mut Edge, home: &Path, replicas: &[&Replica]) {
     edge.control = Some(toml::from_str(&text).unwrap());
 }
 
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
-
 /// Answers with a counter and an entity-tag.
 fn counted(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<AtomicUsize> {
     let version = Arc::new(AtomicUsize::new(0));
@@ -101,12 +97,12 @@ async fn selectors_remove_only_matching_responses() {
     for (n, (selector, takes)) in rows.into_iter().enumerate() {
         for path in paths {
             edge.get(path).await;
-            assert!(is_hit(&edge.get(path).await), "{path} is stored");
+            assert!(edge.get(path).await.is_hit(), "{path} is stored");
         }
         replica.purged(&format!("purge-{n}"), selector, false).await;
         for (path, takes) in paths.into_iter().zip(takes) {
             let reply = edge.get(path).await;
-            assert_eq!(is_hit(&reply), !takes, "{selector}: {path}: {}", reply.cache_status());
+            assert_eq!(reply.is_hit(), !takes, "{selector}: {path}: {}", reply.cache_status());
         }
     }
     assert_eq!(edge.metric("edge_purge_operations_total").await, rows.len() as f64);
@@ -121,7 +117,7 @@ async fn soft_purges_keep_responses_for_validation_and_errors() {
     let reply = edge.get("/a").await;
     assert!(reply.cache_status().contains("fwd=stale; fwd-status=304"), "{}", reply.cache_status());
     assert_eq!(origin.requests("/a")[1].header("if-none-match"), Some("\"0\""));
-    assert!(is_hit(&edge.get("/a").await), "the 304 freshened it");
+    assert!(edge.get("/a").await.is_hit(), "the 304 freshened it");
 
     replica.purged("second", r#"{"tag":"red"}"#, true).await;
     origin.script("/a", status(503));
@@ -221,7 +217,7 @@ async fn broken_streams_resume_without_repetitions() {
     assert_eq!(replica.opened()[..2], [None, Some("c1".to_owned())]);
     let hits: Vec<bool> = [edge.get("/a").await, edge.get("/b").await, edge.get("/c").await]
         .iter()
-        .map(is_hit)
+        .map(Reply::is_hit)
         .collect();
     assert_eq!(hits, [true, false, true]);
     assert_eq!(edge.metric("edge_purge_repeated_total").await, 1.0);
@@ -250,7 +246,7 @@ async fn catches_up_with_100000_missed_purges() {
     assert_eq!(edge.metric("edge_purge_operations_total").await, 100_000.0);
     assert_eq!(edge.metric("edge_purge_folded_selectors_total").await, 0.0);
     let (a, b, c) = (edge.get("/a").await, edge.get("/b").await, edge.get("/c").await);
-    assert_eq!([is_hit(&a), is_hit(&b), is_hit(&c)], [false, true, true]);
+    assert_eq!([a.is_hit(), b.is_hit(), c.is_hit()], [false, true, true]);
 }
 
 #[tokio::test]
@@ -267,14 +263,14 @@ async fn applies_snapshots_and_drops_everything_if_untrusted() {
     );
     replica.cut();
     replica.acked("c8").await;
-    assert!(!is_hit(&edge.get("/a").await) && is_hit(&edge.get("/b").await));
+    assert!(!edge.get("/a").await.is_hit() && edge.get("/b").await.is_hit());
     replica.answer_with(
         "event: snap-begin\ndata: {\"cursor\":\"c9\",\"purge_all\":true}\n\n\
          event: snap-end\nid: c9\ndata: {}\n\n",
     );
     replica.cut();
     replica.acked("c9").await;
-    assert!(!is_hit(&edge.get("/a").await) && !is_hit(&edge.get("/b").await));
+    assert!(!edge.get("/a").await.is_hit() && !edge.get("/b").await.is_hit());
     assert_eq!(edge.metric("edge_purge_snapshots_total").await, 2.0);
 }
 
@@ -289,16 +285,16 @@ async fn sites_change_at_run_time_and_invalid_ones_are_refused() {
     replica.acked(&replica.configure("site/default", site)).await;
     assert_eq!(edge.get("/a?utm_x=1").await.status, 200);
     let reply = edge.get("/a?utm_y=2").await;
-    assert!(is_hit(&reply), "{}", reply.cache_status());
+    assert!(reply.is_hit(), "{}", reply.cache_status());
     let kept = std::fs::read_to_string(home.path().join("state/sites.json")).unwrap();
     assert!(kept.contains("utm_*"), "{kept}");
 
     let bad = r#"{"default":true,"origins":["nobody"]}"#;
     replica.acked(&replica.configure("site/default", bad)).await;
-    assert!(is_hit(&edge.get("/a?utm_y=2").await), "the last good one stays");
+    assert!(edge.get("/a?utm_y=2").await.is_hit(), "the last good one stays");
     assert_eq!(edge.metric("edge_site_refusals_total").await, 1.0);
     replica.acked(&replica.configure("site/default", "null")).await;
-    assert!(!is_hit(&edge.get("/a?utm_y=2").await), "the site of the file is back");
+    assert!(!edge.get("/a?utm_y=2").await.is_hit(), "the site of the file is back");
 }
 
 #[tokio::test]
@@ -363,13 +359,13 @@ async fn responses_from_before_the_first_contact_are_dropped_once() {
     .await;
     counted(&origin, "/a", "red");
     edge.get("/a").await;
-    assert!(is_hit(&edge.get("/a").await));
+    assert!(edge.get("/a").await.is_hit());
     replica.hold(false);
     replica.acked("c0").await;
     assert_eq!(edge.metric("edge_purge_drops_total").await, 1.0);
     assert!(
-        !is_hit(&edge.get("/a").await),
+        !edge.get("/a").await.is_hit(),
         "it may have been purged, and nobody would have reported"
     );
-    assert!(is_hit(&edge.get("/a").await));
+    assert!(edge.get("/a").await.is_hit());
 }

@@ -15,22 +15,14 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use crate::caching::origin_file::{File, bytes};
 use crate::caching::purges::{Followed, followed};
 
-async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
-    Client::get_with(&format!("{}{path}", edge.url()), fields).await
-}
-
 async fn range(edge: &EdgeProcess, path: &str, range: &str) -> Reply {
-    ask(edge, path, &[("range", &format!("bytes={range}"))]).await
-}
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
+    edge.get_with(path, &[("range", &format!("bytes={range}"))]).await
 }
 
 /// Waits until the complete response is stored.
 async fn stored(edge: &EdgeProcess, path: &str) -> Reply {
     eventually("the whole is stored", WAIT_TIMEOUT, async || {
-        Some(edge.get(path).await).filter(is_hit)
+        Some(edge.get(path).await).filter(Reply::is_hit)
     })
     .await
 }
@@ -72,7 +64,7 @@ async fn parts_answer_covered_ranges_and_are_combined() {
         assert_eq!(reply.body, content.slice(first..=last), "{of}");
         assert_eq!(reply.header("content-range"), Some(&*format!("bytes {first}-{last}/1000")));
         assert_eq!(reply.header("etag"), Some("\"v1\""));
-        assert_eq!(is_hit(&reply), hit, "{of}: {}", reply.cache_status());
+        assert_eq!(reply.is_hit(), hit, "{of}: {}", reply.cache_status());
         assert_eq!(reply.cache_status().contains("fwd-status=206"), !hit);
     }
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();
@@ -81,7 +73,7 @@ async fn parts_answer_covered_ranges_and_are_combined() {
     assert_eq!((&stored["body_bytes"], &stored["held_bytes"]), (&1_000.into(), &900.into()));
     assert_eq!(explained["next"]["fwd"], "partial");
     let several = range(&edge, "/a", "100-109,900-999").await;
-    assert!(is_hit(&several), "{}", several.cache_status());
+    assert!(several.is_hit(), "{}", several.cache_status());
     assert!(several.header("content-type").unwrap().starts_with("multipart/byteranges"));
     assert_eq!(range(&edge, "/a", "1000-").await.status, 416);
     let partly = range(&edge, "/a", "0-50").await;
@@ -89,7 +81,7 @@ async fn parts_answer_covered_ranges_and_are_combined() {
     range(&edge, "/a", "50-99").await; // now it is complete
     let whole = edge.get("/a").await;
     assert_eq!((whole.status.as_u16(), &whole.body), (200, &content));
-    assert!(is_hit(&whole), "{}", whole.cache_status());
+    assert!(whole.is_hit(), "{}", whole.cache_status());
     assert_eq!(whole.header("content-range"), None);
     assert_eq!(asked(&origin, "/a").len(), 6);
 }
@@ -104,17 +96,17 @@ async fn parts_do_not_answer_complete_requests() {
     let head = Client::request(Method::HEAD, &format!("{}/a", edge.url()), &[], Bytes::new()).await;
     assert_eq!(head.header("content-length"), Some("1000"));
     assert!(head.cache_status().starts_with("fra-1; fwd=partial"), "{}", head.cache_status());
-    let only = ask(&edge, "/a", &[("cache-control", "only-if-cached")]).await;
+    let only = edge.get_with("/a", &[("cache-control", "only-if-cached")]).await;
     assert_eq!(only.status, 504);
     let whole = edge.get("/a").await;
     assert_eq!((whole.status.as_u16(), &whole.body), (200, &content));
     assert!(whole.cache_status().starts_with("fra-1; fwd=partial"), "{}", whole.cache_status());
-    assert!(is_hit(&edge.get("/a").await), "the whole has replaced the part");
+    assert!(edge.get("/a").await.is_hit(), "the whole has replaced the part");
     // A condition can be answered from a part, which has the validator.
     File::at(&origin, "/b", content, "\"v1\"");
     range(&edge, "/b", "0-9").await;
     let fields = [("if-none-match", "\"v1\"")];
-    assert_eq!(ask(&edge, "/b", &fields).await.status, 304);
+    assert_eq!(edge.get_with("/b", &fields).await.status, 304);
     assert_eq!(origin.count("/b"), 1);
 }
 
@@ -132,7 +124,7 @@ async fn parts_of_different_representations_are_never_combined() {
         range(&edge, "/a", "100-199").await;
         let both = range(&edge, "/a", "50-149").await;
         assert_eq!(both.body, new.slice(50..150), "{after}");
-        assert!(!is_hit(&both), "{after}: {}", both.cache_status());
+        assert!(!both.is_hit(), "{after}: {}", both.cache_status());
         let first = range(&edge, "/a", "0-9").await;
         assert_eq!(first.body, new.slice(0..10), "{after}: the old part is gone");
     }
@@ -163,7 +155,7 @@ async fn contradictory_206_responses_are_not_shared() {
     for (of, hit, body) in [("4-9", false, "01234"), ("6-8", true, "234"), ("8-9", false, "01234")]
     {
         let reply = range(&edge, "/short", of).await;
-        assert_eq!((is_hit(&reply), reply.text()), (hit, body), "{of}: {}", reply.cache_status());
+        assert_eq!((reply.is_hit(), reply.text()), (hit, body), "{of}: {}", reply.cache_status());
     }
 }
 
@@ -187,7 +179,7 @@ async fn parts_are_freshened_or_discarded_by_their_validator() {
     file.says("age", "0");
     range(&edge, "/a", "110-119").await;
     let other = range(&edge, "/a", "100-109").await;
-    assert!(!is_hit(&other), "the part of the old representation is gone");
+    assert!(!other.is_hit(), "the part of the old representation is gone");
     assert_eq!(other.body, bytes(1_000, 2).slice(100..110));
 }
 
@@ -206,8 +198,8 @@ async fn limits_the_parts_of_a_response() {
     let mut hits = 0;
     for n in (0..8).rev() {
         let reply = range(&edge, "/a", &format!("{}-{}", n * 1_000, n * 1_000)).await;
-        hits += usize::from(is_hit(&reply));
-        if !is_hit(&reply) {
+        hits += usize::from(reply.is_hit());
+        if !reply.is_hit() {
             break;
         }
     }
@@ -226,7 +218,7 @@ async fn fetches_distant_ranges_separately() {
     for (of, first, last) in [("200000-200009", 200_000, 200_009), ("-10", 299_990, 299_999)] {
         let reply = range(&edge, "/a", of).await;
         assert_eq!(reply.body, content.slice(first..=last), "{of}");
-        assert!(is_hit(&range(&edge, "/a", of).await), "{of}: the part is stored");
+        assert!(range(&edge, "/a", of).await.is_hit(), "{of}: the part is stored");
     }
     assert_eq!(asked(&origin, "/a"), ["bytes=200000-200009", "bytes=-10"]);
     // A closer range: the complete response is fetched once, and answers all later requests.
@@ -271,7 +263,7 @@ async fn distant_ranges_do_not_wait_for_a_running_fetch() {
     assert_eq!(deep.body, content.slice(200_000..200_010));
     assert_eq!(whole.body, content);
     let hit = range(&edge, "/a", "5-6").await;
-    assert!(is_hit(&hit), "the part did not take the place of the whole: {}", hit.cache_status());
+    assert!(hit.is_hit(), "the part did not take the place of the whole: {}", hit.cache_status());
 }
 
 #[tokio::test]
@@ -342,7 +334,7 @@ async fn purges_include_parts() {
         range(&edge, "/img/a", "0-99").await;
         file.says("surrogate-key", "second");
         range(&edge, "/img/a", "100-199").await;
-        assert!(is_hit(&range(&edge, "/img/a", "50-149").await), "{selector}");
+        assert!(range(&edge, "/img/a", "50-149").await.is_hit(), "{selector}");
         // The validator is unchanged, so only the content would show an old part.
         let new = bytes(1_000, u32::try_from(n).unwrap() + 1);
         file.becomes(new.clone(), "\"v\"");

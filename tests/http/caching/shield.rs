@@ -95,11 +95,6 @@ fn versioned(origin: &ScriptedOrigin, path: &str, tags: &'static str) -> Arc<Ato
     version
 }
 
-pub(crate) fn statuses(reply: &Reply) -> String {
-    let lines = reply.headers.get_all("cache-status").iter();
-    lines.map(|line| line.to_str().unwrap()).collect::<Vec<_>>().join(", ")
-}
-
 /// Sends a request with fields that only edges may send.
 async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
     let url = format!("{}{path}", edge.url());
@@ -118,14 +113,14 @@ async fn edges_share_the_shields_responses() {
     let tiers = tiers(|_| {}).await;
     versioned(&tiers.origin, "/a", "red");
     let first = tiers.child.get("/a").await;
-    let reported = statuses(&first);
+    let reported = first.cache_statuses();
     let (above, below) = reported.split_once(", ").unwrap();
     assert!(above.starts_with("iad-1; fwd=uri-miss; fwd-status=200; stored"), "{reported}");
     assert!(below.starts_with("fra-1; fwd=uri-miss; fwd-status=200; stored"), "{reported}");
     assert_eq!(first.header("via"), Some("1.1 iad-1"), "{first:?}");
     assert_eq!(first.headers.get_all("via").iter().nth(1).unwrap(), "1.1 fra-1");
-    assert!(statuses(&tiers.child.get("/a").await).contains("fra-1; hit"));
-    assert!(statuses(&tiers.shield.get("/a").await).starts_with("iad-1; hit"));
+    assert!(tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"));
+    assert!(tiers.shield.get("/a").await.cache_statuses().starts_with("iad-1; hit"));
     let seen = &tiers.origin.requests("/a")[..];
     assert_eq!(seen.len(), 1);
     assert_eq!(seen[0].headers.get_all("via").iter().count(), 2);
@@ -192,7 +187,7 @@ async fn origins_cannot_send_internal_fields() {
     tiers.origin.script("/a", script.header("meridian-node", "iad-9"));
     let reply = tiers.child.get("/a").await;
     assert!(!reply.headers.keys().any(|name| name.as_str().starts_with("meridian-")), "{reply:?}");
-    assert!(statuses(&tiers.child.get("/a").await).contains("fra-1; hit"));
+    assert!(tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"));
 }
 
 /// The child has a purge that the shield lacks: the shield's store and fetches must not be used.
@@ -204,10 +199,12 @@ async fn a_lagging_shield_is_bypassed() {
     version.store(1, Ordering::SeqCst);
     tiers.below.purged("p", r#"{"tag":"red"}"#, false).await;
     let reply = tiers.child.get("/a").await;
-    assert_eq!(reply.text(), "1", "{}", statuses(&reply));
-    assert!(statuses(&reply).contains("iad-1; fwd=bypass; fwd-status=200; detail=purges-behind"));
+    assert_eq!(reply.text(), "1", "{}", reply.cache_statuses());
+    assert!(
+        reply.cache_statuses().contains("iad-1; fwd=bypass; fwd-status=200; detail=purges-behind")
+    );
     assert_eq!(tiers.shield.get("/a").await.text(), "0", "the shield knows of no purge");
-    assert!(statuses(&tiers.child.get("/a").await).contains("fra-1; hit"), "it was stored");
+    assert!(tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"), "it was stored");
     assert_eq!(count(&tiers.shield, "edge_shield_needs_total", "bypassed").await, 1.0);
 
     // When it has the purge, it is used again.
@@ -217,7 +214,7 @@ async fn a_lagging_shield_is_bypassed() {
     for edge in [&tiers.below, &tiers.above] {
         edge.purged("q", r#"{"tag":"blue"}"#, false).await;
     }
-    assert!(statuses(&tiers.child.get("/a").await).contains("fra-1; hit"));
+    assert!(tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"));
     assert_eq!(tiers.origin.count("/a"), asked);
 }
 
@@ -242,7 +239,7 @@ async fn waits_briefly_for_a_lagging_shield() {
         tiers.above.purged("p", r#"{"tag":"red"}"#, false).await;
     });
     assert_eq!(reply.text(), "1");
-    assert!(statuses(&reply).contains("iad-1; fwd=uri-miss"), "{}", statuses(&reply));
+    assert!(reply.cache_statuses().contains("iad-1; fwd=uri-miss"), "{}", reply.cache_statuses());
     assert_eq!(count(&tiers.shield, "edge_shield_needs_total", "caught_up").await, 1.0);
 }
 
@@ -315,7 +312,7 @@ async fn a_second_tier_does_not_extend_freshness() {
     tiers.origin.script("/soft", page("max-age=60").wait_for(&gate));
     let reply = tiers.child.get("/soft").await;
     assert_eq!(reply.text(), "page");
-    assert!(statuses(&reply).contains("iad-1; hit; ttl=0"), "{}", statuses(&reply));
+    assert!(reply.cache_statuses().contains("iad-1; hit; ttl=0"), "{}", reply.cache_statuses());
     let stored = explain("/soft").await;
     assert_eq!((&stored["fresh"], &stored["standing"]), (&false.into(), &"outdated".into()));
     assert_eq!(count(&tiers.child, "edge_shield_fetches_total", "older").await, 1.0);
@@ -331,8 +328,15 @@ async fn the_shield_confirms_validations() {
         replica.purged("soft", r#"{"tag":"red"}"#, true).await;
     }
     let reply = tiers.child.get("/a").await;
-    assert!(statuses(&reply).contains("fra-1; fwd=stale; fwd-status=304"), "{}", statuses(&reply));
-    assert!(statuses(&tiers.child.get("/a").await).contains("fra-1; hit"), "it is current again");
+    assert!(
+        reply.cache_statuses().contains("fra-1; fwd=stale; fwd-status=304"),
+        "{}",
+        reply.cache_statuses()
+    );
+    assert!(
+        tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"),
+        "it is current again"
+    );
     let conditional: Vec<_> =
         tiers.origin.requests("/a").iter().map(|s| s.header("if-none-match").is_some()).collect();
     assert_eq!(conditional, [false, true]);
@@ -350,10 +354,10 @@ async fn ranges_slices_and_errors_pass_both_tiers() {
             assert_eq!((reply.status.as_u16(), &reply.body), (206, &part), "{fill:?}");
         }
         assert_eq!(tiers.child.get("/file").await.body, body, "{fill:?}");
-        assert!(statuses(&tiers.child.get("/file").await).contains("fra-1; hit"), "{fill:?}");
+        assert!(tiers.child.get("/file").await.cache_statuses().contains("fra-1; hit"), "{fill:?}");
         tiers.origin.script("/gone", status(404));
         assert_eq!(tiers.child.get("/gone").await.status, 404);
-        assert!(statuses(&tiers.child.get("/gone").await).contains("fra-1; hit"));
+        assert!(tiers.child.get("/gone").await.cache_statuses().contains("fra-1; hit"));
         tiers.origin.script("/broken", status(500));
         assert_eq!(tiers.child.get("/broken").await.status, 500);
     }
@@ -370,7 +374,7 @@ async fn unsafe_requests_invalidate_both_tiers() {
     assert_eq!(posted.status, 200);
     assert_eq!(tiers.child.get("/a").await.text(), "1");
     assert!(
-        statuses(&tiers.child.get("/a").await).contains("fra-1; hit"),
+        tiers.child.get("/a").await.cache_statuses().contains("fra-1; hit"),
         "it may be stored again"
     );
 }
@@ -385,8 +389,8 @@ async fn uses_the_origin_without_its_shield() {
     tiers.shield.process().wait().await;
     let reply = tiers.child.get("/b").await;
     assert_eq!((reply.status.as_u16(), reply.text()), (200, "0"));
-    assert!(!statuses(&reply).contains("iad-1"), "{}", statuses(&reply));
-    assert!(statuses(&tiers.child.get("/b").await).contains("fra-1; hit"));
+    assert!(!reply.cache_statuses().contains("iad-1"), "{}", reply.cache_statuses());
+    assert!(tiers.child.get("/b").await.cache_statuses().contains("fra-1; hit"));
 }
 
 /// An edge without the right secret may have ignored the required purges.
@@ -412,7 +416,7 @@ async fn edges_with_another_secret_are_not_shields() {
         versioned(&tiers.origin, "/a", "red");
         let reply = tiers.child.get("/a").await;
         assert_eq!((reply.status.as_u16(), reply.text()), (200, "0"), "{reply:?}");
-        assert!(!statuses(&reply).contains("iad-1"), "{}", statuses(&reply));
+        assert!(!reply.cache_statuses().contains("iad-1"), "{}", reply.cache_statuses());
         assert_eq!(count(&tiers.child, "edge_shield_fetches_total", "refused").await, 1.0);
     }
 }
@@ -421,7 +425,7 @@ async fn edges_with_another_secret_are_not_shields() {
 async fn sites_can_bypass_the_shield() {
     let tiers = tiers(|edge| edge.site[0].shielded = false).await;
     versioned(&tiers.origin, "/a", "red");
-    assert!(!statuses(&tiers.child.get("/a").await).contains("iad-1"));
+    assert!(!tiers.child.get("/a").await.cache_statuses().contains("iad-1"));
 }
 
 /// Requests for purged pages go to the origin if the shield does not know the required position,
@@ -443,6 +447,6 @@ async fn unknown_positions_bypass_the_shield() {
     })
     .await;
     let reply = tiers.child.get("/a").await;
-    assert_eq!(reply.text(), "1", "{}", statuses(&reply));
-    assert!(statuses(&reply).contains("iad-1; fwd=bypass"), "{}", statuses(&reply));
+    assert_eq!(reply.text(), "1", "{}", reply.cache_statuses());
+    assert!(reply.cache_statuses().contains("iad-1; fwd=bypass"), "{}", reply.cache_statuses());
 }

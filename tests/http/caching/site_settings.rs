@@ -2,17 +2,9 @@
 
 use meridian_config::edge::{Edge, Profile};
 use meridian_config::units::HumanDuration;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
-
-async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
-    Client::get_with(&format!("{}{path}", edge.url()), fields).await
-}
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
 
 /// Answers in German if that is named first, else in English, like many frameworks.
 fn in_languages(seen: &ReceivedRequest) -> meridian_tests::origin::Script {
@@ -32,7 +24,7 @@ async fn equivalent_language_lists_share_variants() {
         [(Profile::Cdn, true, false), (Profile::Rfc, false, true)]
     {
         let edge = EdgeProcess::start(&origin, |edge| edge.site[0].profile = profile).await;
-        ask(&edge, "/a", &[("accept-language", "de, en")]).await;
+        edge.get_with("/a", &[("accept-language", "de, en")]).await;
         let rows = [
             ("DE ,  en;q=1.0", true),
             ("en, de", !by_order),
@@ -71,7 +63,7 @@ async fn configured_languages_limit_variants() {
     ];
     for (field, want) in rows {
         let fields: Vec<_> = field.map(|field| ("accept-language", field)).into_iter().collect();
-        assert_eq!(ask(&edge, "/a", &fields).await.text(), want, "{field:?}");
+        assert_eq!(edge.get_with("/a", &fields).await.text(), want, "{field:?}");
     }
     let seen = origin.requests("/a");
     let asked: Vec<_> = seen.iter().map(|seen| seen.header("accept-language")).collect();
@@ -139,7 +131,7 @@ async fn sites_choose_which_directives_they_obey() {
         .await;
         for (path, stored) in [("/cdn", cdn), ("/surrogate", surrogate)] {
             edge.get(path).await;
-            assert_eq!(is_hit(&edge.get(path).await), stored, "{path} {obeys:?}");
+            assert_eq!(edge.get(path).await.is_hit(), stored, "{path} {obeys:?}");
         }
     }
 }
@@ -163,7 +155,7 @@ async fn stores_redirects_by_lifetime_or_heuristic() {
             edge.get(&path).await;
             let again = edge.get(&path).await;
             assert_eq!(again.header("location"), Some("/b"));
-            assert_eq!(is_hit(&again), stored, "{path}: {}", again.cache_status());
+            assert_eq!(again.is_hit(), stored, "{path}: {}", again.cache_status());
         }
     }
 }
@@ -189,7 +181,7 @@ async fn unstorable_newer_answers_remove_older_ones() {
         origin.script(path, ok("old").header("cache-control", "max-age=60"));
         edge.get(path).await;
         origin.script(path, newer);
-        ask(&edge, path, &reload).await;
-        assert_eq!(!is_hit(&edge.get(path).await), ends, "{path}");
+        edge.get_with(path, &reload).await;
+        assert_eq!(!edge.get(path).await.is_hit(), ends, "{path}");
     }
 }

@@ -29,10 +29,6 @@ async fn range(edge: &EdgeProcess, path: &str, range: &str) -> Reply {
     Client::get_with(&format!("{}{path}", edge.url()), &fields).await
 }
 
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
-
 /// Numbers of the slices requested from the origin, without the first `skip` requests.
 fn asked(origin: &ScriptedOrigin, path: &str, skip: usize) -> Vec<usize> {
     let of = |seen: &ReceivedRequest| {
@@ -75,7 +71,7 @@ async fn stores_large_objects_in_slices() {
         let before = origin.count("/a");
         let reply = range(&edge, "/a", of).await;
         assert_eq!((reply.status.as_u16(), &reply.body), (206, &content.slice(first..=last)));
-        assert_eq!(is_hit(&reply), fetched.is_empty(), "{of}: {}", reply.cache_status());
+        assert_eq!(reply.is_hit(), fetched.is_empty(), "{of}: {}", reply.cache_status());
         assert_eq!(asked(&origin, "/a", before), fetched, "{of}");
     }
     let whole = edge.get("/a").await;
@@ -83,7 +79,7 @@ async fn stores_large_objects_in_slices() {
     assert!(whole.cache_status().starts_with("fra-1; fwd=partial"), "{}", whole.cache_status());
     let count = origin.count("/a");
     assert_eq!(count, 6, "each slice once");
-    assert!(is_hit(&edge.get("/a").await));
+    assert!(edge.get("/a").await.is_hit());
 
     let several = range(&edge, "/a", "0-9,200000-200009").await;
     assert_eq!(several.status, 206);
@@ -95,7 +91,7 @@ async fn stores_large_objects_in_slices() {
     assert_eq!(beyond.header("content-range"), Some(&*format!("bytes */{length}")));
     let url = format!("{}/a", edge.url());
     let head = Client::request(Method::HEAD, &url, &[], Bytes::new()).await;
-    assert!(is_hit(&head) && head.body.is_empty());
+    assert!(head.is_hit() && head.body.is_empty());
     assert_eq!(head.header("content-length"), Some(&*length.to_string()));
     let rows = [
         ("if-range", "\"v1\"", 206),
@@ -132,13 +128,13 @@ async fn cold_objects_answer_any_range_and_small_ones_are_stored_whole() {
     File::at(&origin, "/small", small.clone(), "\"v1\"");
     assert_eq!(range(&edge, "/small", "10-19").await.body, small.slice(10..20));
     let whole = edge.get("/small").await;
-    assert!(is_hit(&whole) && whole.body == small);
+    assert!(whole.is_hit() && whole.body == small);
     File::at(&origin, "/empty", Bytes::new(), "\"v1\"").ignores_ranges();
     assert_eq!(edge.get("/empty").await.status, 200);
     // Slices need a strong validator.
     File::at(&origin, "/weak", content.clone(), "W/\"v1\"");
     assert_eq!(edge.get("/weak").await.body, content);
-    assert!(is_hit(&edge.get("/weak").await), "it is stored as the whole");
+    assert!(edge.get("/weak").await.is_hit(), "it is stored as the whole");
     assert_eq!(edge.get("/absent").await.status, 404);
 }
 
@@ -244,7 +240,7 @@ async fn purges_include_slices() {
     ];
     for (n, selector) in selectors.into_iter().enumerate() {
         edge.get("/img/a").await;
-        assert!(is_hit(&edge.get("/img/a").await), "{selector}");
+        assert!(edge.get("/img/a").await.is_hit(), "{selector}");
         let before = origin.count("/img/a");
         // The validator is unchanged, so only the content would show an old slice.
         let new = bytes(SLICE * 3, u32::try_from(n).unwrap() + 1);
@@ -259,11 +255,11 @@ async fn purges_include_slices() {
     }
     let before = origin.count("/img/a");
     replica.purged("other", r#"{"url":"/img/b"}"#, false).await;
-    assert!(is_hit(&edge.get("/img/a").await));
+    assert!(edge.get("/img/a").await.is_hit());
     assert_eq!(origin.count("/img/a"), before);
     // An unsafe method removes the head; slices with the same strong validator may be reused.
     Client::request(Method::DELETE, &format!("{}/img/a", edge.url()), &[], Bytes::new()).await;
-    assert!(!is_hit(&edge.get("/img/a").await));
+    assert!(!edge.get("/img/a").await.is_hit());
 }
 
 #[tokio::test]
@@ -341,14 +337,14 @@ async fn ranges_are_streamed_while_there_is_no_memory_to_cache_them() {
             let part = || range(&edge, "/a", "70000-200000");
             let (one, other, whole) = tokio::join!(part(), part(), edge.get("/a"));
             for reply in [one, other] {
-                assert!(!is_hit(&reply), "{fill:?}: {}", reply.cache_status());
+                assert!(!reply.is_hit(), "{fill:?}: {}", reply.cache_status());
                 assert!(reply.status == 206 && reply.body == content.slice(70_000..=200_000));
             }
             assert!(whole.status == 200 && whole.body == content, "{fill:?}");
         }
         gate.open();
         eventually("it is cached again", WAIT_TIMEOUT, async || {
-            is_hit(&range(&edge, "/a", "70000-200000").await).then_some(())
+            range(&edge, "/a", "70000-200000").await.is_hit().then_some(())
         })
         .await;
     }

@@ -2,16 +2,12 @@
 //! ranges (RFC 9110 §14).
 
 use http::Method;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::variant::keep_clients_on_http;
 
 const ALLOWED: &str = "access-control-allow-origin";
-
-async fn ask(edge: &EdgeProcess, path: &str, fields: &[(&str, &str)]) -> Reply {
-    Client::get_with(&format!("{}{path}", edge.url()), fields).await
-}
 
 #[tokio::test]
 async fn vary_separates_variants() {
@@ -24,13 +20,13 @@ async fn vary_separates_variants() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for _ in 0..2 {
         for language in ["de", "fr"] {
-            let reply = ask(&edge, "/a", &[("accept-language", language)]).await;
+            let reply = edge.get_with("/a", &[("accept-language", language)]).await;
             assert_eq!(reply.text(), language);
         }
-        assert_eq!(ask(&edge, "/a", &[]).await.text(), "none");
+        assert_eq!(edge.get_with("/a", &[]).await.text(), "none");
     }
     assert_eq!(origin.count("/a"), 3);
-    let other = ask(&edge, "/a", &[("accept-language", "it")]).await;
+    let other = edge.get_with("/a", &[("accept-language", "it")]).await;
     assert!(other.cache_status().starts_with("fra-1; fwd=vary-miss"), "{}", other.cache_status());
 }
 
@@ -47,12 +43,20 @@ async fn responses_without_vary_do_not_hide_matching_variants() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let (shop, blog) = ([("origin", "https://shop")], [("origin", "https://blog")]);
     for (fields, allowed) in [(&shop[..], Some("https://shop")), (&blog, Some("https://blog"))] {
-        assert_eq!(ask(&edge, "/a", fields).await.header(ALLOWED), allowed);
+        assert_eq!(edge.get_with("/a", fields).await.header(ALLOWED), allowed);
     }
     for round in 0..2 {
         assert_eq!(edge.get("/a").await.header(ALLOWED), None, "{round}");
-        assert_eq!(ask(&edge, "/a", &shop).await.header(ALLOWED), Some("https://shop"), "{round}");
-        assert_eq!(ask(&edge, "/a", &blog).await.header(ALLOWED), Some("https://blog"), "{round}");
+        assert_eq!(
+            edge.get_with("/a", &shop).await.header(ALLOWED),
+            Some("https://shop"),
+            "{round}"
+        );
+        assert_eq!(
+            edge.get_with("/a", &blog).await.header(ALLOWED),
+            Some("https://blog"),
+            "{round}"
+        );
     }
     assert_eq!(origin.count("/a"), 3);
 }
@@ -63,10 +67,10 @@ async fn origins_may_stop_varying() {
     let old = ok("old").header("cache-control", "max-age=60").header("age", "60");
     origin.script("/a", old.header("vary", "X-Plan").header("etag", "\"1\""));
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    ask(&edge, "/a", &[("x-plan", "free")]).await;
+    edge.get_with("/a", &[("x-plan", "free")]).await;
     origin.script("/a", ok("new").header("cache-control", "max-age=60"));
     for _ in 0..3 {
-        assert_eq!(ask(&edge, "/a", &[("x-plan", "free")]).await.text(), "new");
+        assert_eq!(edge.get_with("/a", &[("x-plan", "free")]).await.text(), "new");
     }
     assert_eq!(origin.count("/a"), 2);
 }
@@ -83,7 +87,7 @@ async fn coded_content_never_reaches_clients_that_refuse_it() {
     origin.script("/ignores", coded());
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     let accepting = async |path, codings| {
-        let reply = ask(&edge, path, &[("accept-encoding", codings)]).await;
+        let reply = edge.get_with(path, &[("accept-encoding", codings)]).await;
         (reply.text().to_owned(), reply.cache_status().starts_with("fra-1; hit"))
     };
     let rows = [
@@ -116,7 +120,7 @@ async fn seeded_coded_content_is_only_for_clients_that_accept_it() {
     let put = Client::request(Method::PUT, &target, &fields, "coded".into()).await;
     assert_eq!(put.status, 201, "{put:?}");
     for (codings, body) in [("gzip, br", "coded"), ("identity", "plain"), ("gzip", "coded")] {
-        let reply = ask(&edge, "/a", &[("accept-encoding", codings)]).await;
+        let reply = edge.get_with("/a", &[("accept-encoding", codings)]).await;
         assert_eq!(reply.text(), body, "{codings}");
     }
     assert_eq!(origin.count("/a"), 1);
@@ -132,7 +136,7 @@ async fn equivalent_accept_encoding_shares_variants() {
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for spelling in ["gzip, br", "br, gzip", "gzip;q=1.0, br;q=0.9, deflate"] {
-        assert_eq!(ask(&edge, "/a", &[("accept-encoding", spelling)]).await.text(), "gzip, br");
+        assert_eq!(edge.get_with("/a", &[("accept-encoding", spelling)]).await.text(), "gzip, br");
     }
     assert_eq!(origin.count("/a"), 1);
 }
@@ -146,11 +150,11 @@ async fn limits_the_number_of_variants() {
     })
     .await;
     for n in 0..20 {
-        ask(&edge, "/a", &[("x-user", &n.to_string())]).await;
+        edge.get_with("/a", &[("x-user", &n.to_string())]).await;
     }
     let explained = Client::get(&format!("{}/v1/explain?url=/a", edge.admin())).await.json();
     assert_eq!(explained["stored"].as_array().unwrap().len(), 4);
-    let newest = ask(&edge, "/a", &[("x-user", "19")]).await;
+    let newest = edge.get_with("/a", &[("x-user", "19")]).await;
     assert!(newest.cache_status().starts_with("fra-1; hit"), "{}", newest.cache_status());
 }
 
@@ -174,7 +178,7 @@ async fn answers_conditions_from_the_store() {
     // The first round is a miss: the client's condition must not be forwarded.
     for round in 0..2 {
         for (name, value, want) in rows {
-            let reply = ask(&edge, "/a", &[(name, value)]).await;
+            let reply = edge.get_with("/a", &[(name, value)]).await;
             assert_eq!(reply.status.as_u16(), want, "{round}: {name}: {value}");
             assert_eq!(reply.header("etag"), Some("\"v1\""));
             assert_eq!(reply.body.is_empty(), want == 304);
@@ -193,7 +197,7 @@ async fn cuts_ranges_from_stored_and_arriving_bodies() {
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     edge.get("/warm").await;
 
-    let cold = ask(&edge, "/cold", &[("range", "bytes=2-4")]).await;
+    let cold = edge.get_with("/cold", &[("range", "bytes=2-4")]).await;
     assert_eq!((cold.status.as_u16(), cold.text()), (206, "234"));
     assert!(origin.requests("/cold")[0].header("range").is_none(), "the whole is fetched");
 
@@ -209,21 +213,21 @@ async fn cuts_ranges_from_stored_and_arriving_bodies() {
         ("lines=1-2", 200, None, "0123456789"),
     ];
     for (range, status, content_range, body) in rows {
-        let reply = ask(&edge, "/warm", &[("range", range)]).await;
+        let reply = edge.get_with("/warm", &[("range", range)]).await;
         assert_eq!((reply.status.as_u16(), reply.text()), (status, body), "{range}");
         assert_eq!(reply.header("content-range"), content_range, "{range}");
     }
     let long = "0123456789".repeat(100);
     origin.script("/long", ok(long).header("cache-control", "max-age=60"));
     edge.get("/long").await;
-    let several = ask(&edge, "/long", &[("range", "bytes=0-1,998-999")]).await;
+    let several = edge.get_with("/long", &[("range", "bytes=0-1,998-999")]).await;
     assert_eq!(several.status, 206);
     let content_type = several.header("content-type").unwrap();
     assert!(content_type.starts_with("multipart/byteranges; boundary="), "{content_type}");
     let part = "Content-Range: bytes 998-999/1000\r\n\r\n89\r\n";
     assert!(several.text().contains(part), "{}", several.text());
     let unless = [("range", "bytes=0-1"), ("if-range", "\"v0\"")];
-    assert_eq!(ask(&edge, "/warm", &unless).await.status, 200);
+    assert_eq!(edge.get_with("/warm", &unless).await.status, 200);
     assert_eq!(origin.count("/warm"), 1);
 }
 
@@ -258,7 +262,7 @@ async fn forwards_ranges_of_private_responses() {
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     for _ in 0..2 {
-        let part = ask(&edge, "/a", &[("range", "bytes=2-4")]).await;
+        let part = edge.get_with("/a", &[("range", "bytes=2-4")]).await;
         assert_eq!((part.status.as_u16(), part.text()), (206, "234"));
     }
     assert_eq!(origin.count("/a"), 3, "the whole once, when nobody knew that it is private");

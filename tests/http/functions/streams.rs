@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use meridian_tests::client::{Client, get};
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok};
 
-use crate::functions::{ask, edge};
+use crate::functions::edge;
 
 const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 
@@ -62,7 +62,7 @@ async fn created_bodies_are_compressed_unless_they_may_have_secrets() {
         let (path, script) = (format!("/{row}"), ok(encoded.clone()));
         let script = script.header("content-type", "text/html").header("content-encoding", "gzip");
         origin.script(&path, script.header("cache-control", control));
-        let reply = ask(&edge, &path, &headers).await;
+        let reply = edge.get_with(&path, &headers).await;
         assert_eq!(reply.header("content-encoding"), is_compressed.then_some("gzip"), "{row}");
         if is_compressed {
             assert_eq!(reply.header("vary"), Some("Accept-Encoding"));
@@ -81,7 +81,7 @@ async fn a_body_that_is_passed_on_keeps_its_encoding() {
     let encoded = read_all(GzEncoder::new(&b"hello"[..], Compression::fast()));
     origin.script("/a", ok(encoded.clone()).header("content-encoding", "gzip"));
     let (edge, _file) = edge(&origin, code, "").await;
-    let reply = ask(&edge, "/a", &[GZIP]).await;
+    let reply = edge.get_with("/a", &[GZIP]).await;
     assert_eq!((reply.header("content-encoding"), &reply.body[..]), (Some("gzip"), &encoded[..]));
 }
 

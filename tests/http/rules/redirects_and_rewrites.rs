@@ -6,22 +6,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use http::Method;
 use meridian_config::edge::disk::Disk;
 use meridian_config::units::ByteSize;
-use meridian_tests::client::{Client, Reply};
+use meridian_tests::client::Client;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ReceivedRequest, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 
 use crate::caching::purges::{Followed, followed};
-use crate::caching::shield::{statuses, tiers};
+use crate::caching::shield::tiers;
 use crate::rules::rules;
 
 /// What clients see below `/a/` is below `/b/` at the origin.
 const REWRITE: &str = "[[rule]]\nname = 'move'\nrewrite = '/b/$1'\nwhen = { path = ['/a/*'] }";
-
-fn is_hit(reply: &Reply) -> bool {
-    reply.cache_status().starts_with("fra-1; hit")
-}
 
 /// Answers with the number of the content, which the test changes.
 fn versioned(origin: &ScriptedOrigin, path: &str) -> Arc<AtomicUsize> {
@@ -96,7 +92,7 @@ async fn origins_get_the_rewritten_path() {
         for (path, body, field) in rows {
             let reply = edge.get(path).await;
             assert_eq!((reply.text(), reply.header("x-index")), (body, field), "{path}");
-            assert_eq!(is_hit(&reply), is_stored, "{path}: {}", reply.cache_status());
+            assert_eq!(reply.is_hit(), is_stored, "{path}: {}", reply.cache_status());
         }
     }
     let explained = Client::get(&format!("{}/v1/explain?url=/app/one", edge.admin())).await.json();
@@ -107,7 +103,7 @@ async fn origins_get_the_rewritten_path() {
     // An unsafe request changes what is behind the path, for all clients.
     let url = format!("{}/app/one", edge.url());
     Client::request(Method::POST, &url, &[], "x".into()).await;
-    assert!(!is_hit(&edge.get("/app/one").await));
+    assert!(!edge.get("/app/one").await.is_hit());
 }
 
 #[tokio::test]
@@ -132,7 +128,7 @@ async fn purges_hold_for_both_paths() {
         for (number, (selector, takes)) in rows.into_iter().enumerate() {
             edge.get("/a/x?q=1").await;
             let before = edge.get("/a/x?q=1").await;
-            assert!(is_hit(&before), "{}", before.cache_status());
+            assert!(before.is_hit(), "{}", before.cache_status());
             version.fetch_add(1, Ordering::SeqCst);
             replica.purged(&format!("p{number}-{soft}"), selector, soft).await;
             let after = edge.get("/a/x?q=1").await;
@@ -150,7 +146,7 @@ async fn purges_of_both_paths_hold_through_a_shield() {
     let selectors = [r#"{"url":"/a/x"}"#, r#"{"prefix":"/a/"}"#, r#"{"url":"/b/x"}"#];
     for (number, selector) in selectors.into_iter().enumerate() {
         tiers.child.get("/a/x").await;
-        let before = statuses(&tiers.child.get("/a/x").await);
+        let before = tiers.child.get("/a/x").await.cache_statuses();
         assert!(before.contains("fra-1; hit"), "{selector}: {before}");
         let now = version.fetch_add(1, Ordering::SeqCst) + 1;
         // The shield first: what it has is no answer either when the child asks again.
@@ -201,7 +197,7 @@ async fn purges_of_both_paths_hold_on_disk_and_after_a_restart() {
         let asked = origin.count("/b/other");
         assert_eq!(edge.get("/a/x").await.text(), now.to_string(), "{selector}");
         let other = edge.get("/a/other").await;
-        assert!(is_hit(&other), "no purge names it: {}", other.cache_status());
+        assert!(other.is_hit(), "no purge names it: {}", other.cache_status());
         assert_eq!(origin.count("/b/other"), asked);
     }
 }

@@ -6,7 +6,7 @@ use meridian_tests::client::Client;
 use meridian_tests::origin::{ReceivedRequest, Script, ScriptedOrigin, ok, status};
 use meridian_tests::process::Signal;
 
-use crate::caching::shield::{SECRET, ask, node, statuses, tiers};
+use crate::caching::shield::{SECRET, ask, node, tiers};
 use crate::control_plane::mock_replica::Replica;
 
 const ANNA: (&str, &str) = ("cookie", "session=anna");
@@ -32,7 +32,7 @@ async fn a_rule_that_edits_vary_shares_no_users_page() {
         assert_eq!(ask(&tiers.child, path, &[ANNA]).await.text(), ANNA.1);
         let reply = tiers.child.get(path).await;
         assert_eq!((reply.text(), reply.header("vary")), ("stranger", Some("Accept-Encoding")));
-        assert!(statuses(&tiers.child.get(path).await).contains("fra-1; hit"));
+        assert!(tiers.child.get(path).await.cache_statuses().contains("fra-1; hit"));
     }
 }
 

@@ -6,7 +6,7 @@ use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use crate::caching::shield::{SECRET, Tiers, ask, statuses, tiers};
+use crate::caching::shield::{SECRET, Tiers, ask, tiers};
 use crate::control_plane::mock_replica::Replica;
 
 /// Tiers with a second origin, `staff`, which no site uses yet.
@@ -71,7 +71,7 @@ async fn a_child_without_the_new_guard_does_not_get_the_new_route() {
     wait_for_bypass(&tiers, true).await;
     put_rules(&tiers.below, guarded_route()).await;
     wait_for_bypass(&tiers, false).await;
-    assert!(statuses(&tiers.child.get("/page").await).starts_with("iad-1"));
+    assert!(tiers.child.get("/page").await.cache_statuses().starts_with("iad-1"));
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn other_ttls_and_client_headers_are_no_mismatch() {
         .await;
     tiers.origin.script("/page", ok("page"));
     let reply = tiers.child.get("/page").await;
-    assert!(statuses(&reply).starts_with("iad-1; fwd=uri-miss"), "{reply:?}");
+    assert!(reply.cache_statuses().starts_with("iad-1; fwd=uri-miss"), "{reply:?}");
     assert_eq!(reply.header("x-new"), None);
 }
 

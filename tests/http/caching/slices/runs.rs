@@ -14,10 +14,10 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{SLICE, asked, is_hit, range};
+use super::{SLICE, asked, range};
 use crate::caching::origin_file::{File, bytes};
 use crate::caching::purges::{Followed, followed};
-use crate::caching::shield::{statuses, tiers};
+use crate::caching::shield::tiers;
 
 /// The defaults at a 16th of their size.
 fn scale_down(edge: &mut Edge) {
@@ -72,7 +72,7 @@ async fn a_crowd_fills_a_file_above_max_body_with_one_request() {
         assert!(reply.status == 200 && reply.body == content, "{}", reply.cache_status());
     }
     let again = edge.get("/a").await;
-    assert!(is_hit(&again) && again.body == content);
+    assert!(again.is_hit() && again.body == content);
     assert_eq!((origin.count("/a"), origin.requests("/a")[0].header("range")), (1, None));
 }
 
@@ -85,7 +85,7 @@ async fn only_files_with_ranges_and_a_strong_validator_are_sliced() {
     for path in ["/weak", "/no-ranges", "/private"] {
         for _ in 0..2 {
             let reply = edge.get(path).await;
-            assert!(!is_hit(&reply) && reply.body == content, "{path}");
+            assert!(!reply.is_hit() && reply.body == content, "{path}");
         }
     }
     publish(&origin, "/text", &content.slice(..20 * SLICE), "\"v1\"")
@@ -114,7 +114,7 @@ async fn any_first_range_leads_to_slices() {
         let reply = range(&edge, &path, spec).await;
         assert!(reply.status == 206 && reply.body == content.slice(wanted), "{spec}");
         assert!(edge.get(&path).await.body == content, "{spec}");
-        assert!(is_hit(&edge.get(&path).await), "{spec}");
+        assert!(edge.get(&path).await.is_hit(), "{spec}");
     }
     assert_eq!(range(&edge, "/a", "99999999-").await.status, 416);
 }
@@ -235,7 +235,7 @@ async fn origins_may_ignore_or_shorten_ranges() {
     answer_first(&origin, short, &file);
     file.ignores_ranges();
     assert!(edge.get("/a").await.body == content);
-    assert!(is_hit(&edge.get("/a").await));
+    assert!(edge.get("/a").await.is_hit());
 }
 
 #[tokio::test]
@@ -307,7 +307,7 @@ async fn a_crowd_is_served_without_memory_for_a_slice() {
     let mut client = Client::http1(edge.url()).await.unwrap();
     let _hog = client.send_streaming(get("/hog")).await.unwrap();
     for reply in join_all((0..10).map(|_| edge.get("/a"))).await {
-        assert!(!is_hit(&reply) && reply.body == content, "{}", reply.cache_status());
+        assert!(!reply.is_hit() && reply.body == content, "{}", reply.cache_status());
     }
 }
 
@@ -339,7 +339,11 @@ async fn both_tiers_cache_slices() {
     assert!(tiers.child.get("/a").await.body == content);
     for (edge, hit) in [(&tiers.child, "fra-1; hit"), (&tiers.shield, "iad-1; hit")] {
         let reply = edge.get("/a").await;
-        assert!(statuses(&reply).contains(hit) && reply.body == content, "{}", statuses(&reply));
+        assert!(
+            reply.cache_statuses().contains(hit) && reply.body == content,
+            "{}",
+            reply.cache_statuses()
+        );
     }
     assert_eq!(asked(&tiers.origin, "/a", 0).len(), 80, "each slice once");
 }
