@@ -234,7 +234,9 @@ async fn converse(mut stream: TcpStream, state: &State) -> io::Result<()> {
         };
         let length: usize = field("content-length").map_or(0, |length| length.parse().unwrap());
         while unread.len() < end + length {
-            stream.read_buf(&mut unread).await?;
+            if stream.read_buf(&mut unread).await? == 0 {
+                return Ok(());
+            }
         }
         let body = String::from_utf8_lossy(&unread[end..end + length]).into_owned();
         unread.drain(..end + length);
@@ -248,6 +250,7 @@ async fn converse(mut stream: TcpStream, state: &State) -> io::Result<()> {
                 *state.shared.registrations.lock().unwrap() += 1;
                 ok(&format!(r#"{{"id":"fra-1","secret":"{SECRET}","beat_ms":50}}"#))
             }
+            "/v1/edges/fra-1" => "HTTP/1.1 204 No Content\r\n\r\n".to_owned(), // it unregisters
             _ if !knows => "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n".to_owned(),
             "/v1/edge/fra-1/ping" => {
                 let cursor = format!("c{}", state.shared.log.lock().unwrap().len());
@@ -265,6 +268,7 @@ async fn converse(mut stream: TcpStream, state: &State) -> io::Result<()> {
                 "HTTP/1.1 204 No Content\r\n\r\n".to_owned()
             }
             "/v1/edge/fra-1/beat" => "HTTP/1.1 204 No Content\r\n\r\n".to_owned(),
+            "/v1/edge/fra-1/peers" => ok(r#"{"peers":[],"shields":[]}"#),
             "/v1/edge/fra-1/stream" => {
                 return feed(stream, state, field("last-event-id")).await;
             }
