@@ -175,7 +175,8 @@ impl Cluster {
     }
 
     async fn ready(&mut self) {
-        let file = eventually("`up` is ready", WAIT_TIMEOUT, async || {
+        // Longer than the startup timeout of `up`, whose error names the node and shows its log.
+        let file = eventually("`up` is ready", WAIT_TIMEOUT * 4, async || {
             assert!(self.up.is_running(), "`meridian up` has ended:\n{}", self.up.stderr());
             // It writes the file first, and only then prints its addresses.
             read(&self.dir.join("cluster.json")).filter(|_| self.up.stdout().contains("\nReady "))
