@@ -9,10 +9,10 @@ mod static_files;
 mod test_command;
 mod traffic;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::cell::Cell;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{Method, StatusCode};
 use meridian_tests::client::Client;
 use meridian_tests::cluster::{Cluster, address};
@@ -177,50 +177,49 @@ async fn a_websocket_goes_through_to_the_origin() {
     }
 }
 
+/// Sends `count` requests on each connection, which must all succeed. Calls `on_response` with the
+/// number of responses so far.
+async fn send_requests(clients: &mut [Client], count: usize, on_response: impl Fn(usize)) {
+    let served = Cell::new(0);
+    join_all(clients.iter_mut().enumerate().map(async |(index, client)| {
+        for n in 0..count {
+            let reply = client.get_path(&format!("/styles.css?n={index}-{}", n % ENOUGH)).await;
+            assert_eq!(reply.status, 200, "{reply:?}");
+            served.set(served.get() + 1);
+            on_response(served.get());
+        }
+    }))
+    .await;
+}
+
 #[tokio::test]
 async fn clients_notice_nothing_of_an_edge_that_is_killed() {
     let mut cluster = Cluster::with_default_timeouts(&["--regions", "fra", "--edges", "2"]).await;
-    let (site, ends) = (cluster.file().site, Arc::new(AtomicBool::new(false)));
-    let (served, failures) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
-    let mut clients = JoinSet::new();
-    for client in 0..CLIENTS {
-        let (site, ends) = (site.clone(), Arc::clone(&ends));
-        let (served, failures) = (Arc::clone(&served), Arc::clone(&failures));
-        clients.spawn(async move {
-            let mut connection = Client::http1(&site).await.unwrap();
-            for n in 0.. {
-                let reply =
-                    connection.get_path(&format!("/styles.css?n={client}-{}", n % 50)).await;
-                if reply.status != 200 {
-                    failures.lock().unwrap().push(reply);
-                }
-                served.fetch_add(1, Ordering::Relaxed);
-                if ends.load(Ordering::Relaxed) {
-                    return;
-                }
-            }
-        });
+    let file = cluster.file();
+    let mut clients = Vec::new();
+    for _ in 0..CLIENTS {
+        clients.push(Client::http1(&file.site).await.unwrap());
     }
-    let more = async || {
-        let before = served.load(Ordering::Relaxed);
-        eventually("clients are served", WAIT_TIMEOUT, async || {
-            (served.load(Ordering::Relaxed) > before + CLIENTS * ENOUGH).then_some(())
+    for edge in &file.edges {
+        // The other clients have requests in flight at the kill.
+        send_requests(&mut clients, 2 * ENOUGH, |served| {
+            if served == CLIENTS * ENOUGH {
+                cluster.kill(&edge.name);
+            }
         })
         .await;
-    };
-    for name in ["fra-1", "fra-2"] {
-        more().await;
-        let killed = cluster.kill(name);
-        more().await;
-        cluster.wait_for_restart(&killed).await;
-        all_usable(&cluster).await;
+        let is_back = Cell::new(false);
+        let restart = async {
+            cluster.wait_for_restart(edge).await;
+            all_usable(&cluster).await;
+            is_back.set(true);
+        };
+        let traffic = eventually("the edge is back", WAIT_TIMEOUT * 3, async || {
+            send_requests(&mut clients, 3, |_| ()).await;
+            is_back.get().then_some(())
+        });
+        tokio::join!(restart, traffic);
     }
-    ends.store(true, Ordering::Relaxed);
-    while let Some(ended) = timeout(scaled(WAIT_TIMEOUT), clients.join_next()).await.unwrap() {
-        ended.unwrap();
-    }
-    let failures = failures.lock().unwrap();
-    assert!(failures.is_empty(), "{} of {served:?}: {:?}", failures.len(), failures.first());
 }
 
 /// Waits until the front door sends clients to both edges again.

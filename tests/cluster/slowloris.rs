@@ -5,9 +5,9 @@
 //! `MERIDIAN_SLOW_CLIENTS` sets their number; ten thousand need as many open files in this process
 //! and in the edge.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use meridian_config::units::ByteSize;
+use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_tests::cluster::address;
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
@@ -74,50 +74,39 @@ async fn slow_clients_delay_no_others_and_are_cut() {
     origin.script("/passed", ok("passed").header("cache-control", "no-store"));
     origin.script("/slow", ok("never"));
     let most = u32::try_from(clients + ROOM).unwrap();
-    let mut edge = EdgeProcess::start(&origin, |edge| {
-        edge.accept.max_connections = most.try_into().unwrap();
-        edge.accept.header_timeout = timer(6_000);
-        edge.accept.idle_timeout = timer(6_000);
-        edge.accept.min_rate = ByteSize::bytes(256);
-        edge.accept.rate_grace = timer(6_000);
-    })
-    .await;
-    let pid = edge.process().pid();
-    let before = read_proc_memory(pid, "VmRSS");
-
-    assert_eq!(edge.get("/kept").await.status, 200);
-    let began = Instant::now();
-    let mut slow = slow_clients(address(edge.url()), clients).await;
-    let (mut peak, mut highest, mut slowest) = (0.0_f64, 0, Duration::ZERO);
-    let mut answered = 0;
-    eventually("all of them are reclaimed", PATIENCE, async || {
-        let asked = Instant::now();
-        let kept = edge.get("/kept").await;
-        assert_eq!((kept.status.as_u16(), kept.text()), (200, "kept"));
-        let passed = edge.get("/passed").await;
-        assert_eq!((passed.status.as_u16(), passed.text()), (200, "passed"), "nobody is shed");
-        slowest = slowest.max(asked.elapsed());
-        let connections = edge.metric("edge_connections").await;
-        answered += usize::from(connections >= f64::from(most) / 2.0);
-        peak = peak.max(connections);
-        highest = highest.max(read_proc_memory(pid, "VmRSS"));
-        (peak > 0.0 && connections == 0.0).then_some(())
-    })
-    .await;
-    let took = began.elapsed();
-    let overdue = edge.metric("edge_connections_overdue_total").await;
-    println!(
-        "{clients} slow clients: at most {peak} open, {overdue} cut, all gone after {took:?}; \
-         meanwhile {answered} others had what is stored and what is not, the slowest pair took {slowest:?}; resident {} MiB before, {} MiB at most",
-        before >> 20,
-        highest >> 20
-    );
-    assert!(peak <= f64::from(most), "{peak} open");
-    assert!(peak >= f64::from(most) / 2.0, "only {peak} of them were open at once");
-    assert!(answered >= 5, "only {answered} were answered while the slow clients were connected");
-    let allowed = before + (clients as u64) * EACH + (64 << 20);
-    assert!(highest < allowed, "{highest} bytes resident, {allowed} allowed");
-    assert_eq!(edge.metric("edge_requests_in_flight").await, 0.0);
-    slow.abort_all();
-    while slow.join_next().await.is_some() {}
+    // No timeout fires at the first edge, so other clients are served while the slow ones are there.
+    for (timeout, is_cut) in [(HumanDuration::secs(300), false), (timer(3_000), true)] {
+        let mut edge = EdgeProcess::start(&origin, |edge| {
+            edge.accept.max_connections = most.try_into().unwrap();
+            edge.accept.header_timeout = timeout;
+            edge.accept.idle_timeout = timeout;
+            edge.accept.min_rate = ByteSize::bytes(256);
+            edge.accept.rate_grace = timeout;
+        })
+        .await;
+        let pid = edge.process().pid();
+        let allowed = read_proc_memory(pid, "VmRSS") + (clients as u64) * EACH + (64 << 20);
+        assert_eq!(edge.get("/kept").await.status, 200);
+        let mut slow = slow_clients(address(edge.url()), clients).await;
+        let mut rounds_in_crowd = 0;
+        let what = if is_cut { "all slow clients are cut" } else { "others are served meanwhile" };
+        eventually(what, PATIENCE, async || {
+            for name in ["kept", "passed"] {
+                let reply = edge.get(&format!("/{name}")).await;
+                assert_eq!((reply.status.as_u16(), reply.text()), (200, name));
+            }
+            let open = edge.metric("edge_connections").await;
+            assert!(open <= f64::from(most), "{open} open");
+            let resident = read_proc_memory(pid, "VmRSS");
+            assert!(resident < allowed, "{resident} bytes resident, {allowed} allowed");
+            rounds_in_crowd += usize::from(open >= f64::from(most) / 2.0);
+            let is_done = if is_cut { open == 0.0 } else { rounds_in_crowd == 5 };
+            is_done.then_some(())
+        })
+        .await;
+        if is_cut {
+            assert_eq!(edge.metric("edge_requests_in_flight").await, 0.0);
+        }
+        slow.shutdown().await;
+    }
 }

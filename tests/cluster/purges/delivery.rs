@@ -136,12 +136,7 @@ async fn writing_while_killing() {
     let control = Control::for_cluster(&cluster);
     let writers = Writers::start(std::slice::from_ref(&control), WRITERS);
     for _ in 0..DEATHS {
-        let before = control.history().await.len();
-        let what = "purges are accepted";
-        eventually(what, WAIT_TIMEOUT, async || {
-            (control.history().await.len() > before + WRITERS).then_some(())
-        })
-        .await;
+        writers.wait_for_more(WRITERS + 1).await;
         let killed = cluster.kill("control-1");
         cluster.wait_for_restart(&killed).await;
     }

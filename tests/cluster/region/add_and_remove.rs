@@ -9,6 +9,7 @@ use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::wait::{WAIT_TIMEOUT, eventually, pause};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -16,6 +17,9 @@ use crate::region::owners::assert_local_hit;
 
 /// How long a removed region still answers clients that were sent there.
 const DRAIN: Duration = Duration::from_secs(1);
+
+/// Between two requests of a client. Without it, clients take the CPU from the starting edges.
+const THINK_TIME: Duration = Duration::from_millis(20);
 
 async fn region(cluster: &Cluster, words: &[&str]) -> ProcessOutput {
     let dir = cluster.dir().to_str().unwrap();
@@ -58,6 +62,7 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
             while !stop.load(Ordering::Relaxed) {
                 assert_eq!(from_sydney(&front).await.1, "new");
                 asked.fetch_add(1, Ordering::Relaxed);
+                pause(THINK_TIME).await;
             }
         });
     }
@@ -71,11 +76,9 @@ async fn new_regions_get_clients_only_while_they_are_ready() {
         assert_local_hit(edge, "/page").await;
         assert_eq!(Client::get(&format!("{}/page", edge.url)).await.text(), "new");
     }
-    meridian_tests::wait::eventually(
-        "clients from Sydney are served there",
-        meridian_tests::wait::WAIT_TIMEOUT,
-        async || is_there(&from_sydney(&front).await.0).then_some(()),
-    )
+    eventually("clients from Sydney are served there", WAIT_TIMEOUT, async || {
+        is_there(&from_sydney(&front).await.0).then_some(())
+    })
     .await;
     let again = region(&cluster, &["syd", "add"]).await;
     assert_eq!(again.status.code(), Some(2), "{again:?}");

@@ -1,9 +1,7 @@
 //! Failures of edges and whole regions, even with the leader: clients move to other regions in
 //! time.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
+use futures_util::future::join_all;
 use http::Method;
 use meridian_tests::client::{Client, metric};
 use meridian_tests::cluster::Cluster;
@@ -11,7 +9,6 @@ use meridian_tests::control::Control;
 use meridian_tests::process::{Process, freeze};
 use meridian_tests::site::Site;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
-use tokio::task::JoinSet;
 
 /// Concurrent clients.
 const CLIENTS: usize = 4;
@@ -134,55 +131,58 @@ async fn clients_are_steered_while_replicas_have_lost_all_edges() {
     is_steered_to(&cluster, "fra", "fra").await;
 }
 
-#[tokio::test]
-async fn killed_edges_fail_only_requests_in_flight() {
-    let site = Site::small();
-    let mut cluster =
-        Cluster::with_default_timeouts(&[site.argument(), "--regions", "iad,fra"]).await;
-    is_steered_to(&cluster, "fra", "fra").await;
-    let front = cluster.file().front;
-    let (served, failed) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let mut clients = JoinSet::new();
-    for _ in 0..CLIENTS {
-        let (front, served, failed) = (front.clone(), Arc::clone(&served), Arc::clone(&failed));
-        clients.spawn(async move {
-            loop {
-                let edge = steered(&front, "fra").await.expect("the front door answers");
-                let reply = Client::try_get(&edge).await;
-                let count =
-                    if reply.is_ok_and(|reply| reply.status == 200) { &served } else { &failed };
-                count.fetch_add(1, Ordering::Relaxed);
-            }
-        });
-    }
-    let served_more = async |than: usize| {
-        eventually("clients are served", WAIT_TIMEOUT, async || {
-            assert_eq!(clients.len(), CLIENTS);
-            (served.load(Ordering::Relaxed) > than).then_some(())
-        })
-        .await;
-    };
-    served_more(50).await;
-    let killed = cluster.kill("fra-1");
-    served_more(served.load(Ordering::Relaxed) + 200).await;
-    cluster.wait_for_restart(&killed).await;
-    served_more(served.load(Ordering::Relaxed) + 200).await;
-    // Requests in flight, and those sent in the milliseconds before the failure is noticed. A front
-    // door that waits for missing heartbeats would send hundreds there.
-    let failed = failed.load(Ordering::Relaxed);
-    assert!(failed <= 10 * CLIENTS, "{failed} failed");
-}
-
-#[tokio::test]
-async fn the_front_door_notices_a_killed_edge_by_itself() {
-    let site = Site::small();
-    let mut cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra", "--direct"]).await;
+/// Starts edges in `iad` and `fra`. Their links are direct, so that `up` can be frozen.
+async fn start_monitored_edges(site: &Site) -> Cluster {
+    let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra", "--direct"]).await;
     let edge = cluster.edge("fra");
     eventually("the front door has connected to the edge", WAIT_TIMEOUT, async || {
         (metric(edge.admin(), "edge_connections").await > 0.0).then_some(())
     })
     .await;
     is_steered_to(&cluster, "fra", "fra").await;
+    cluster
+}
+
+/// Each client from `fra` follows `count` redirects, which must all lead to a response.
+async fn assert_clients_are_served(front: &str, count: usize) {
+    join_all((0..CLIENTS).map(async |_| {
+        for _ in 0..count {
+            let url = steered(front, "fra").await.expect("the front door answers");
+            assert_eq!(Client::get(&url).await.status, 200, "{url}");
+        }
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn no_request_fails_once_a_killed_edge_is_noticed() {
+    let site = Site::small();
+    let mut cluster = start_monitored_edges(&site).await;
+    let front = cluster.file().front;
+    assert_clients_are_served(&front, 15).await;
+
+    let frozen = freeze(cluster.up().pid()); // delays the restart
+    let killed = cluster.kill("fra-1");
+    is_steered_to(&cluster, "fra", "iad").await;
+    assert_clients_are_served(&front, 50).await;
+
+    drop(frozen);
+    eventually("clients return to the restarted edge", WAIT_TIMEOUT, async || {
+        assert_clients_are_served(&front, 1).await;
+        (steered(&front, "fra").await? == format!("{}/style.css", killed.url)).then_some(())
+    })
+    .await;
+    assert_clients_are_served(&front, 50).await;
+    cluster.wait_for_restart(&killed).await;
+
+    let log = std::fs::read_to_string(cluster.dir().join("log/front.log")).unwrap();
+    assert!(log.contains("refuses=true"), "it must not wait for missing heartbeats: {log}");
+}
+
+#[tokio::test]
+async fn the_front_door_notices_a_killed_edge_by_itself() {
+    let site = Site::small();
+    let mut cluster = start_monitored_edges(&site).await;
     // No replica can report the edge as down, and `up` cannot restart it.
     let frozen = [cluster.file().node("control-1").pid.unwrap(), cluster.up().pid()].map(freeze);
     let killed = cluster.kill("fra-1");
@@ -190,5 +190,5 @@ async fn the_front_door_notices_a_killed_edge_by_itself() {
     drop(frozen);
     cluster.wait_for_restart(&killed).await;
     is_steered_to(&cluster, "fra", "fra").await;
-    assert_eq!(Client::get(&format!("{}/style.css", edge.url)).await.status, 200);
+    assert_eq!(killed.get("/style.css").await.status, 200);
 }

@@ -2,6 +2,8 @@
 
 mod cookies_and_preconditions;
 
+use std::time::Instant;
+
 use http::Method;
 use http_body_util::BodyExt;
 use meridian_config::edge::resilience::FirstByte;
@@ -28,11 +30,15 @@ async fn a_304_freshens_a_stale_response() {
     });
     let edge = EdgeProcess::start(&origin, |_| {}).await;
     assert_eq!(edge.get("/a").await.header("x-round"), Some("1"));
+    let began = Instant::now();
     let second = edge.get("/a").await;
     assert_eq!(second.text(), "body");
     assert_eq!(second.header("x-round"), Some("2"), "a 304 updates stored fields (§3.2)");
-    let want = "fra-1; fwd=stale; fwd-status=304; stored; ttl=60";
-    assert_eq!(second.cache_status(), want);
+    let (outcome, ttl) = second.cache_status().split_once("; ttl=").unwrap();
+    assert_eq!(outcome, "fra-1; fwd=stale; fwd-status=304; stored");
+    // The duration of the fetch counts as age.
+    let min_ttl = 60 - began.elapsed().as_secs();
+    assert!((min_ttl..=60).contains(&ttl.parse().unwrap()), "{second:?}");
     let third = edge.get("/a").await;
     assert!(third.cache_status().starts_with("fra-1; hit"), "{}", third.cache_status());
     assert_eq!(origin.count("/a"), 2);

@@ -9,6 +9,7 @@ mod site_mismatch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use http::Method;
 use meridian_config::edge::{Edge, RangeFill};
@@ -290,10 +291,12 @@ async fn a_second_tier_does_not_extend_freshness() {
         ok("page").header("cache-control", lifetime).header("surrogate-key", "red")
     };
     tiers.origin.script("/aged", page("max-age=60").header("age", "20"));
+    let began = Instant::now();
     tiers.shield.get("/aged").await;
     let reply = tiers.child.get("/aged").await;
     let age: u64 = reply.header("age").unwrap().parse().unwrap();
-    assert!((20..30).contains(&age), "{age}");
+    // Each tier adds the duration of its fetch, and may round up.
+    assert!((20..=22 + began.elapsed().as_secs()).contains(&age), "{age}");
     let explain = async |path: &str| {
         let url = format!("{}/v1/explain?url={path}", tiers.child.admin());
         Client::get(&url).await.json()["stored"][0].clone()

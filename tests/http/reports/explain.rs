@@ -1,5 +1,7 @@
 //! `explain` predicts the next request correctly.
 
+use std::time::Instant;
+
 use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
@@ -126,13 +128,15 @@ async fn explains_the_computation_of_ages() {
         answer.header("cache-control", "max-age=60, stale-if-error=30, stale-while-revalidate=20"),
     );
     let edge = EdgeProcess::start(&origin, |_| {}).await;
+    let began = Instant::now();
     edge.get("/a").await;
+    let delay = began.elapsed().as_secs(); // counts as age
     let reported = explained(&edge, "/a", &[]).await;
     let stored = &reported["stored"][0];
     let number = |name: &str| stored[name].as_u64().unwrap();
     assert_eq!(stored["lifetime_from"], "max-age");
-    assert_eq!(number("initial_age_seconds"), 10);
-    assert!(number("apparent_age_seconds") <= 1, "{reported:#}");
+    assert!((10..=10 + delay).contains(&number("initial_age_seconds")), "{reported:#}");
+    assert!(number("apparent_age_seconds") <= 1 + delay, "{reported:#}");
     let left = 60 - number("age_seconds");
     for (name, more) in [("stale_while_revalidate", 20), ("stale_if_error", 30)] {
         let until = number(&format!("{name}_ends_in_seconds"));
@@ -162,15 +166,15 @@ async fn reports_why_an_answer_was_not_stored() {
         ("/private", ok("a").header("cache-control", "private"), "private"),
         (
             "/cookie",
-            ok("a").header("cache-control", "max-age=9").header("set-cookie", "a=b"),
+            ok("a").header("cache-control", "max-age=600").header("set-cookie", "a=b"),
             "set-cookie",
         ),
-        ("/vary", ok("a").header("cache-control", "max-age=9").header("vary", "*"), "vary-any"),
+        ("/vary", ok("a").header("cache-control", "max-age=600").header("vary", "*"), "vary-any"),
         ("/silent", ok("a"), "no-lifetime"),
-        ("/large", ok(large).header("cache-control", "max-age=9"), "max-body"),
+        ("/large", ok(large).header("cache-control", "max-age=600"), "max-body"),
         (
             "/edge",
-            ok("a").header("cache-control", "max-age=9").header("vary", "via"),
+            ok("a").header("cache-control", "max-age=600").header("vary", "via"),
             "vary-by-edge",
         ),
     ];
@@ -183,7 +187,7 @@ async fn reports_why_an_answer_was_not_stored() {
         assert_eq!(reported["not_stored"]["reason"], want, "{path}: {reported:#}");
         assert!(reported["not_stored"]["seconds_ago"].as_u64().unwrap() < 60);
     }
-    origin.script("/kept", ok("a").header("cache-control", "max-age=9"));
+    origin.script("/kept", ok("a").header("cache-control", "max-age=600"));
     edge.get("/kept").await;
     assert_eq!(explained(&edge, "/kept", &[]).await["not_stored"], Value::Null);
 }

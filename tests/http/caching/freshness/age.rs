@@ -47,7 +47,8 @@ async fn uses_the_first_valid_age() {
 async fn caches_origins_with_slow_clocks_and_explains_it() {
     let origin = ScriptedOrigin::start().await;
     let edge = EdgeProcess::start(&origin, |_| {}).await;
-    let behind = SystemTime::now() - Duration::from_secs(900);
+    let began = SystemTime::now();
+    let behind = began - Duration::from_secs(900);
     let answer = ok("a")
         .header("date", &httpdate::fmt_http_date(behind))
         .header("cache-control", "max-age=600");
@@ -61,7 +62,9 @@ async fn caches_origins_with_slow_clocks_and_explains_it() {
         let url = format!("{}/v1/explain?url={path}", edge.admin());
         let explained = Client::get(&url).await.json();
         let behind = explained["stored"][0]["clock_behind_seconds"].as_u64().unwrap();
-        assert!(behind.abs_diff(want) <= 2, "{path}: {explained}");
+        // `Date` has whole seconds, and was set before the fetch.
+        let max_error = 1 + began.elapsed().unwrap().as_secs();
+        assert!(behind.abs_diff(want) <= max_error, "{path}: {explained}");
     }
 }
 

@@ -49,7 +49,7 @@ async fn latency_counts_from_when_a_request_was_due() {
     );
     // Negative control: a closed loop does not see the delay.
     let shortest = closed.latency.iter().map(|one| one.curve[0].1).fold(f64::MAX, f64::min);
-    assert!(shortest < 0.18 && closed.tool.queued == 0, "{closed:?}");
+    assert!(shortest < closed.duration_seconds / 4.0 && closed.tool.queued == 0, "{closed:?}");
 }
 
 #[tokio::test]
