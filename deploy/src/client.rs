@@ -38,6 +38,7 @@ use crate::client::error::ClientError;
 pub(crate) mod base_address;
 pub(crate) mod command_trace;
 pub(crate) mod error;
+pub(crate) mod retry;
 
 /// Timeout of a call, including connecting; longer than the nodes' own timeouts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

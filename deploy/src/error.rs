@@ -14,7 +14,7 @@ use meridian_load::error::LoadError;
 
 use crate::client::error::ClientError;
 use crate::cluster::ClusterError;
-use crate::commands::start::up::error::UpError;
+use crate::commands::up::error::UpError;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]

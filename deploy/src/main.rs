@@ -37,15 +37,13 @@ use meridian_control_node::reload::Reloader;
 
 use crate::cli::node::EdgeArgs;
 use crate::cli::{Cli, Command};
-use crate::commands::cluster::identity::join;
-use crate::commands::cluster::{backup, certificate, check, identity, region, reload, upgrade};
-use crate::commands::content::{access, config, function, publish, seed, site};
-use crate::commands::local::{browse, logs, stop, trust};
-use crate::commands::measure::{demo, load, net, traffic};
-use crate::commands::node::run::reload::load_config;
-use crate::commands::node::{console, edge_flags, run};
-use crate::commands::other::{api, install};
-use crate::commands::start::{explain, manual, purge, status, up};
+use crate::commands::run::edge_flags;
+use crate::commands::run::reload::load_config;
+use crate::commands::{
+    api, backup, certificate, check, config, console, demo, explain, function, identity, init,
+    install, invite, join, load, logs, manual, net, node, open, outage, password, publish, purge,
+    region, reload, restore, run, seed, sign, site, status, stop, traffic, trust, up, upgrade,
+};
 use crate::error::{CommandError, error_chain};
 use crate::output::{print_notice, write_text};
 
@@ -106,7 +104,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Hold(args) => run::run_hold(&args),
         Command::Api(args) => api::print_openapi(&args),
         Command::Status(args) => status::run_status(&args),
-        Command::Open(args) => browse::run_open(&args),
+        Command::Open(args) => open::run_open(&args),
         Command::Console(args) => console::run_console(&args, status::console_check::check_cluster),
         Command::Trust(args) => trust::trust(&args.stores),
         Command::Untrust(args) => trust::untrust(&args.stores),
@@ -114,14 +112,14 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Stop(args) => stop::stop(&args),
         Command::Explain(args) => explain::explain(&args),
         Command::Traffic(args) => traffic::run_traffic(&args),
-        Command::Outage(args) => traffic::outage::run_outage(&args),
-        Command::Sign(args) => access::sign(&args),
-        Command::Password(args) => access::hash_password(&args),
+        Command::Outage(args) => outage::run_outage(&args),
+        Command::Sign(args) => sign::sign(&args),
+        Command::Password(args) => password::hash_password(&args),
         Command::Region(args) => region::run_region(&args),
-        Command::Init(args) => join::init_cluster(&args),
-        Command::Invite(args) => join::manage::invite_node(&args),
+        Command::Init(args) => init::init_cluster(&args),
+        Command::Invite(args) => invite::invite_node(&args),
         Command::Join(args) => join::join_cluster(&args),
-        Command::Node(args) => join::manage::manage_nodes(&args),
+        Command::Node(args) => node::manage_nodes(&args),
         Command::Check(args) => check::run_check(&args),
         Command::Reload(args) => reload::run_reload(&args),
         Command::Upgrade(args) => upgrade::run_upgrade(&args),
@@ -137,7 +135,7 @@ fn dispatch(command: Command) -> Result<(), CommandError> {
         Command::Function(args) => function::run_function(&args),
         Command::Certificate(args) => certificate::run_certificate(&args),
         Command::Backup(args) => backup::backup(&args),
-        Command::Restore(args) => backup::restore::restore(&args),
+        Command::Restore(args) => restore::restore(&args),
         Command::Demo(args) => demo::demo(&args),
         Command::Completions(args) => install::print_completions(&args),
         Command::Man(args) => install::write_man_pages(&args),

@@ -168,7 +168,7 @@ mod tests {
     use meridian_control_wire::selector::Selector;
 
     use super::{parse_url, prefix_selectors, selector_warning, tag_selector, url_selectors};
-    use crate::commands::start::purge::format::format_selectors;
+    use crate::commands::purge::format::format_selectors;
 
     /// What `meridian purge` prints for the selectors, or the error.
     fn shown(selectors: Result<Vec<Selector>, String>) -> String {

@@ -16,7 +16,7 @@ use meridian_control_node::trace_context::{TraceContext, write_headers};
 use crate::cli::config::ConfigCommand;
 use crate::cli::function::FunctionCommand;
 use crate::cli::{Command, VERSION};
-use crate::commands::node::run::traces::FLUSH_TIMEOUT;
+use crate::commands::run::traces::FLUSH_TIMEOUT;
 use crate::error::CommandError;
 use crate::output::print_notice;
 

@@ -1,0 +1,210 @@
+//! The report of a demo: one self-contained page without scripts.
+//!
+//! # Invariants
+//! - Text of the report is escaped: it never becomes markup.
+
+use meridian_load::page::plot::{Colour, Curve, Plot, render_plots};
+use meridian_load::page::scale::{Scale, format_number};
+use meridian_load::page::{escape_html, render_document, render_section};
+
+use crate::commands::demo::edge_stats::BREAKER_STATES;
+use crate::commands::demo::report::{Check, Report, Sample, Step, Verdict};
+
+/// A line of a plot: its colour, name and value.
+type Series = (Colour, &'static str, fn(&Sample) -> Option<f64>);
+
+const RESPONSES: [Series; 4] = [
+    (Colour::REQUESTS, "all", |sample| Some(sample.requests as f64)),
+    (Colour::HITS, "fresh", |sample| Some(sample.hits as f64)),
+    (Colour::STALE, "stale", |sample| Some(sample.stale as f64)),
+    (Colour::ERRORS, "errors", |sample| Some(sample.errors as f64)),
+];
+
+const ATTEMPTS: [Series; 1] = [(Colour::ATTEMPTS, "", |sample| Some(sample.attempts as f64))];
+
+const BREAKER: [Series; 1] = [(Colour::ERRORS, "", |sample| {
+    BREAKER_STATES.iter().position(|state| *state == sample.breaker).map(|at| at as f64)
+})];
+
+const LATENCIES: [Series; 3] = [
+    (Colour::REQUESTS, "p50", |sample| sample.p50_ms),
+    (Colour::ERRORS, "p99", |sample| sample.p99_ms),
+    (Colour::HITS, "p99, stored", |sample| sample.stored_p99_ms),
+];
+
+const WAITING: [Series; 2] = [
+    (Colour::ATTEMPTS, "in flight", |sample| Some(sample.in_flight as f64)),
+    (Colour::STALE, "waiting", |sample| Some(sample.queue as f64)),
+];
+
+const RESOURCES: [Series; 2] = [
+    (Colour::REQUESTS, "connections", |sample| Some(sample.connections as f64)),
+    (Colour::HITS, "tasks", |sample| Some(sample.tasks as f64)),
+];
+
+/// A line is broken where there are no samples for this many seconds.
+const MAX_GAP: f64 = 2.5;
+
+pub(crate) fn render(report: &Report) -> String {
+    let summary = if report.ok { "All claims hold." } else { "Some claims failed." };
+    let is_measured = |check: &Check| check.verdict == Verdict::Measured;
+    let note = if report.verdicts.iter().any(is_measured) {
+        " Times depend on the machine: they are measured, not judged."
+    } else {
+        ""
+    };
+    let charts = if report.timeline.is_empty() {
+        String::new()
+    } else {
+        render_section("Second by second", &render_plots(&build_plots(report)))
+    };
+    let body = format!(
+        "<p>{about}</p>\n<p class=\"{class}\">{summary}</p>\n{verdicts}<p class=\"soft\">{note}</p>\n\
+         {charts}{steps}",
+        about = escape_html(&report.about),
+        class = if report.ok { "ok" } else { "failed" },
+        verdicts = render_checks(&report.verdicts),
+        steps = render_section("What was done", &render_steps(&report.marks)),
+    );
+    render_document(&format!("meridian demo {}", report.demo), &body)
+}
+
+fn render_checks(checks: &[Check]) -> String {
+    let row = |check: &Check| {
+        let class = match check.verdict {
+            Verdict::Ok => "ok",
+            Verdict::Failed => "failed",
+            Verdict::Measured => "soft",
+        };
+        format!(
+            "<tr><td class=\"words {class}\">{}</td><td class=\"words\">{}</td><td>{}</td>\
+             <td class=\"soft\">{}</td></tr>\n",
+            check.verdict.text(),
+            escape_html(&check.claim),
+            escape_html(&check.measured),
+            escape_html(&check.limit)
+        )
+    };
+    format!(
+        "<table class=\"verdicts\"><thead><tr><th class=\"words\">verdict</th>\
+         <th class=\"words\">claim</th><th>measured</th><th>limit</th></tr></thead><tbody>\n\
+         {}</tbody></table>\n",
+        checks.iter().map(row).collect::<String>()
+    )
+}
+
+fn render_steps(steps: &[Step]) -> String {
+    let row = |step: &Step| {
+        let phase = escape_html(&step.phase);
+        let description = escape_html(&step.text);
+        format!(
+            "<tr><td>{:.1} s</td><td class=\"words\"><b>{phase}</b> {description}</td></tr>\n",
+            step.at
+        )
+    };
+    let rows: String = steps.iter().map(row).collect();
+    format!("<table class=\"steps\"><tbody>\n{rows}</tbody></table>\n")
+}
+
+fn build_plots(report: &Report) -> [Plot<'static>; 6] {
+    let linear_scale = |series: &[Series]| {
+        let values =
+            series.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
+        Scale::linear(values)
+    };
+    let plot = |title, series: &[Series]| plot(report, title, series, linear_scale(series));
+    let times =
+        LATENCIES.iter().flat_map(|(_, _, metric)| report.timeline.iter().filter_map(metric));
+    let mut breaker = plot("Worst state of a breaker", &BREAKER);
+    breaker.y_axis = (Scale::Linear(3.0), |state| {
+        let names = BREAKER_STATES.iter().zip(0_u8..);
+        let mut names = names.filter(|(_, at)| (f64::from(*at) - state).abs() < 0.5);
+        names.next().map_or_else(String::new, |(name, _)| (*name).to_owned())
+    });
+    for line in &mut breaker.lines {
+        line.points = to_staircase(&line.points);
+    }
+    [
+        plot("Responses per second", &RESPONSES),
+        plot("Attempts at the origin per second", &ATTEMPTS),
+        breaker,
+        self::plot(report, "Latency in milliseconds", &LATENCIES, Scale::log10(times)),
+        plot("Requests of the edges to the origin", &WAITING),
+        plot("Resources of the edges", &RESOURCES),
+    ]
+}
+
+/// Converts points to a step line: states are discrete, so they are not interpolated.
+fn to_staircase(points: &[(f64, Option<f64>)]) -> Vec<(f64, Option<f64>)> {
+    let later = points.iter().skip(1);
+    let step = |((at, before), (until, value)): (&(f64, Option<f64>), &(f64, _))| {
+        [(*at, before.and(*value)), (*until, *value)]
+    };
+    points.iter().take(1).copied().chain(points.iter().zip(later).flat_map(step)).collect()
+}
+
+/// A plot over time, with a marker for each phase.
+fn plot(report: &Report, title: &'static str, series: &[Series], y_scale: Scale) -> Plot<'static> {
+    let samples = &report.timeline;
+    let ends =
+        samples.iter().map(|sample| sample.at).chain(report.marks.iter().map(|step| step.at));
+    let line = |(colour, name, metric): &Series| {
+        let mut points = Vec::with_capacity(samples.len());
+        let mut last = 0.0;
+        for sample in samples {
+            if sample.at - last > MAX_GAP {
+                points.push((last, None));
+            }
+            points.push((sample.at, metric(sample)));
+            last = sample.at;
+        }
+        Curve { colour: *colour, name: (*name).to_owned(), points, is_limit: false }
+    };
+    Plot {
+        title,
+        lines: series.iter().map(line).collect(),
+        x_axis: (Scale::Linear(ends.fold(1.0, f64::max)), |at| format!("{} s", format_number(at))),
+        y_axis: (y_scale, format_number),
+        marks: report.marks.iter().map(|step| (step.at, step.phase.clone())).collect(),
+        dot: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{render, to_staircase};
+    use crate::commands::demo::report::{Bound, Report, Sample};
+    use crate::output::Format;
+
+    #[test]
+    fn states_change_in_steps_and_are_not_known_in_gaps() {
+        let steps =
+            to_staircase(&[(1.0, Some(0.0)), (2.0, Some(3.0)), (2.0, None), (9.0, Some(1.0))]);
+        let known: Vec<_> =
+            steps.iter().map(|(at, state)| state.map(|state| (*at, state))).collect();
+        let expected = [(1.0, 0.0), (1.0, 3.0), (2.0, 3.0)].map(Some);
+        assert_eq!(known[..3], expected);
+        assert_eq!(known[3..], [None, None, None, Some((9.0, 1.0))]);
+    }
+
+    #[test]
+    fn contains_the_report_and_no_external_resource() {
+        let mut report = Report::new("outage", 2, Format::Json);
+        report.begin_phase("gone", "links <b> & \"such\" are cut").unwrap();
+        let breaker = "half-open".to_owned();
+        let sample =
+            Sample { at: 1.0, requests: 70, p99_ms: Some(3.0), breaker, ..Sample::default() };
+        report.add_sample(sample).unwrap();
+        report.check_count("nothing > everything", 0.0, Bound::Exactly(0.0));
+        report.finish();
+        let page = render(&report);
+        assert!(page.contains("links &lt;b&gt; &amp; &quot;such&quot; are cut"), "{page}");
+        assert!(page.contains("nothing &gt; everything"), "{page}");
+        assert!(page.contains("All claims hold.") && page.contains("<polyline"), "{page}");
+        assert!(page.contains(">half-open</text>"), "{page}");
+        assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
+        for outside in ["http:", "https:", "<script", "<link", "src=", "@import", "url("] {
+            assert!(!page.contains(outside), "{outside} in {page}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! `meridian demo outage URL`: which pages of the user's own site survive an outage of its origin.
+//!
+//! [`target`] the site · [`cdn`] an edge in front of it · [`link`] their connection · [`robots`] and [`crawl`] warm the
+//! cache · [`report`] the results · [`render`] their text and page
+//!
+//! # Invariants
+//! - Every status in the report is that of a real request. Only reasons and remaining times are the edge's forecast.
+//! - Everything runs in this process, so a signal leaves nothing behind.
+
+mod cdn;
+mod crawl;
+mod link;
+mod render;
+mod report;
+mod robots;
+mod target;
+
+use std::path::Path;
+use std::time::Duration;
+
+use meridian_config::units::HumanDuration;
+
+use crate::cli::demo::{DemoArgs, OwnSiteArgs};
+use crate::commands::demo::own_site::cdn::Cdn;
+use crate::commands::demo::own_site::crawl::{Crawl, Fetcher, crawl_site};
+use crate::commands::demo::own_site::report::{Report, Row};
+use crate::commands::demo::own_site::target::Target;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_file, write_result};
+
+const DEFAULT_REPORT: &str = "meridian-outage.html";
+const DAY: u64 = 86_400;
+const MAX_DURATION: HumanDuration = HumanDuration::secs(30 * DAY);
+
+pub(super) async fn run(url: &str, args: &DemoArgs) -> Result<(), CommandError> {
+    let site_args = &*args.own;
+    let after = args.own.after;
+    if after.max(site_args.max_time) > MAX_DURATION {
+        return Err(CommandError::Usage(format!(
+            "--after and --max-time must be at most {MAX_DURATION}"
+        )));
+    }
+    let target = Target::new(url, site_args)?;
+    let mut cdn = Cdn::start(&target, None)?;
+    print_notice(&format!(
+        "[warm] Requesting up to {} pages of {} and their assets through a local edge, at most {} per second.",
+        site_args.max_pages, target.server, site_args.rate
+    ));
+    let crawl = crawl_site(&cdn, &target, site_args).await?;
+    print_notice(&format!(
+        "[cut] Cutting the edge's link to the site. Requesting all {} URLs at once, and with a cache that is {after} older.",
+        crawl.resources.len()
+    ));
+    let mut rows = measure_outage(&mut cdn, &crawl, after.get()).await?;
+    cdn.stop().await?;
+
+    let last_resort = HumanDuration::secs((after.get().as_secs() / DAY + 1) * DAY);
+    let mut notes = crawl.notes;
+    if rows.iter().any(Row::is_lost) {
+        print_notice(&format!(
+            "[fix] Repeating this with last_resort = \"{last_resort}\" for the URLs that failed."
+        ));
+        let cdn = Cdn::start(&target, Some(last_resort))?;
+        notes.extend(measure_last_resort(cdn, &mut rows, crawl.interval, site_args).await?);
+    }
+    report::mark_lost_assets(&mut rows, &crawl.resources);
+    let report = Report::new(target.start.as_str(), after, last_resort, rows, notes);
+    write_result(&report, Format::from_flag(args.json), render::format_text)?;
+    let file = args.report.as_deref().unwrap_or(Path::new(DEFAULT_REPORT));
+    write_file(file, &render::format_page(&report))?;
+    print_notice(&format!("The report with every URL is in {}", file.display()));
+    Ok(())
+}
+
+async fn measure_outage(
+    cdn: &mut Cdn,
+    crawl: &Crawl,
+    after: Duration,
+) -> Result<Vec<Row>, CommandError> {
+    let paths: Vec<&str> = crawl.resources.iter().map(|resource| resource.path.as_str()).collect();
+    cdn.cut_link().await?;
+    let initial = cdn.observe_all(&paths).await?;
+    cdn.add_age(after).await?;
+    let later = cdn.observe_all(&paths).await?;
+    let all = crawl.resources.iter().zip(initial).zip(later);
+    Ok(all.map(|((resource, initial), later)| Row::new(resource, &initial, &later)).collect())
+}
+
+/// Fills in `with_last_resort` of the lost URLs. Returns a note if a limit left some of them out.
+async fn measure_last_resort(
+    mut cdn: Cdn,
+    rows: &mut [Row],
+    interval: Duration,
+    args: &OwnSiteArgs,
+) -> Result<Option<String>, CommandError> {
+    let mut fetcher = Fetcher::new(&cdn, interval, args.max_time);
+    let mut warmed = Vec::new();
+    let mut missed = 0;
+    for row in rows.iter_mut().filter(|row| row.is_lost()) {
+        match fetcher.fetch(&row.url).await {
+            Ok(response) if response.status == row.before => warmed.push(row),
+            _ => missed += 1,
+        }
+    }
+    let cause = fetcher.stopped.unwrap_or_else(|| "their second request failed".to_owned());
+    cdn.cut_link().await?;
+    cdn.add_age(args.after.get()).await?;
+    let paths: Vec<&str> = warmed.iter().map(|row| row.url.as_str()).collect();
+    let observations = cdn.observe_all(&paths).await?;
+    for (row, observation) in warmed.into_iter().zip(&observations) {
+        row.add_last_resort(observation);
+    }
+    cdn.stop().await?;
+    Ok((missed > 0)
+        .then(|| format!("URLs not measured with last_resort, because {cause}: {missed}.")))
+}

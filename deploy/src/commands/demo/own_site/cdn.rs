@@ -1,0 +1,167 @@
+//! An in-process edge that reaches the site only through a [`Link`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, HeaderName, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use meridian_config::edge::{Site, Upstream};
+use meridian_config::load::parse_unchecked;
+use meridian_config::origin_url::OriginRef;
+use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_wire::outage::{MAX_URLS, OutageQuery, OutageVerdicts, Verdict};
+use serde::de::DeserializeOwned;
+
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::demo::own_site::link::Link;
+use crate::commands::demo::own_site::target::Target;
+use crate::commands::site::test::edge::TestEdge;
+use crate::error::CommandError;
+
+/// Larger responses are skipped.
+pub(super) const MAX_BODY: ByteSize = ByteSize::mib(16);
+
+/// The origin settings. Retries are off, as they would exceed `--rate`; timeouts are long, so that
+/// a busy machine does not look like a failing origin.
+const UPSTREAM: &str = r#"
+name = "origin"
+connect_timeout = "30s"
+between_bytes_timeout = "30s"
+retry.enabled = false
+"#;
+
+pub(super) struct Cdn {
+    edge: TestEdge,
+    link: Link,
+    client: Client,
+    headers: HeaderMap,
+    /// The scheme and host of all URLs.
+    base: String,
+}
+
+/// A response from the edge.
+pub(super) struct Response {
+    pub(super) status: StatusCode,
+    headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+impl Response {
+    /// The value of the header `name`; empty if it is missing.
+    pub(super) fn read_header(&self, name: &str) -> String {
+        let value = self.headers.get(name).map(HeaderValue::as_bytes);
+        String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
+    }
+}
+
+/// The status of a request during the outage, and the edge's explanation.
+pub(super) struct Observation {
+    pub(super) status: u16,
+    pub(super) verdict: Verdict,
+}
+
+impl Cdn {
+    /// Starts the edge and its link. `last_resort` applies to all URLs, on top of the site's rules.
+    pub(super) fn start(
+        target: &Target,
+        last_resort: Option<HumanDuration>,
+    ) -> Result<Self, CommandError> {
+        let link = Link::open(target.server.address.as_str())
+            .map_err(|source| CommandError::System { action: "listen on a local port", source })?;
+        let upstream = Upstream {
+            authority: Some(target.server.address.clone()),
+            tls: target.server.tls.clone(),
+            ..parse_toml(UPSTREAM)?
+        };
+        let peers = parse_toml(&format!("{} = \"{}\"", upstream.name, link.address))?;
+        let site = adapt_site(&target.site, &OriginRef::Name(upstream.name.clone()), last_resort)?;
+        let edge = TestEdge::start_with(&site, None, |config| {
+            config.origin = vec![upstream];
+            config.peers = peers;
+            config.cache.max_body = MAX_BODY;
+        })?;
+        let scheme = if target.start.scheme() == "https" { "https" } else { "http" };
+        let headers = [
+            (USER_AGENT, concat!("meridian/", env!("CARGO_PKG_VERSION"), " (demo outage)")),
+            (ACCEPT, "text/html,*/*;q=0.8"),
+            (HeaderName::from_static("x-forwarded-proto"), scheme),
+        ];
+        Ok(Self {
+            client: edge
+                .listener
+                .clone()
+                .with_host(target.start.authority())
+                .with_max_size(MAX_BODY.to_usize()),
+            headers: headers
+                .into_iter()
+                .map(|(name, value)| (name, HeaderValue::from_static(value)))
+                .collect(),
+            base: target.start.origin().ascii_serialization(),
+            edge,
+            link,
+        })
+    }
+
+    /// Sends a GET without cookies.
+    pub(super) async fn get(&self, path: &str) -> Result<Response, ClientError> {
+        let (status, headers, body) =
+            self.client.exchange(Method::GET, path, &self.headers, Bytes::new()).await?;
+        Ok(Response { status, headers, body })
+    }
+
+    pub(super) async fn cut_link(&mut self) -> Result<(), CommandError> {
+        self.link.cut().await;
+        self.edge.wait_idle().await.map_err(CommandError::Failed)
+    }
+
+    /// Makes all cached responses older.
+    pub(super) async fn add_age(&self, age: Duration) -> Result<(), CommandError> {
+        self.edge.wait_idle().await.map_err(CommandError::Failed)?;
+        self.edge.bench.add_age(age);
+        Ok(())
+    }
+
+    /// Requests each path, and gets the edge's verdict on it. Not rate-limited, so call it only
+    /// after `cut_link`.
+    pub(super) async fn observe_all(
+        &self,
+        paths: &[&str],
+    ) -> Result<Vec<Observation>, CommandError> {
+        let mut all = Vec::new();
+        for paths in paths.chunks(MAX_URLS) {
+            let urls = paths.iter().map(|path| format!("{}{path}", self.base)).collect();
+            let query = OutageQuery { urls, ..OutageQuery::default() };
+            let verdicts: OutageVerdicts = self.edge.admin.post("/v1/outage", &query).await?;
+            for (path, verdict) in paths.iter().zip(verdicts.urls) {
+                all.push(Observation { status: self.get(path).await?.status.as_u16(), verdict });
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn stop(self) -> Result<(), CommandError> {
+        self.edge.stop().await
+    }
+}
+
+fn adapt_site(
+    site: &Site,
+    link: &OriginRef,
+    last_resort: Option<HumanDuration>,
+) -> Result<Site, CommandError> {
+    // The application must write the crawled host into its links.
+    let mut site = Site { preserve_host: true, default_host: None, ..site.clone() };
+    let rule_origins = site.rule.iter_mut().flat_map(|rule| &mut rule.origin);
+    site.origin.iter_mut().chain(rule_origins).for_each(|origin| origin.clone_from(link));
+    if let Some(time) = last_resort {
+        // Without a condition, validation would reject this rule for overriding an earlier one.
+        let rule = "name = \"demo-last-resort\"\nwhen.path_regex = [\"^\"]";
+        site.rule.push(parse_toml(&format!("{rule}\nlast_resort = \"{time}\""))?);
+    }
+    Ok(site)
+}
+
+fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, CommandError> {
+    Ok(parse_unchecked(text, "demo")?)
+}

@@ -1,0 +1,215 @@
+//! The report as text for a terminal, and as a self-contained page.
+//!
+//! # Invariants
+//! - Text from the site never becomes markup. The terminal gets only percent-encoded URLs from it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::iter::once;
+
+use meridian_config::units::HumanDuration;
+use meridian_control_wire::outage::Fix;
+use meridian_load::page::{
+    escape_html, render_document, render_paragraphs, render_section, render_table,
+};
+
+use crate::commands::demo::own_site::report::{Kind, Report, Row};
+use crate::table::Table;
+
+/// Max rows of a table in the terminal.
+const MAX_ROWS: usize = 15;
+
+/// A table; the first row is its header.
+type Cells = Vec<Vec<String>>;
+
+pub(super) fn format_text(report: &Report) -> String {
+    let mut lost = list_urls(report, Row::is_lost);
+    for row in &mut lost {
+        row.pop(); // drops the Cache-Control column
+        row.rotate_left(1); // URL last: a long one would push the other columns off the screen
+    }
+    let tables = [count_served(report), lost, list_causes(report), list_degraded_pages(report)];
+    let mut parts: Vec<_> = tables.iter().filter_map(|cells| format_table(cells)).collect();
+    parts.push([report.notes.clone(), summarize_outcome(report)].concat().join("\n"));
+    parts.extend(suggest_rule(report));
+    format!("\n{}", parts.join("\n"))
+}
+
+fn format_table(cells: &[Vec<String>]) -> Option<String> {
+    let (header, rows) = cells.split_first().filter(|(_, rows)| !rows.is_empty())?;
+    let mut table = header.iter().fold(Table::default(), |table, title| table.text_col(title));
+    rows.iter().take(MAX_ROWS).for_each(|row| table.add_row(row.clone()));
+    Some(match rows.len().saturating_sub(MAX_ROWS) {
+        0 => table.to_string(),
+        more => format!("{table}and {more} more\n"),
+    })
+}
+
+pub(super) fn format_page(report: &Report) -> String {
+    let class = if report.urls.iter().any(Row::is_lost) { "failed" } else { "ok" };
+    let mut summary = summarize_outcome(report);
+    let headline = escape_html(&summary.remove(0));
+    let mut body = format!("<p class=\"{class}\">{headline}</p>\n{}", render_paragraphs(&summary));
+    body.extend(suggest_rule(report).map(|rule| format!("<pre>{}</pre>\n", escape_html(&rule))));
+    body.push_str(&render_table(1, &count_served(report)));
+    let tables = [
+        ("Why URLs fail", list_causes(report)),
+        ("Pages that lose styles or scripts", list_degraded_pages(report)),
+        ("URLs that fail", list_urls(report, Row::is_lost)),
+        ("URLs that survive", list_urls(report, |row| row.survives)),
+        ("URLs that failed before the outage", list_urls(report, |row| row.kind == Kind::Broken)),
+    ];
+    for (title, cells) in tables.iter().filter(|(_, cells)| cells.len() > 1) {
+        body.push_str(&render_section(
+            title,
+            &format!("<div class=\"urls\">{}</div>", render_table(usize::MAX, cells)),
+        ));
+    }
+    let method = format!(
+        "Each URL was requested through a local edge, without cookies. Then the edge's link to the site was cut, and each \
+         URL was requested again: at once, and after the cache was made {} older. URLs that failed went through the same \
+         steps at a second edge with last_resort = \"{}\". Other hosts, and URLs that scripts compute, were not requested.",
+        report.after, report.last_resort
+    );
+    body.push_str(&render_section(
+        "What was done",
+        &(render_paragraphs(&[method]) + &render_paragraphs(&report.notes)),
+    ));
+    render_document(&format!("If {} goes down", report.site), &body)
+}
+
+/// Summarizes the result in at least one sentence.
+fn summarize_outcome(report: &Report) -> Vec<String> {
+    let count =
+        |is_counted: fn(&Row) -> bool| report.urls.iter().filter(|row| is_counted(row)).count();
+    let mut lines = vec![format!(
+        "After {} without the origin, {} of {} pages still load with their styles and scripts.",
+        report.after,
+        count(|row| row.kind == Kind::Page && row.survives && row.lost_assets.is_empty()),
+        count(|row| row.kind == Kind::Page),
+    )];
+    let saved = count(Row::is_saved);
+    let lost = count(Row::is_lost);
+    if saved > 0 {
+        lines.push(format!("This rule in the site file saves {saved} of {lost} failing URLs:"));
+    }
+    lines
+}
+
+fn suggest_rule(report: &Report) -> Option<String> {
+    let rule = format!("\n  [[rule]]\n  last_resort = \"{}\"\n\n", report.last_resort);
+    report.urls.iter().any(Row::is_saved).then_some(rule)
+}
+
+fn build_cells<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Cells {
+    once(header.map(str::to_owned)).chain(rows).map(Vec::from).collect()
+}
+
+fn count_served(report: &Report) -> Cells {
+    let kinds =
+        [(Kind::Page, "pages"), (Kind::Asset, "styles and scripts"), (Kind::Other, "other URLs")];
+    let rows = kinds.into_iter().map(|(kind, name)| {
+        let count = |is_served: fn(&Row) -> bool| {
+            report.urls.iter().filter(|row| row.kind == kind && is_served(row)).count().to_string()
+        };
+        [
+            name.to_owned(),
+            count(|_| true),
+            count(|row| row.at_once == row.before),
+            count(|row| row.survives),
+            count(|row| row.survives || row.is_saved()),
+        ]
+    });
+    build_cells(
+        ["answered", "before", "at once", &format!("after {}", report.after), "with last_resort"],
+        rows,
+    )
+}
+
+fn list_urls(report: &Report, is_listed: fn(&Row) -> bool) -> Cells {
+    let rows = report.urls.iter().filter(|row| is_listed(row)).map(|row| {
+        [
+            row.url.clone(),
+            row.before.to_string(),
+            row.at_once.to_string(),
+            row.after.to_string(),
+            row.with_last_resort.map(|status| status.to_string()).unwrap_or_default(),
+            row.seconds_left.map_or_else(|| "always".to_owned(), format_seconds),
+            row.reason.clone(),
+            row.cache_control.clone(),
+        ]
+    });
+    let after = format!("after {}", report.after);
+    build_cells(
+        [
+            "URL",
+            "before",
+            "at once",
+            &after,
+            "with last_resort",
+            "lasts",
+            "reason",
+            "Cache-Control",
+        ],
+        rows,
+    )
+}
+
+/// Formats a duration, rounded to days, hours or minutes if it is long enough.
+fn format_seconds(seconds: u64) -> String {
+    let unit = [86_400, 3_600, 60].into_iter().find(|unit| seconds >= 3 * unit).unwrap_or(1);
+    HumanDuration::secs(seconds.saturating_add(unit / 2) / unit * unit).to_string()
+}
+
+fn list_causes(report: &Report) -> Cells {
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+    for row in report.urls.iter().filter(|row| row.is_lost()) {
+        *counts.entry((&row.reason, describe_fix(report, row))).or_default() += 1;
+    }
+    let mut causes: Vec<_> = counts.into_iter().collect();
+    causes.sort_by_key(|(_, count)| Reverse(*count));
+    let rows = causes
+        .into_iter()
+        .map(|((reason, fix), count)| [describe_reason(reason), count.to_string(), fix]);
+    build_cells(["reason", "URLs", "fix"], rows)
+}
+
+fn describe_reason(reason: &str) -> String {
+    let meaning = match reason {
+        "no-lifetime" => "no caching headers",
+        "no-validator" => "never fresh, and no ETag",
+        "must-revalidate" => "s-maxage implies it",
+        "expired" => "stale for too long",
+        "vary-any" => "Vary: *",
+        _ => return reason.to_owned(),
+    };
+    format!("{reason} ({meaning})")
+}
+
+fn describe_fix(report: &Report, row: &Row) -> String {
+    let fix = match (row.fix, row.reason.as_str()) {
+        (Some(Fix::LastResort), _) => return format!("last_resort = \"{}\"", report.last_resort),
+        (Some(Fix::StripCookie), _) => {
+            "set_cookie = \"strip\" and last_resort, but never for logins or personal pages"
+        }
+        _ if row.with_last_resort.is_none() => "not measured",
+        (_, "private" | "no-store") => {
+            "remove that directive at the origin, if it is the same for all visitors"
+        }
+        (_, "bypass") => "none: a rule sends it past the cache",
+        _ if ![200, 301].contains(&row.before) => "none: last_resort keeps only 200 and 301",
+        _ => "none: last_resort does not keep it",
+    };
+    fix.to_owned()
+}
+
+fn list_degraded_pages(report: &Report) -> Cells {
+    let degraded = report.urls.iter().filter(|row| !row.lost_assets.is_empty());
+    build_cells(
+        ["page", "loads without"],
+        degraded.map(|row| [row.url.clone(), row.lost_assets.join("  ")]),
+    )
+}

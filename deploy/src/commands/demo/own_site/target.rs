@@ -1,0 +1,67 @@
+//! The site of the demo: its server, its rules, and which URLs belong to it.
+
+use meridian_config::edge::Site;
+use meridian_config::origin_url::OriginUrl;
+use meridian_config::tls::ClearText;
+use url::{Position, Url};
+
+use crate::cli::demo::OwnSiteArgs;
+use crate::commands::site::test::build_site;
+use crate::commands::up::web_server::WebServer;
+use crate::error::CommandError;
+
+pub(super) struct Target {
+    pub(super) server: WebServer,
+    /// The site's configuration, with `server` as its only origin.
+    pub(super) site: Site,
+    /// The first page, with the scheme and host that visitors use.
+    pub(super) start: Url,
+}
+
+impl Target {
+    pub(super) fn new(text: &str, args: &OwnSiteArgs) -> Result<Self, CommandError> {
+        let url = parse_url(text).map_err(|rule| CommandError::Usage(format!("URL {rule}")))?;
+        let origin = url.origin().ascii_serialization();
+        let mut server = WebServer::parse(&origin).map_err(CommandError::Usage)?;
+        if let Some(file) = &args.origin_ca {
+            server.set_ca_file(file).map_err(CommandError::Usage)?;
+        }
+        let origin: OriginUrl = origin.parse().map_err(CommandError::Usage)?;
+        let site = build_site(args.site.as_deref(), Some(&origin), args.preset)?;
+        if let Some(other) = site.ordered_origins().get(1) {
+            return Err(CommandError::Usage(format!(
+                "--site: a rule uses {other}, but the demo connects only to URL: remove that rule, or use `meridian up` \
+                 and `meridian outage`"
+            )));
+        }
+        let scheme = if site.https == ClearText::Allow { url.scheme() } else { "https" };
+        let host = args.host.as_deref().unwrap_or(url.authority());
+        let start = parse_url(&format!("{scheme}://{host}{}", extract_path(&url))).ok();
+        let start = start.filter(|_| !host.is_empty() && !host.contains(['/', '?', '#']));
+        let invalid =
+            || CommandError::Usage(format!("--host {host:?}: must be a host such as shop.example"));
+        Ok(Self { server, site, start: start.ok_or_else(invalid)? })
+    }
+
+    /// The path and query of `url` in a document at `base`, or `None` if it leaves the site.
+    pub(super) fn resolve_url(&self, base: &str, url: &str) -> Option<String> {
+        let url = self.start.join(base).ok()?.join(url).ok()?;
+        let is_same_site =
+            matches!(url.scheme(), "http" | "https") && url.authority() == self.start.authority();
+        is_same_site.then(|| extract_path(&url))
+    }
+}
+
+fn parse_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or("must be an http:// or https:// address, such as https://shop.example")?;
+    if url.authority().contains('@') {
+        return Err("must have no user or password: the demo requests only public pages");
+    }
+    Ok(url)
+}
+
+/// Returns the path and query, percent-encoded and so safe to print in a terminal.
+pub(super) fn extract_path(url: &Url) -> String {
+    url[Position::BeforePath..Position::AfterQuery].to_owned()
+}

@@ -1,0 +1,222 @@
+//! Partitions the control replicas: the minority rejects calls, the majority continues, and after
+//! healing all have the same state.
+
+use std::time::Instant;
+
+use meridian_control_wire::purge::{PurgeHistory, PurgeReceipt};
+use meridian_control_wire::replica_status::ReplicaStatus;
+use serde_json::{Value, json};
+
+use crate::commands::demo::cluster::{ClusterOptions, ClusterRef, DemoCluster, random_key};
+use crate::commands::demo::replica::{
+    Replica, Timed, connect_replicas, describe_result, expect_all, purge_tag, read_register,
+    retry_timed, retry_until_decided, timed, write_register,
+};
+use crate::commands::demo::report::{Report, milliseconds};
+use crate::error::CommandError;
+
+const NO_QUORUM: &str = "503 no_quorum";
+
+pub(crate) async fn run(
+    running: Option<&DemoCluster>,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let regions = report.regions(&["iad", "fra", "nrt"], 1);
+    let options = ClusterOptions::replicated(&regions, if report.broken { "ap" } else { "cp" });
+    let cluster = ClusterRef::reuse_or_start(running, &options).await?;
+    let replicas = connect_replicas(&cluster)?;
+    let [first, .., last] = replicas.as_slice() else {
+        let text = "this cluster has too few replicas for a partition: start it with --replicas 3";
+        return Err(CommandError::Usage(text.to_owned()));
+    };
+    report.begin_phase(
+        "whole",
+        &format!("{} control replicas are connected; each accepts a write.", replicas.len()),
+    )?;
+    let agreed = write_to_each(&replicas, report).await?;
+    report.check_count(
+        "whole: writes that every replica returns at once",
+        agreed,
+        expect_all(&replicas),
+    );
+
+    let leader = find_leader(&replicas).await;
+    let (minority, majority) =
+        match replicas.iter().find(|replica| Some(&replica.name) == leader.as_ref()) {
+            Some(leader) if leader.name != first.name => (leader, first),
+            Some(leader) => (leader, last),
+            None => (last, first),
+        };
+    report.begin_phase(
+        "cut",
+        &format!(
+            "{} is the leader; now its links to the other replicas are cut. Edges and clients \
+             still reach all replicas.",
+            minority.name
+        ),
+    )?;
+    let cut = Instant::now();
+    for other in replicas.iter().filter(|other| other.name != minority.name) {
+        cluster.cut(&minority.name, &other.name).await?;
+    }
+    let key = random_key();
+    // Run both concurrently: the calls that the minority rejects take longer than an election.
+    let value = json!("by the majority");
+    let (minority_results, written) = tokio::join!(
+        MinorityResults::collect(minority, &key),
+        retry_timed(cut, async || write_register(majority, &value).await)
+    );
+    minority_results.check(minority, report)?;
+    let (_, elapsed) = written?;
+    report.record_time("majority: from the cut until it accepts writes", Some(elapsed));
+    check_majority(majority, &key, report).await?;
+    let second_write =
+        retry_until_decided(async || write_register(minority, &json!("by the minority")).await)
+            .await;
+    check_no_quorum(report, "minority: a second write is refused (no_quorum)", &second_write);
+
+    report.begin_phase("healed", "All links work again.")?;
+    let started = Instant::now();
+    cluster.heal().await?;
+    check_healed(&replicas, &key, started, report).await
+}
+
+/// The leader that the replicas follow; `None` during an election.
+async fn find_leader(replicas: &[Replica]) -> Option<String> {
+    for replica in replicas {
+        let status = replica.client.get::<ReplicaStatus>("/v1/status").await;
+        if let Ok(ReplicaStatus { leader: Some(leader), .. }) = status {
+            return Some(leader.to_string());
+        }
+    }
+    None
+}
+
+/// Writes to each replica. Returns how many of these writes were immediately readable at all
+/// replicas.
+async fn write_to_each(replicas: &[Replica], report: &Report) -> Result<f64, CommandError> {
+    let mut agreed = 0.0;
+    for writer in replicas {
+        let value = json!(format!("by {}", writer.name));
+        let (_, elapsed) =
+            retry_timed(Instant::now(), async || write_register(writer, &value).await).await?;
+        let mut agreeing = 0;
+        for reader in replicas {
+            let (found, _) =
+                retry_timed(Instant::now(), async || read_register(reader).await).await?;
+            agreeing += usize::from(found == value);
+        }
+        report.print(&format!(
+            "  {} accepted a write in {:.1} ms, {agreeing} of {} return it",
+            writer.name,
+            milliseconds(elapsed),
+            replicas.len()
+        ))?;
+        agreed += f64::from(u8::from(agreeing == replicas.len()));
+    }
+    Ok(agreed)
+}
+
+/// The responses of the minority to a write, a purge and a read.
+struct MinorityResults {
+    written: Timed<Value>,
+    purged: Timed<PurgeReceipt>,
+    read: Timed<Value>,
+}
+
+impl MinorityResults {
+    async fn collect(minority: &Replica, key: &str) -> Self {
+        Self {
+            written: write_register(minority, &json!("by the minority")).await,
+            purged: purge_tag(minority, key).await,
+            read: retry_until_decided(async || read_register(minority).await).await,
+        }
+    }
+
+    /// Checks that the minority rejected the calls.
+    fn check(&self, minority: &Replica, report: &mut Report) -> Result<(), CommandError> {
+        let Self { written, purged, read } = self;
+        let slowest = written.elapsed.max(purged.elapsed).max(read.elapsed);
+        report.print(&format!(
+            "  {}: write {}, purge {}, read {}",
+            minority.name,
+            describe_result(&written.result),
+            describe_result(&purged.result),
+            describe_result(&read.result)
+        ))?;
+        // A former leader may have appended the change before it noticed the partition. Then it
+        // reports an unknown outcome.
+        let accepted = [NO_QUORUM, "504 outcome_unknown"];
+        let is_rejected = |result: String| accepted.contains(&result.as_str());
+        let claim = "minority: a write is refused, or its outcome is unknown";
+        report.check(claim, is_rejected(describe_result(&written.result)));
+        let claim = "minority: a purge is refused, or its outcome is unknown";
+        report.check(claim, is_rejected(describe_result(&purged.result)));
+        check_no_quorum(report, "minority: a linearizable read is refused (no_quorum)", read);
+        report.record_time("minority: the slowest refusal", Some(slowest));
+        Ok(())
+    }
+}
+
+/// Checks that the majority accepts the purge that the minority rejected.
+async fn check_majority(
+    majority: &Replica,
+    key: &str,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let (receipt, _) = retry_timed(Instant::now(), async || purge_tag(majority, key).await).await?;
+    report.print(&format!(
+        "  {}: accepts the purge that the minority refused, as {}",
+        majority.name, receipt.id
+    ))?;
+    let (value, _) = retry_timed(Instant::now(), async || read_register(majority).await).await?;
+    report.check("majority: reads return its write", value == "by the majority");
+    Ok(())
+}
+
+/// Reads from all replicas: they must have the same state, and each purge once.
+async fn check_healed(
+    replicas: &[Replica],
+    key: &str,
+    started: Instant,
+    report: &mut Report,
+) -> Result<(), CommandError> {
+    let mut values = Vec::new();
+    for replica in replicas {
+        values.push(retry_timed(started, async || read_register(replica).await).await?.0);
+    }
+    let elapsed = started.elapsed();
+    let same = values.iter().filter(|value| **value == "by the majority").count();
+    report.print(&format!(
+        "  {same} return the majority's write, {:.0} ms later",
+        milliseconds(elapsed)
+    ))?;
+    report.check_count("healed: replicas that return it", same as f64, expect_all(replicas));
+    let mut histories = Vec::new();
+    let mut replays = 0;
+    for replica in replicas {
+        let (receipt, _) =
+            retry_timed(Instant::now(), async || purge_tag(replica, key).await).await?;
+        replays += u8::from(receipt.replayed);
+        let call = async || timed(replica.client.get::<PurgeHistory>("/v1/purges")).await;
+        histories.push(retry_timed(Instant::now(), call).await?.0);
+    }
+    let replays = f64::from(replays);
+    report.check_amount(
+        "healed: the purge's key is known to",
+        replays,
+        "replicas",
+        expect_all(replicas),
+    );
+    let equal = histories.iter().filter(|history| Some(*history) == histories.first()).count();
+    report.check_count(
+        "healed: replicas with the same history",
+        equal as f64,
+        expect_all(replicas),
+    );
+    Ok(())
+}
+
+fn check_no_quorum<T>(report: &mut Report, claim: &str, call: &Timed<T>) {
+    report.check(claim, describe_result(&call.result) == NO_QUORUM);
+}

@@ -1,0 +1,560 @@
+//! `meridian explain`: shows what edges have cached for a URL, and how they will handle the next
+//! request.
+//!
+//! JSON output contains the unchanged responses of the edges, including fields that this version
+//! does not know.
+
+use meridian_config::shared::Scope;
+use meridian_control_wire::explain::{
+    AppliedRules, DiskEntryInfo, ExplainedBreaker, ExplainedFunction, ExplainedPurges, Explanation,
+    MatchingRule, RejectedTag, StoredVariant,
+};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cli::ExplainArgs;
+use crate::client::encode_query;
+use crate::cluster::Cluster;
+use crate::commands::function::names::short_name;
+use crate::commands::run::runtime;
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
+use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
+use crate::url_input;
+
+/// Queries the edges and prints their responses.
+pub(crate) fn explain(args: &ExplainArgs) -> Result<(), CommandError> {
+    if let Some(header) = args.headers.iter().find(|header| !header.contains(':')) {
+        let text = format!("--header {header:?}: must be \"Name: value\"");
+        return Err(CommandError::Usage(text));
+    }
+    let url = url_input::parse_url(&args.url).map_err(CommandError::Usage)?;
+    if url_input::is_prefix(&args.url) {
+        print_notice("explain shows one URL: * is not a wildcard here");
+    }
+    let headers: String =
+        args.headers.iter().map(|header| format!("&header={}", encode_query(header))).collect();
+    let path = format!("/v1/explain?url={}{headers}", encode_query(&url));
+    let EdgeResponses { responses, failed, cluster } =
+        runtime(1)?.block_on(query_edges(args, &path))?;
+    write_result(&responses, Format::from_flag(args.target.json), |responses| {
+        let texts = responses.iter().map(|response| format_response(response, cluster.as_ref()));
+        texts.collect::<Vec<_>>().join("\n")
+    })?;
+    match failed {
+        0 => Ok(()),
+        1 => Err(CommandError::Failed("one edge did not respond".to_owned())),
+        more => Err(CommandError::Failed(format!("{more} edges did not respond"))),
+    }
+}
+
+struct EdgeResponses {
+    responses: Vec<Value>,
+    /// The number of edges that did not respond.
+    failed: usize,
+    /// The local CDN that the edges belong to.
+    cluster: Option<Cluster>,
+}
+
+async fn query_edges(args: &ExplainArgs, path: &str) -> Result<EdgeResponses, CommandError> {
+    if let Some(edge) = SingleEdge::find(args.single.edge.as_deref(), &args.target).await? {
+        if args.region.is_some() {
+            return Err(edge.refuse("--region"));
+        }
+        let response: Value = edge.connect(Scope::Read).await?.get(path).await?;
+        edge.check_name(response.get("edge").and_then(Value::as_str).unwrap_or_default())?;
+        return Ok(EdgeResponses { responses: vec![response], failed: 0, cluster: None });
+    }
+    let target = Target::discover(&args.target)?;
+    let mut responses = Vec::new();
+    let mut failed = 0;
+    for edge in target.edges_in(args.region.as_ref().map(|region| region.as_str())).await? {
+        match target.edge_reader(&edge)?.get(path).await {
+            Ok(response) => responses.push(response),
+            Err(error) => {
+                failed += 1;
+                print_notice(&format!("{}: {}", edge.name, error_chain(&error)));
+            }
+        }
+    }
+    Ok(EdgeResponses { responses, failed, cluster: target.cluster })
+}
+
+/// Formats one edge's response as text, or as JSON if this version cannot parse it.
+fn format_response(response: &Value, cluster: Option<&Cluster>) -> String {
+    match Explanation::deserialize(response) {
+        Ok(mut explanation) => {
+            if let Some(cluster) = cluster {
+                replace_link_addresses(&mut explanation, cluster);
+            }
+            format_explanation(&explanation)
+        }
+        Err(_another_version) => format!("{response:#}\n"),
+    }
+}
+
+/// Edges of the local CDN connect through the proxies of `meridian net`, whose ports mean nothing
+/// to the user.
+fn replace_link_addresses(explanation: &mut Explanation, cluster: &Cluster) {
+    let origins = cluster.origins.iter().map(|origin| (&origin.name, &origin.url));
+    let shields = cluster.edges.iter().map(|edge| (&edge.name, &edge.url));
+    let nodes: Vec<_> = origins.chain(shields).collect();
+    for upstream in &mut explanation.origins {
+        if let Some((_, url)) = nodes.iter().find(|(name, _)| name.as_str() == upstream.name) {
+            upstream.address.clone_from(url);
+        }
+    }
+}
+
+fn format_disk(disk: &DiskEntryInfo) -> String {
+    let DiskEntryInfo { variants, age_seconds, in_memory, .. } = disk;
+    let location = if *in_memory {
+        "also on disk"
+    } else {
+        "not in memory: the next request loads it from disk"
+    };
+    format!("{location}; variants: {variants}, age {age_seconds} s")
+}
+
+pub(crate) fn format_explanation(explanation: &Explanation) -> String {
+    let mut lines = vec![
+        format!("{}  {}", explanation.edge, explanation.url),
+        format!("  next    {}", format_next(explanation)),
+        format!("  site    {}", explanation.site),
+        format!("  key     {}", show_separators(&explanation.key)),
+    ];
+    let to =
+        explanation.redirected_to.as_ref().map(|to| format!("  target  {}", show_separators(to)));
+    lines.extend(to);
+    let path = explanation.rewritten_to.as_ref();
+    lines.extend(path.map(|path| format!("  path    rewritten to {}", show_separators(path))));
+    lines.extend(explanation.rules.iter().map(|rule| format!("  rule    {}", format_rule(rule))));
+    lines.extend(
+        explanation.function.as_ref().map(|item| format!("  function {}", format_function(item))),
+    );
+    if explanation.stored.is_empty() {
+        lines.push("  cached  nothing".to_owned());
+    }
+    for stored in &explanation.stored {
+        lines.push(format!("  cached  {}", format_variant(stored)));
+        let details = [
+            stored.cache_control.as_ref().map(|value| format!("Cache-Control: {value}")),
+            stored.etag.as_ref().map(|value| format!("ETag: {value}")),
+            stored.withdrawn.then(|| {
+                "withdrawn by the origin: not served, even stale, until revalidated".into()
+            }),
+            Some(format_age(stored)),
+            format_stale(stored),
+            stored.rules.as_ref().map(format_applied_rules),
+            (!stored.vary.is_empty()).then(|| format!("Vary: {}", stored.vary)),
+            (!stored.tags.is_empty()).then(|| format!("tags: {}", format_tags(&stored.tags))),
+        ];
+        let rejected = stored.refused_tags.iter().map(format_invalid_tag);
+        let details = details.into_iter().flatten().chain(rejected).chain(format_purges(stored));
+        lines.extend(details.map(|detail| format!("          {detail}")));
+    }
+    lines.extend(explanation.not_stored.as_ref().map(|uncached| {
+        let description = describe_uncached(&uncached.reason, &explanation.rules);
+        format!("  last    a response {} s ago was not cached: {description}", uncached.seconds_ago)
+    }));
+    lines.extend(explanation.disk.as_ref().map(|disk| format!("  disk    {}", format_disk(disk))));
+    if explanation.kept_apart {
+        lines.push(
+            "  note    recently uncacheable, so concurrent requests each go to the origin".into(),
+        );
+    }
+    lines.extend(explanation.owner.as_ref().map(|owner| {
+        if *owner == explanation.edge {
+            format!("  owner   {owner}, this edge: the others of its region fetch the URL from it")
+        } else {
+            format!("  owner   {owner}: a miss goes to that edge first")
+        }
+    }));
+    for origin in &explanation.origins {
+        lines.push(format!(
+            "  {}  {} at {}: {} requests in flight, {} queued{}",
+            if origin.shield { "shield" } else { "origin" },
+            origin.name,
+            origin.address,
+            origin.in_flight,
+            origin.waiting,
+            format_breaker(&origin.breaker)
+        ));
+    }
+    lines.push(format!("  purges  {}", format_purge_state(&explanation.purges)));
+    lines.push(String::new());
+    lines.join("\n")
+}
+
+/// Tags separated by spaces; tags that contain spaces are quoted.
+fn format_tags(tags: &[String]) -> String {
+    let quoted = |tag: &String| {
+        if tag.contains(char::is_whitespace) { format!("\"{tag}\"") } else { tag.clone() }
+    };
+    tags.iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
+fn format_invalid_tag(rejected: &RejectedTag) -> String {
+    format!("not a tag: {:?}: {}", rejected.value, rejected.detail)
+}
+
+/// Describes an origin's breaker; empty if it is closed and not forced.
+fn format_breaker(breaker: &ExplainedBreaker) -> String {
+    match (breaker.state.as_str(), breaker.set.as_str(), breaker.enabled) {
+        ("closed", "auto", _) => String::new(),
+        (state, "auto", true) => {
+            let cause = breaker.reason.as_ref().map(|reason| format!(" ({reason})"));
+            let until =
+                breaker.probes_in_seconds.map(|time| format!(", next attempt in {time:.1} s"));
+            let cause = cause.unwrap_or_default();
+            let until = until.unwrap_or_default();
+            format!(", its breaker is {state}{cause}{until}")
+        }
+        (state, "auto", false) => format!(", its breaker is {state}, which this site ignores"),
+        (state, _, _) => format!(", its breaker is forced {state}"),
+    }
+}
+
+/// Formats the age calculation of RFC 9111 §4.2.3.
+fn format_age(stored: &StoredVariant) -> String {
+    let clock = match stored.clock_behind_seconds {
+        0 => String::new(),
+        behind => format!("; the clock of its origin is {behind} s behind"),
+    };
+    format!(
+        "age {} s: {} s old when fetched, then {} s in the cache{clock}",
+        stored.age_seconds, stored.initial_age_seconds, stored.resident_seconds
+    )
+}
+
+/// Describes how long a response may still be served stale, for each reason.
+fn format_stale(stored: &StoredVariant) -> Option<String> {
+    let windows = [
+        ("while revalidating", stored.stale_while_revalidate_ends_in_seconds),
+        ("on origin errors", stored.stale_if_error_ends_in_seconds),
+        ("if the origin is down", stored.stale_if_disconnected_ends_in_seconds),
+        ("as a last resort", stored.last_resort_ends_in_seconds),
+    ];
+    let ttl = u64::try_from(stored.ttl_seconds).unwrap_or(0);
+    let parts = windows.iter().filter(|(_, ends)| *ends > ttl);
+    let parts: Vec<_> = parts.map(|(when, ends)| format!("{when} (next {ends} s)")).collect();
+    (!parts.is_empty()).then(|| format!("may be served stale {}", parts.join(", ")))
+}
+
+/// Describes the reason token from the `detail` of `Cache-Status`.
+fn describe_uncached(reason: &str, rules: &[MatchingRule]) -> String {
+    let bypassing = rules.iter().filter(|rule| find_bypass(rule) == Some(true));
+    let names: Vec<_> = bypassing.map(|rule| rule.name.as_str()).collect();
+    let description = match reason {
+        "rule" if !names.is_empty() => {
+            return format!("the rule {} has bypass", names.join(" or "));
+        }
+        "no-store" => "it has Cache-Control: no-store",
+        "private" => "it has Cache-Control: private",
+        "request-no-store" => "its request had Cache-Control: no-store",
+        "set-cookie" => "it has Set-Cookie",
+        "method" => "its request was not a GET",
+        "status" => "its status is not cacheable without an explicit TTL",
+        "partial" => "it is partial (206)",
+        "provoked" => "an error that its request caused, which other clients must not get",
+        "max-body" => "larger than cache.max_body",
+        "no-room" => "no memory for it at the time (cache.in_flight, memory.limit)",
+        "rule" => "a rule with bypass matched its request",
+        "no-lifetime" => "it has no TTL: send Cache-Control: max-age, or set default_ttl",
+        "no-validator" => "it must be revalidated, but has no ETag or Last-Modified",
+        "vary-any" => "it has Vary: *",
+        "vary-by-edge" => "it varies by a header that only the edge sets",
+        "server-error" => "a server error, for which a stale response may be served",
+        "incomplete" => "its body was incomplete",
+        "coding" => "other clients may not accept its encoding",
+        "authorization" => "its request had Authorization, and it has no Cache-Control: public",
+        "cookie" => {
+            "it has no explicit TTL, and its request had a cookie that is not in harmless_cookies"
+        }
+        "identity-header" => {
+            "its request had a header such as X-Api-Key that is not in key_headers"
+        }
+        other => other,
+    };
+    description.to_owned()
+}
+
+/// The value of `bypass` in a rule, from the edge's description of its effects.
+fn find_bypass(rule: &MatchingRule) -> Option<bool> {
+    rule.does.iter().find_map(|effect| match effect.as_str() {
+        "bypass" => Some(true),
+        "no bypass" => Some(false),
+        _ => None,
+    })
+}
+
+fn format_function(function: &ExplainedFunction) -> String {
+    let version = function.version.as_ref().map_or("not loaded yet", |name| short_name(name));
+    let fetched = match function.fetched.as_deref() {
+        None => "no recent request for this URL".to_owned(),
+        Some([]) => "answered the last request itself".to_owned(),
+        Some(urls) => format!("fetched {} last time", urls.join(", ")),
+    };
+    format!("{version}: {fetched}")
+}
+
+fn format_rule(rule: &MatchingRule) -> String {
+    let condition = if rule.asks_response { ", if the response matches" } else { "" };
+    format!("{}: {}{condition}", rule.name, rule.does.join("; "))
+}
+
+fn format_applied_rules(rules: &AppliedRules) -> String {
+    let changed = if rules.current { "" } else { " (the rules have changed since)" };
+    format!("rules: {}{changed}", rules.names.join(", "))
+}
+
+/// The purge that affected a cached response, or the selectors that would purge it.
+fn format_purges(stored: &StoredVariant) -> Vec<String> {
+    let removed = stored.selectors.iter().filter_map(|matching| {
+        let (purge, action) = match matching.effect.as_deref()? {
+            "purged" => (matching.hard.as_ref()?, "purged by"),
+            "outdated" => (matching.soft.as_ref()?, "marked stale by a soft purge of"),
+            _ => return None,
+        };
+        let id = purge.id.as_ref().map(|id| format!(" (purge id {id})")).unwrap_or_default();
+        Some(format!("{action} {}{id}", format_selector(&matching.selector)))
+    });
+    let mut parts: Vec<String> = removed.collect();
+    if stored.standing == "current" && !stored.selectors.is_empty() {
+        let all: Vec<_> =
+            stored.selectors.iter().map(|item| format_selector(&item.selector)).collect();
+        parts.push(format!("matching purges: {}, or a prefix of its path", all.join(", ")));
+    }
+    parts
+}
+
+/// Formats `{"tag":"news"}` as `tag:news`.
+fn format_selector(selector: &Value) -> String {
+    let only = selector.as_object().and_then(|selector| selector.iter().next());
+    match only {
+        Some((kind, Value::String(text))) => format!("{kind}:{text}"),
+        Some((kind, _)) => kind.clone(),
+        None => selector.to_string(),
+    }
+}
+
+fn format_purge_state(purges: &ExplainedPurges) -> String {
+    let freshness = match purges.staleness_seconds {
+        Some(seconds) => format!("; up to date as of {seconds:.1} s ago"),
+        None if purges.control.is_none() => String::new(),
+        None => "; some may be missing: no contact with the control plane".to_owned(),
+    };
+    format!("{} applied{freshness}", purges.epoch)
+}
+
+/// Replaces the control characters that separate the parts of a cache key with `|`.
+fn show_separators(key: &str) -> String {
+    key.chars().map(|c| if c.is_control() { '|' } else { c }).collect()
+}
+
+/// Says why the next request bypasses the cache. The last rule that sets `bypass` decides.
+fn describe_bypass(explanation: &Explanation) -> String {
+    let request_rules = explanation.rules.iter().filter(|rule| !rule.asks_response);
+    let deciding = request_rules.rev().find_map(|rule| Some((&rule.name, find_bypass(rule)?)));
+    let control = explanation.purges.control.as_ref();
+    match deciding {
+        Some((name, true)) => format!("the rule {name} skips the cache"),
+        _ if control.is_some_and(|control| control.lagging && control.loss == "fail_closed") => {
+            "the edge may have missed purges, and control_loss is fail_closed".to_owned()
+        }
+        _ => "this request cannot be cached".to_owned(),
+    }
+}
+
+/// The outcome of the next request, as `Cache-Status` names it, and what that means.
+fn format_next(explanation: &Explanation) -> String {
+    let next = &explanation.next;
+    let outcome = next.fwd.as_deref().unwrap_or(&next.decision);
+    let meaning = match outcome {
+        "hit" => "served from the cache",
+        "bypass" => &describe_bypass(explanation),
+        "uri-miss" | "miss" => "not in the cache, so it goes to the origin",
+        "vary-miss" => "only other variants are cached, so it goes to the origin",
+        "stale" => "expired, so it goes to the origin",
+        "partial" => "only some ranges are cached, so it goes to the origin",
+        "request" => "the request's Cache-Control sends it to the origin",
+        "redirect" => "a rule redirects it",
+        "respond" => "a rule sends a fixed response",
+        "unsatisfiable" => "504, because the request has only-if-cached",
+        _ => "see `meridian help caching`",
+    };
+    let mut text = format!("{outcome}: {meaning}");
+    let more = [
+        (next.validates && !next.refreshes, "revalidates the cached response"),
+        (next.refreshes, "served stale, and refreshed in the background"),
+        (next.stale_may_stand_in, "served stale if the origin fails"),
+    ];
+    for (_, description) in more.iter().filter(|(applies, _)| *applies) {
+        text.push_str("; ");
+        text.push_str(description);
+    }
+    text
+}
+
+fn format_variant(stored: &StoredVariant) -> String {
+    let state = match stored.ttl_seconds {
+        ttl if ttl > 0 => format!("fresh for {ttl} s"),
+        ttl => format!("stale for {} s", ttl.saturating_neg()),
+    };
+    let selected = if stored.selected { "" } else { "; a variant for other request headers" };
+    format!(
+        "status {}, {} bytes, {state}, TTL {} s ({}){selected}",
+        stored.status, stored.body_bytes, stored.lifetime_seconds, stored.lifetime_from,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_wire::explain::{
+        AppliedPurge, AppliedRules, ExplainedPurges, Explanation, MatchingRule, MatchingSelector,
+        NextRequest, RejectedTag, StoredVariant,
+    };
+    use serde_json::json;
+
+    use super::{format_explanation, format_response};
+
+    /// The answer of an edge with one stored response.
+    fn stored(stored: StoredVariant) -> Explanation {
+        Explanation { edge: "fra-1".to_owned(), stored: vec![stored], ..Explanation::default() }
+    }
+
+    #[test]
+    fn describes_an_answer() {
+        let variant = StoredVariant {
+            status: 200,
+            body_bytes: 12,
+            selected: true,
+            lifetime_seconds: 60,
+            lifetime_from: "max-age".to_owned(),
+            age_seconds: 70,
+            ttl_seconds: -10,
+            tags: vec!["news".to_owned()],
+            ..StoredVariant::default()
+        };
+        let next = NextRequest {
+            decision: "forward".to_owned(),
+            fwd: Some("stale".to_owned()),
+            validates: true,
+            stale_may_stand_in: true,
+            ..NextRequest::default()
+        };
+        let key = "default\u{1}http\u{1}/a".to_owned();
+        let mut answer = json!(Explanation { key, next, ..stored(variant) });
+        answer["later"] = json!(1); // a field of a later version
+        let text = format_response(&answer, None);
+        assert!(
+            text.contains("stale: expired, so it goes to the origin; revalidates the cached"),
+            "{text}"
+        );
+        assert!(text.contains("200, 12 bytes, stale for 10 s, TTL 60 s (max-age)"), "{text}");
+        assert!(text.contains("tags: news") && text.contains("default|http|/a"), "{text}");
+    }
+
+    #[test]
+    fn names_clocks_that_are_behind() {
+        let is_named = |clock_behind_seconds| {
+            let variant = StoredVariant { clock_behind_seconds, ..StoredVariant::default() };
+            format_explanation(&stored(variant)).contains("the clock of its origin is 900 s behind")
+        };
+        assert!(is_named(900) && !is_named(0));
+    }
+
+    #[test]
+    fn quotes_tags_and_explains_invalid_ones() {
+        let refused = RejectedTag {
+            value: "a\tb".to_owned(),
+            reason: "control-character".to_owned(),
+            detail: "why".to_owned(),
+        };
+        let text = format_explanation(&stored(StoredVariant {
+            tags: vec!["été".to_owned(), "new arrivals".to_owned()],
+            refused_tags: vec![refused],
+            ..StoredVariant::default()
+        }));
+        assert!(text.contains("  tags: été \"new arrivals\"\n"), "{text}");
+        assert!(text.contains("  not a tag: \"a\\tb\": why\n"), "{text}");
+    }
+
+    #[test]
+    fn names_the_purge_and_possible_selectors() {
+        let answer = |standing: &str, effect: Option<&str>| {
+            let purge = AppliedPurge { epoch: 7, id: Some("p7".to_owned()) };
+            let all = MatchingSelector { selector: json!({"all": true}), ..Default::default() };
+            let tag = MatchingSelector {
+                selector: json!({"tag": "news"}),
+                hard: Some(purge.clone()),
+                soft: Some(purge),
+                effect: effect.map(str::to_owned),
+            };
+            let variant = StoredVariant {
+                standing: standing.to_owned(),
+                stamp: 6,
+                selectors: vec![all, tag],
+                ..StoredVariant::default()
+            };
+            let purges = ExplainedPurges { epoch: 8, staleness_seconds: Some(0.26), control: None };
+            Explanation { purges, ..stored(variant) }
+        };
+        let rows = [
+            ("purged", Some("purged"), "purged by tag:news (purge id p7)"),
+            ("outdated", Some("outdated"), "marked stale by a soft purge of tag:news"),
+            ("current", None, "matching purges: all, tag:news, or a prefix of its path"),
+        ];
+        for (standing, effect, want) in rows {
+            let text = format_explanation(&answer(standing, effect));
+            assert!(text.contains(want), "{text}");
+            assert!(text.contains("8 applied; up to date as of 0.3 s ago"), "{text}");
+        }
+    }
+
+    #[test]
+    fn shows_current_and_past_rules() {
+        let rule = |name: &str, asks_response, does: &[&str]| MatchingRule {
+            name: name.to_owned(),
+            asks_response,
+            does: does.iter().map(|&one| one.to_owned()).collect(),
+        };
+        let old = AppliedRules { names: vec!["old".to_owned()], current: false };
+        let text = format_explanation(&Explanation {
+            rules: vec![rule("img", false, &["bypass", "x"]), rule("404", true, &["y"])],
+            ..stored(StoredVariant { rules: Some(old), ..StoredVariant::default() })
+        });
+        assert!(text.contains("  rule    img: bypass; x\n"), "{text}");
+        assert!(text.contains("  rule    404: y, if the response matches"), "{text}");
+        assert!(text.contains("rules: old (the rules have changed since)"), "{text}");
+    }
+
+    #[test]
+    fn names_the_last_request_rule_that_sets_bypass() {
+        let describe = |rules: &[(&str, bool, &str)]| {
+            let rules = rules.iter().map(|&(name, asks_response, effect)| MatchingRule {
+                name: name.to_owned(),
+                asks_response,
+                does: vec![effect.to_owned()],
+            });
+            let next = NextRequest { fwd: Some("bypass".to_owned()), ..NextRequest::default() };
+            format_explanation(&Explanation {
+                rules: rules.collect(),
+                next,
+                ..Explanation::default()
+            })
+        };
+        let text =
+            describe(&[("a", false, "bypass"), ("b", false, "bypass"), ("c", true, "bypass")]);
+        assert!(text.contains("bypass: the rule b skips the cache"), "{text}");
+        let text = describe(&[("a", false, "bypass"), ("b", false, "no bypass")]);
+        assert!(text.contains("bypass: this request cannot be cached"), "{text}");
+    }
+
+    #[test]
+    fn prints_unknown_answers_as_json() {
+        assert!(format_response(&json!({"stored": "none"}), None).contains("\"none\""));
+        assert!(format_explanation(&Explanation::default()).contains("cached  nothing"));
+    }
+}

@@ -1,0 +1,56 @@
+//! `meridian invite`: creates the token with which a node joins the cluster.
+
+use std::num::NonZeroU32;
+
+use meridian_control_wire::join::{InviteRequest, InviteResponse};
+
+use crate::cli::join::InviteArgs;
+use crate::client::retry::retry_call;
+use crate::commands::run::runtime;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_result};
+use crate::target::Target;
+
+/// Creates an invitation, and prints the `meridian join` command. Everything else goes to standard
+/// error, so the output can be piped to `ssh`.
+pub(crate) fn invite_node(args: &InviteArgs) -> Result<(), CommandError> {
+    let valid_seconds =
+        NonZeroU32::new(args.expires.get().as_secs().try_into().unwrap_or(u32::MAX));
+    let valid_seconds = valid_seconds
+        .ok_or_else(|| CommandError::Usage("--expires must be at least 1s".to_owned()))?;
+    let region = args.region.clone();
+    let name = args.name.clone();
+    let request = InviteRequest {
+        role: args.role,
+        region,
+        name,
+        uses: args.uses,
+        valid_seconds,
+        shield: args.shield,
+    };
+    let control = Target::find(&args.target)?.control;
+    let invited: InviteResponse = runtime(1)?
+        .block_on(retry_call(async || control.post("/v1/invitations", &request).await))?;
+    write_result(
+        &invited,
+        Format::from_flag(args.target.json),
+        |InviteResponse { id, url, token, expires }| {
+            print_notice(&format!(
+                "{id} is valid until {expires} (uses: {}). Run this on the new host:",
+                args.uses
+            ));
+            format!(
+                "echo {} | meridian join {} --token-file - --run",
+                quote_word(token.expose()),
+                quote_word(url)
+            )
+        },
+    )
+}
+
+fn quote_word(word: &str) -> String {
+    if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-./:".contains(&byte)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}

@@ -1,0 +1,187 @@
+//! Finds the paths to request if the origin does not list them: those that the edges have cached, or
+//! else the pages of the site's sitemap.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::Uri;
+use meridian_control_wire::seed::SeedUrl;
+use meridian_load::options::ListedObject;
+
+use crate::cli::load::LoadRunArgs;
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::seed::sitemap;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
+
+/// Default sitemap paths: the conventional one, that of Yoast and Rank Math, and that of WordPress.
+pub(crate) const SITEMAPS: [&str; 3] = ["/sitemap.xml", "/sitemap_index.xml", "/wp-sitemap.xml"];
+
+const ROBOTS: &str = "/robots.txt";
+
+/// The paths of one host: a run sends one `Host`.
+#[derive(Debug)]
+pub(super) struct HostPaths {
+    /// `None` if the site is served for any host.
+    pub(super) host: Option<String>,
+    pub(super) paths: Vec<ListedObject>,
+}
+
+/// Finds paths in the caches of the edges, or else in the site's sitemap. `admins` are the edges'
+/// admin listeners, and `cache_url` is the client URL of one edge.
+pub(super) async fn discover_paths(
+    args: &LoadRunArgs,
+    admins: &[Client],
+    cache_url: &str,
+) -> Result<HostPaths, CommandError> {
+    let host = args.foreign.host.as_deref();
+    let mut tried = Vec::new();
+    if !admins.is_empty() {
+        let mut urls = list_cached_urls(admins, &mut tried).await;
+        // Skip `robots.txt` and sitemaps, which an earlier run has fetched. If nothing else is
+        // cached, they would be used instead of the pages that they list.
+        urls.retain(|url| url.path() != ROBOTS && !is_sitemap(url.path()));
+        urls.retain(|url| host.is_none_or(|host| url.host().is_none() || has_host(url, host)));
+        if let Some(found) = select_host(&urls, host, "that the edges have cached") {
+            return Ok(found);
+        }
+        let for_host = host.map(|host| format!(" for {host}")).unwrap_or_default();
+        tried.push(format!("the edges list no cached URL{for_host}"));
+    }
+    let mut cache = Client::for_site(cache_url, args.foreign.ca.as_deref())?;
+    if let Some(host) = host {
+        cache = cache.with_host(host);
+    }
+    for path in list_sitemap_paths(&cache).await {
+        match sitemap::read_pages_at(&cache, &path).await {
+            Ok(pages) => return select_pages(&pages, host, &path),
+            Err(error) => tried.push(format!("{path}: {}", describe_failure(&error))),
+        }
+    }
+    Err(CommandError::Usage(format!(
+        "found no URLs to request ({}). Open some pages of the site first, or use --sitemap, \
+         --paths or --trace",
+        tried.join("; ")
+    )))
+}
+
+/// The pages of the sitemap at `source`: a file or a URL.
+pub(super) async fn read_sitemap(
+    args: &LoadRunArgs,
+    source: &str,
+) -> Result<HostPaths, CommandError> {
+    let pages = sitemap::read_pages(source, args.foreign.ca.as_deref()).await?;
+    select_pages(&pages, args.foreign.host.as_deref(), source)
+}
+
+/// Lists the URLs that the edges have cached. Adds the errors of edges that do not respond to
+/// `failures`.
+async fn list_cached_urls(admins: &[Client], failures: &mut Vec<String>) -> Vec<Uri> {
+    let mut urls = Vec::new();
+    for admin in admins {
+        match admin.get::<Vec<SeedUrl>>("/v1/stored").await {
+            Ok(cached) => urls.extend(parse_urls(&cached)),
+            Err(error) => failures.push(error_chain(&error)),
+        }
+    }
+    urls
+}
+
+fn parse_urls(urls: &[SeedUrl]) -> Vec<Uri> {
+    urls.iter().filter_map(|url| url.url.parse().ok()).collect()
+}
+
+fn is_sitemap(path: &str) -> bool {
+    path.contains("sitemap") && [".xml", ".xml.gz", ".txt"].iter().any(|end| path.ends_with(end))
+}
+
+fn has_host(url: &Uri, host: &str) -> bool {
+    let names = [url.host(), url.authority().map(|authority| authority.as_str())];
+    names.into_iter().flatten().any(|name| name.eq_ignore_ascii_case(host))
+}
+
+/// The sitemaps that `robots.txt` names, then the conventional ones. Only their paths are used: a
+/// copy of a site often names the host of the original.
+async fn list_sitemap_paths(cache: &Client) -> Vec<String> {
+    let robots = cache.get_bytes(ROBOTS).await.unwrap_or_default();
+    let mut paths = parse_robots(&String::from_utf8_lossy(&robots));
+    paths.retain(|path| !SITEMAPS.contains(&path.as_str()));
+    paths.extend(SITEMAPS.map(str::to_owned));
+    paths
+}
+
+/// The paths of the sitemaps that a `robots.txt` names.
+pub(crate) fn parse_robots(text: &str) -> Vec<String> {
+    let parse_line = |line: &str| {
+        let (name, url) = line.split_once(':')?;
+        let url: Uri = url.split_whitespace().next()?.parse().ok()?;
+        let path = url.path_and_query().filter(|_| name.trim().eq_ignore_ascii_case("sitemap"));
+        path.map(ToString::to_string)
+    };
+    text.lines().filter_map(parse_line).collect()
+}
+
+fn describe_failure(error: &CommandError) -> String {
+    match error {
+        CommandError::Client(ClientError::Rejected { status, .. }) => status.to_string(),
+        other => error_chain(other).trim_start_matches("--sitemap ").to_owned(),
+    }
+}
+
+fn select_pages(
+    pages: &[SeedUrl],
+    host: Option<&str>,
+    sitemap: &str,
+) -> Result<HostPaths, CommandError> {
+    select_host(&parse_urls(pages), host, &format!("in the sitemap {sitemap}"))
+        .ok_or_else(|| CommandError::Usage(format!("the sitemap {sitemap} lists no valid URL")))
+}
+
+/// Selects the URLs of the `wanted` host if there are any, or else of the host with the most URLs,
+/// and prints the choice. Sizes stay unknown, because those of generated pages change.
+fn select_host(urls: &[Uri], wanted: Option<&str>, source: &str) -> Option<HostPaths> {
+    let is_wanted = |url: &Uri| wanted.is_some_and(|host| has_host(url, host));
+    let has_wanted = urls.iter().any(is_wanted);
+    let mut by_host: BTreeMap<Option<&str>, BTreeSet<&str>> = BTreeMap::new();
+    for url in urls.iter().filter(|url| !has_wanted || is_wanted(url)) {
+        let path = url.path_and_query().map_or("/", |path| path.as_str());
+        by_host.entry(url.authority().map(|host| host.as_str())).or_default().insert(path);
+    }
+    let (host, paths) = by_host.iter().min_by_key(|(_, paths)| Reverse(paths.len()))?;
+    let host = wanted.or(*host);
+    let with_host = host.map(|host| format!(", with Host: {host}")).unwrap_or_default();
+    print_notice(&format!("requesting the {} URLs {source}{with_host}", paths.len()));
+    if by_host.len() > 1 {
+        print_notice("URLs of other hosts are left out: choose a host with --host");
+    }
+    let paths = paths.iter().filter_map(|path| path.parse().ok());
+    let paths = paths.map(|path| ListedObject { path, size: None }).collect();
+    Some(HostPaths { host: host.map(str::to_owned), paths })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{parse_robots, select_host};
+
+    #[test]
+    fn selects_the_wanted_host_or_the_one_with_most_urls() {
+        let urls = ["http://a/1", "https://a/1", "http://b:81/2?x", "http://b:81", "/3"];
+        let urls = urls.map(|url| url.parse().unwrap());
+        let select = |wanted| {
+            let found = select_host(&urls, wanted, "").unwrap();
+            let paths: Vec<_> = found.paths.iter().map(|one| one.path.as_str()).collect();
+            format!("{} {}", found.host.unwrap(), paths.join(" "))
+        };
+        assert_eq!(select(None), "b:81 / /2?x");
+        assert_eq!(select(Some("A")), "A /1");
+        assert_eq!(select(Some("staging")), "staging / /2?x");
+        assert!(select_host(&[], None, "").is_none());
+    }
+
+    #[test]
+    fn reads_sitemap_paths_from_robots_txt() {
+        let text = "Disallow: /a\r\nSITEMAP: https://a.example/m.xml?p=1 # all\r\nSitemap:\n";
+        assert_eq!(parse_robots(text), ["/m.xml?p=1"]);
+    }
+}

@@ -1,0 +1,79 @@
+//! The URLs of `--url`, `--sitemap` and `--trace`, with their weights.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use meridian_console::outage::{UrlList, WeightedUrl};
+use meridian_origin_trace::error::TraceError;
+use meridian_origin_trace::reader::Reader;
+
+use crate::cli::outage::OutageArgs;
+use crate::commands::seed::sitemap;
+use crate::commands::traffic::text::escape_text;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
+use crate::url_input;
+
+/// Max URLs in one report.
+const MAX_CHECKED: usize = 100_000;
+
+/// Max distinct URLs counted in a trace. A URL that first appears after that is unlikely to be
+/// popular.
+const MAX_COUNTED: usize = 1_000_000;
+
+/// Reads the URLs that the arguments name; `None` if they name none.
+pub(super) async fn read_urls(args: &OutageArgs) -> Result<Option<UrlList>, CommandError> {
+    let mut list = if let Some(file) = &args.trace {
+        read_trace(file).map_err(|error| CommandError::Usage(escape_text(&error_chain(&error))))?
+    } else if let Some(source) = &args.sitemap {
+        let pages = sitemap::read_pages(source, args.ca.as_deref()).await?;
+        weigh_equally(pages.into_iter().map(|page| page.url).collect())
+    } else if args.urls.is_empty() {
+        return Ok(None);
+    } else {
+        if args.urls.iter().any(|url| url_input::is_prefix(url)) {
+            print_notice("--url names single URLs: * is not a wildcard here");
+        }
+        let urls: Result<_, _> = args.urls.iter().map(|url| url_input::parse_url(url)).collect();
+        weigh_equally(urls.map_err(CommandError::Usage)?)
+    };
+    if list.urls.len() > MAX_CHECKED {
+        print_notice(&format!("warning: checking only {MAX_CHECKED} of {} URLs", list.urls.len()));
+        list.urls.truncate(MAX_CHECKED);
+    }
+    Ok(Some(list))
+}
+
+/// Removes duplicates, and gives each URL the weight 1. Keeps the order, because sitemaps tend to
+/// begin with the main pages.
+fn weigh_equally(mut urls: Vec<String>) -> UrlList {
+    let mut seen = BTreeSet::new();
+    urls.retain(|url| seen.insert(url.clone()));
+    let urls = urls.into_iter().map(|url| WeightedUrl { url, requests: 1, misses: 0 });
+    UrlList { requests: urls.len() as u64, urls: urls.collect() }
+}
+
+fn read_trace(file: &Path) -> Result<UrlList, TraceError> {
+    let mut reader = Reader::open(file)?;
+    let mut counts = BTreeMap::<String, u64>::new();
+    let mut requests = 0;
+    while let Some(row) = reader.next_row()? {
+        requests += 1;
+        if let Some(count) = counts.get_mut(row.path.as_str()) {
+            *count += 1;
+        } else if counts.len() < MAX_COUNTED {
+            counts.insert(row.path.to_string(), 1);
+        }
+    }
+    if requests == 0 {
+        return Err(reader.no_requests_error());
+    }
+    reader.skipped().notes().iter().for_each(|note| print_notice(&escape_text(note)));
+    let mut urls: Vec<WeightedUrl> = counts
+        .into_iter()
+        .map(|(url, requests)| WeightedUrl { url, requests, misses: 0 })
+        .collect();
+    urls.sort_by_key(|url| Reverse(url.requests));
+    Ok(UrlList { urls, requests })
+}

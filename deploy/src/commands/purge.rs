@@ -1,0 +1,585 @@
+//! `meridian purge`: sends a purge until it is accepted, and reports its progress.
+//!
+//! # Invariants
+//! - All attempts have the same `Idempotency-Key`, so there is only one purge.
+//! - The command exits soon after its timeout, even if no node responds.
+//! - It succeeds only if the edges in `--wait` have applied the purge, and if there is any edge to
+//!   wait for.
+
+mod at_edge;
+mod count;
+pub(crate) mod format;
+mod history;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use meridian_config::units::NodeName;
+use meridian_control_node::backoff::Backoff;
+use meridian_control_wire::purge::{
+    Delivery, DeliveryState, EdgeDelivery, PurgeReceipt, PurgeSpec, PurgeView,
+};
+use meridian_control_wire::selector::Selector;
+use meridian_control_wire::wait::PurgeWait;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cli::purge::{PurgeArgs, PurgeCommand, PurgeRequestArgs};
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::purge::at_edge::purge_at_edge;
+use crate::commands::purge::count::RemovalCounter;
+use crate::commands::purge::format::format_scoped;
+use crate::commands::purge::history::print_history;
+use crate::commands::run::runtime;
+use crate::error::{CommandError, error_chain};
+use crate::output::{Format, print_notice, write_result};
+use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
+use crate::url_input;
+
+/// How long the control plane may hold a request while it waits for edges. Longer waits are split,
+/// so that the command can show the progress.
+const MAX_SERVER_WAIT: Duration = Duration::from_millis(250);
+
+/// Additional time for the response itself.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay before the first retry; doubles up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
+
+const MAX_BACKOFF: Duration = Duration::from_millis(400);
+
+/// Interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const NO_EDGE: &str = "the purge reached no edge: none is registered";
+
+/// Stands for the edges that a partial list may lack, in a list of names.
+const UNKNOWN_EDGES: &str = "any edges that only unreachable replicas know";
+
+/// Purges, or shows past purges.
+pub(crate) fn purge(args: &PurgeArgs) -> Result<(), CommandError> {
+    match &args.command {
+        Some(PurgeCommand::History(args)) => print_history(args),
+        None => run_purge(&args.order),
+    }
+}
+
+fn run_purge(args: &PurgeRequestArgs) -> Result<(), CommandError> {
+    let arguments = parse_selectors(args)?;
+    let runtime = runtime(1)?;
+    if let Some(edge) =
+        runtime.block_on(SingleEdge::find(args.single.edge.as_deref(), &args.target))?
+    {
+        return runtime.block_on(purge_at_edge(&edge, args, &arguments));
+    }
+    let request =
+        PurgeSpec { site: args.site.clone(), ..PurgeSpec::new(arguments.concat(), args.soft) };
+    let target = Target::find(&args.target)?;
+    let key = args.idempotency_key.clone().unwrap_or_else(random_key);
+    // `--count` is only accurate once every edge has applied the purge.
+    let must_wait = args.count && args.wait == PurgeWait::None;
+    let wait = if must_wait { PurgeWait::Effective } else { args.wait.clone() };
+    let outcome = runtime.block_on(async {
+        let count = if args.count { Some(RemovalCounter::begin(&target).await?) } else { None };
+        let mut outcome = send_purge(&target, &request, key, &wait, args.timeout.get()).await?;
+        if let Some(count) = count {
+            outcome.removed = Some(count.end().await);
+        }
+        Ok::<_, CommandError>(outcome)
+    })?;
+    write_result(&outcome, Format::from_flag(args.target.json), |outcome| {
+        format_outcome(&request, outcome)
+    })?;
+    // A mistyped name purges nothing, which must not look like a success.
+    if let Some(site) = &request.site {
+        let check = async { timeout(RESPONSE_TIMEOUT, is_unknown_site(&target, site)).await };
+        if runtime.block_on(check) == Ok(true) {
+            let message = format!("nothing was purged: the cluster has no site {site}");
+            return Err(CommandError::Failed(message));
+        }
+    }
+    check_outcome(&outcome, &args.timeout.to_string())
+}
+
+/// Whether the control plane and all edges, whose files may define sites too, deny having `site`.
+async fn is_unknown_site(target: &Target, site: &str) -> bool {
+    let is_absent = async |client: &Client, path: &str| {
+        client.get::<Value>(&format!("{path}{site}")).await.is_err_and(|error| error.is_not_found())
+    };
+    if !is_absent(&target.control, "/v1/config/site/").await {
+        return false;
+    }
+    let Ok(edges) = target.edges().await else { return false };
+    for edge in &edges {
+        let Ok(client) = target.edge_operator(edge) else { return false };
+        if !is_absent(&client, "/v1/sites/").await {
+            return false;
+        }
+    }
+    true
+}
+
+/// Sends the purge until it is accepted, and waits for the edges in `wait`.
+pub(crate) async fn send_purge(
+    target: &Target,
+    request: &PurgeSpec,
+    key: String,
+    wait: &PurgeWait,
+    timeout: Duration,
+) -> Result<PurgeOutcome, CommandError> {
+    let region = match wait {
+        PurgeWait::Region(region) => {
+            let edges = target.edges_in(Some(region.as_str())).await?;
+            edges.into_iter().map(|edge| edge.name.to_string()).collect()
+        }
+        PurgeWait::None | PurgeWait::Quorum | PurgeWait::Effective => BTreeSet::new(),
+    };
+    let goal = AckGoal { wait: wait.clone(), region };
+    let deadline = Instant::now() + timeout;
+    PendingPurge { control: &target.control, request, key, goal, deadline }.run().await
+}
+
+/// The selectors for each argument, with the same checks as in the control plane.
+fn parse_selectors(args: &PurgeRequestArgs) -> Result<Vec<Vec<Selector>>, CommandError> {
+    let all = args.all.then_some(Ok(vec![Selector::All]));
+    let urls = args.paths.iter().chain(&args.urls).map(|url| url_input::url_selectors(url));
+    let prefixes = args.prefixes.iter().map(|prefix| url_input::prefix_selectors(prefix));
+    let tags = args.tags.iter().map(|tag| Ok(vec![url_input::tag_selector(tag)?]));
+    let hosts = args.hosts.iter().cloned().map(|host| Ok(vec![Selector::host(host)?]));
+    let selectors: Result<Vec<Vec<_>>, _> =
+        all.into_iter().chain(urls).chain(prefixes).chain(tags).chain(hosts).collect();
+    let arguments = selectors.map_err(CommandError::Usage)?;
+    let selectors = arguments.concat();
+    let request = PurgeSpec { selectors, soft: args.soft, site: args.site.clone() };
+    request.check().map_err(CommandError::Usage)?;
+    let patterns = args.paths.iter().chain(&args.urls).chain(&args.prefixes);
+    let widened = patterns.filter_map(|pattern| url_input::describe_widening(pattern));
+    widened
+        .chain(request.selectors.iter().filter_map(url_input::selector_warning))
+        .for_each(|text| print_notice(&text));
+    Ok(arguments)
+}
+
+/// A random idempotency key.
+pub(crate) fn random_key() -> String {
+    format!("meridian-{:032x}", rand::random::<u128>())
+}
+
+/// The edges that may still serve the purged content.
+pub(crate) fn list_pending(edges: &Delivery) -> Vec<String> {
+    let unknown = edges.partial.then(|| UNKNOWN_EDGES.to_owned());
+    edges.pending.iter().map(ToString::to_string).chain(unknown).collect()
+}
+
+/// Updates `receipt` while its list of edges is partial, which one lost message between replicas
+/// can cause.
+pub(crate) async fn wait_for_full_list(
+    control: &Client,
+    receipt: &mut PurgeReceipt,
+    limit: Duration,
+) {
+    let polling = async {
+        while receipt.edges.partial {
+            sleep(POLL_INTERVAL).await;
+            if let Ok(view) = control.get::<PurgeView>(&format!("/v1/purges/{}", receipt.id)).await
+            {
+                receipt.edges = view.edges;
+            }
+        }
+    };
+    drop(timeout(limit, polling).await);
+}
+
+/// The edges that must apply the purge.
+#[derive(Debug)]
+struct AckGoal {
+    wait: PurgeWait,
+    /// The names of the edges in the region of `--wait region:R`; otherwise empty.
+    region: BTreeSet<String>,
+}
+
+impl AckGoal {
+    /// The edges that are still missing; none if the goal is reached.
+    fn missing_edges(&self, edges: &Delivery) -> Vec<String> {
+        let pending = || list_pending(edges).into_iter();
+        // An edge with an expired lease serves no purged response, but it has not applied the
+        // purge.
+        let unapplied = || pending().chain(edges.lapsed.iter().map(ToString::to_string));
+        match self.wait {
+            PurgeWait::None => Vec::new(),
+            PurgeWait::Quorum if edges.acked * 2 > edges.total => Vec::new(),
+            PurgeWait::Quorum => unapplied().collect(),
+            PurgeWait::Region(_) => unapplied()
+                .filter(|name| self.region.contains(name) || name == UNKNOWN_EDGES)
+                .collect(),
+            PurgeWait::Effective => pending().collect(),
+        }
+    }
+}
+
+/// The result of a purge.
+#[derive(Debug, Serialize)]
+pub(crate) struct PurgeOutcome {
+    #[serde(flatten)]
+    pub(crate) receipt: PurgeReceipt,
+    /// The state of each edge, if the control plane reported it.
+    delivery: Vec<EdgeDelivery>,
+    /// Edges that the control plane rejects, and that therefore missed the purge.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<NodeName>,
+    idempotency_key: String,
+    wait: String,
+    /// Edges that did not apply it in time.
+    pub(crate) missing: Vec<String>,
+    /// Cached responses that the edges removed, with `--count`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<u64>,
+}
+
+/// A purge in progress.
+struct PendingPurge<'a> {
+    control: &'a Client,
+    request: &'a PurgeSpec,
+    key: String,
+    goal: AckGoal,
+    deadline: Instant,
+}
+
+impl PendingPurge<'_> {
+    async fn run(&self) -> Result<PurgeOutcome, CommandError> {
+        let mut receipt = self.submit().await?;
+        let bar = progress_bar(receipt.edges.total);
+        let mut delivery = Vec::new();
+        let mut refused = Vec::new();
+        loop {
+            bar.set_position(u64::try_from(receipt.edges.acked).unwrap_or(u64::MAX));
+            // Errors are ignored: the next poll may succeed.
+            if let Ok(view) = self.fetch_progress(&receipt.id).await {
+                receipt.edges = view.edges;
+                (delivery, refused) = (view.delivery, view.refused);
+            }
+            let missing = self.goal.missing_edges(&receipt.edges);
+            if missing.is_empty() || self.time_left() < POLL_INTERVAL {
+                bar.finish_and_clear();
+                return Ok(PurgeOutcome {
+                    receipt,
+                    delivery,
+                    refused,
+                    idempotency_key: self.key.clone(),
+                    wait: self.goal.wait.to_string(),
+                    missing,
+                    removed: None,
+                });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Sends the purge until it is accepted or rejected.
+    async fn submit(&self) -> Result<PurgeReceipt, CommandError> {
+        let body = serde_json::to_vec(self.request)
+            .map_err(|error| CommandError::Failed(error.to_string()))?;
+        let body = Bytes::from(body);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        let mut is_uncertain = false;
+        let mut no_quorum = None;
+        loop {
+            let server_wait = self.time_left().clamp(Duration::from_millis(1), MAX_SERVER_WAIT);
+            let target =
+                format!("/v1/purges?ack={}&timeout={}ms", self.goal.wait, server_wait.as_millis());
+            let control = self.control.clone().with_timeout(server_wait + RESPONSE_TIMEOUT);
+            let error = match control.post_once(&target, body.clone(), &self.key).await {
+                Ok(receipt) => return Ok(receipt),
+                Err(error) => error,
+            };
+            is_uncertain |= error.may_have_applied();
+            let backoff = backoff.next_delay();
+            if !error.is_retryable() || self.time_left() < backoff {
+                // The last attempt may have too little time to learn the cause.
+                let is_timeout = matches!(error, ClientError::Timeout { .. });
+                let error = no_quorum.filter(|_| is_timeout).unwrap_or(error);
+                return Err(if is_uncertain { self.unknown_outcome(&error) } else { error.into() });
+            }
+            no_quorum = error.is_no_quorum().then_some(error);
+            sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+        }
+    }
+
+    /// The error for a purge that may or may not have been accepted.
+    fn unknown_outcome(&self, error: &ClientError) -> CommandError {
+        CommandError::Failed(format!(
+            "the outcome of the purge is unknown: {}; repeat the command with --idempotency-key {} \
+             to make sure, without purging twice",
+            error_chain(error),
+            self.key
+        ))
+    }
+
+    async fn fetch_progress(&self, id: &str) -> Result<PurgeView, ClientError> {
+        self.control.clone().with_timeout(RESPONSE_TIMEOUT).get(&format!("/v1/purges/{id}")).await
+    }
+}
+
+/// A progress bar on standard error, if that is a terminal.
+fn progress_bar(edges: usize) -> ProgressBar {
+    let length = u64::try_from(edges).unwrap_or(u64::MAX);
+    let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {pos} of {len} edges") {
+        bar.set_style(style);
+    }
+    bar
+}
+
+/// Formats a summary line, and further lines for edges that have not applied the purge.
+fn format_outcome(request: &PurgeSpec, outcome: &PurgeOutcome) -> String {
+    let receipt = &outcome.receipt;
+    let replayed = if receipt.replayed { " (already requested before; not repeated)" } else { "" };
+    let what = format_scoped(&request.selectors, request.site.as_deref()) + replayed;
+    let edges = &receipt.edges;
+    let purge = if request.soft { "soft purge" } else { "purge" };
+    // Without `--wait`, pending edges are normal, unless they are unreachable.
+    let is_under_way = outcome.wait == PurgeWait::None.to_string()
+        && !edges.partial
+        && outcome.delivery.iter().all(|edge| edge.state != DeliveryState::Unreachable);
+    let progress = format!("at {} of {} edges", edges.acked, edges.total);
+    let pending = list_pending(edges);
+    let mut lines = if pending.is_empty() {
+        let verb = if request.soft { "soft-purged" } else { "purged" };
+        vec![format!("{verb} {what}, {progress}{}", format_latency(&outcome.delivery))]
+    } else if is_under_way {
+        vec![format!("{purge} accepted: {what}; to wait for the edges, add --wait effective")]
+    } else {
+        vec![
+            format!("{purge} accepted: {what}; applied {progress} so far"),
+            format!("pending: {}", format_pending(&pending, &outcome.delivery)),
+        ]
+    };
+    if let Some(count) = outcome.removed {
+        let responses = if count == 1 { "response" } else { "responses" };
+        lines.push(format!("removed {count} cached {responses} across all edges"));
+    }
+    if !edges.lapsed.is_empty() {
+        lines.push(format!(
+            "cut off from the control plane, and not serving the purged content: {}",
+            join_names(&edges.lapsed)
+        ));
+    }
+    if !outcome.refused.is_empty() {
+        let names = join_names(&outcome.refused);
+        lines.push(format!("not purged, because the control plane refuses them: {names}"));
+    }
+    if edges.total == 0 {
+        lines.push(NO_EDGE.to_owned());
+    }
+    lines.push(format!("id {}", receipt.id));
+    lines.join("\n")
+}
+
+fn join_names(names: &[NodeName]) -> String {
+    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Lists the pending edges, and marks those that are unreachable.
+fn format_pending(pending: &[String], delivery: &[EdgeDelivery]) -> String {
+    let unreachable = |name: &str| {
+        let lost = |entry: &EdgeDelivery| entry.state == DeliveryState::Unreachable;
+        delivery.iter().any(|entry| entry.edge.as_str() == name && lost(entry))
+    };
+    let names = pending
+        .iter()
+        .map(|name| if unreachable(name) { format!("{name} (unreachable)") } else { name.clone() });
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// Formats the latency of the slowest edge that has acknowledged the purge, such as
+/// ` after 4.4 ms`.
+fn format_latency(delivery: &[EdgeDelivery]) -> String {
+    let acked = delivery.iter().filter(|edge| edge.state == DeliveryState::Acked);
+    let latest = acked.filter_map(|edge| edge.latency_ms).max_by(f64::total_cmp);
+    latest.map_or_else(String::new, |latest| format!(" after {latest:.1} ms"))
+}
+
+/// Fails if an edge that was waited for has not acknowledged the purge, although the purge remains
+/// valid.
+fn check_outcome(outcome: &PurgeOutcome, timeout: &str) -> Result<(), CommandError> {
+    if outcome.receipt.edges.total == 0 && outcome.wait != PurgeWait::None.to_string() {
+        return Err(CommandError::Failed(format!("{NO_EDGE}; see `meridian status`")));
+    }
+    if outcome.missing.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Failed(format!(
+        "the purge is saved and will be applied, but `--wait {}` was not reached within {timeout}: it has not been \
+         applied by {}",
+        outcome.wait,
+        outcome.missing.join(", ")
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use meridian_control_wire::purge::{Delivery, PurgeSpec};
+    use meridian_control_wire::selector::Selector;
+    use serde_json::{Value, json};
+    use tokio::time::Instant;
+
+    use super::{AckGoal, PendingPurge, PurgeOutcome, check_outcome, format_outcome};
+    use crate::client::Client;
+    use crate::error::CommandError;
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    fn goal(wait: &str) -> AckGoal {
+        let region = ["fra-1".to_owned(), "fra-2".to_owned()].into();
+        AckGoal { wait: wait.parse().unwrap(), region }
+    }
+
+    fn edges(acked: usize, pending: &[&str], lapsed: &[&str]) -> Value {
+        let total = acked + pending.len() + lapsed.len();
+        json!({"total": total, "acked": acked, "pending": pending, "lapsed": lapsed})
+    }
+
+    fn receipt(edges: &Value) -> Reaction {
+        let body = json!({"id": "p1", "position": "01", "replayed": false, "edges": edges});
+        Reaction::Answer(202, "", body)
+    }
+
+    fn view(edges: &Value) -> Reaction {
+        ok(json!({
+            "id": "p1", "position": "01", "selectors": [{"tag": "a"}], "soft": false,
+            "at": "2026-01-01T00:00:00Z", "by": "test", "edges": edges,
+            "delivery": [{"edge": "fra-1", "state": "acked", "latency_ms": 3.25}]
+        }))
+    }
+
+    fn refused(status: u16, code: &str) -> Reaction {
+        Reaction::Answer(status, "", json!({"code": code, "detail": "the scripted reason"}))
+    }
+
+    fn tag() -> PurgeSpec {
+        PurgeSpec::new(vec![Selector::Tag("a".to_owned())], false)
+    }
+
+    async fn send(
+        control: &Scripted,
+        wait: &str,
+        timeout: Duration,
+    ) -> Result<PurgeOutcome, CommandError> {
+        let sent = PendingPurge {
+            control: &Client::new(control.url(), Some("the-token".to_owned())).unwrap(),
+            request: &tag(),
+            key: "the-key".to_owned(),
+            goal: goal(wait),
+            deadline: Instant::now() + timeout,
+        };
+        sent.run().await
+    }
+
+    #[test]
+    fn each_wait_lists_its_missing_edges() {
+        let rows = [
+            ("none", edges(0, &["fra-1", "iad-1"], &[]), vec![]),
+            ("quorum", edges(2, &["iad-1"], &[]), vec![]),
+            ("quorum", edges(1, &["iad-1"], &[]), vec!["iad-1"]), // half is no majority
+            ("quorum", edges(1, &[], &["iad-1"]), vec!["iad-1"]),
+            ("quorum", edges(0, &[], &[]), vec![]),
+            ("region:fra", edges(1, &["iad-1"], &[]), vec![]),
+            ("region:fra", edges(0, &["fra-2", "iad-1"], &[]), vec!["fra-2"]),
+            ("effective", edges(2, &["iad-1"], &[]), vec!["iad-1"]),
+            ("effective", edges(2, &[], &["iad-1"]), vec![]),
+        ];
+        for (wait, edges, want) in rows {
+            let delivery: Delivery = serde_json::from_value(edges.clone()).unwrap();
+            assert_eq!(goal(wait).missing_edges(&delivery), want, "{wait}, {edges}");
+        }
+    }
+
+    #[tokio::test]
+    async fn retries_with_the_same_key() {
+        let all = edges(1, &[], &[]);
+        let reactions =
+            [Reaction::Lost, refused(504, "outcome_unknown"), receipt(&all), view(&all)];
+        let control = Scripted::start(reactions).await;
+        let outcome = send(&control, "effective", Duration::from_secs(10)).await.unwrap();
+        assert!(outcome.missing.is_empty() && outcome.receipt.id == "p1");
+        let requests = control.requests();
+        let posts: Vec<_> = requests.iter().filter(|text| text.starts_with("POST")).collect();
+        assert_eq!(posts.len(), 3, "{requests:?}");
+        for post in posts {
+            assert!(post.starts_with("POST /v1/purges?ack=effective&timeout=250ms "), "{post}");
+            for part in [
+                "idempotency-key: the-key\r\n",
+                "authorization: Bearer the-token\r\n",
+                r#"{"selectors":[{"tag":"a"}],"soft":false}"#,
+            ] {
+                assert!(post.contains(part), "{part} is not in {post}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn names_the_key_if_the_outcome_is_unknown() {
+        let control = Scripted::start([Reaction::Lost]).await;
+        let error = send(&control, "none", Duration::from_millis(200)).await.unwrap_err();
+        assert!(error.to_string().contains("--idempotency-key the-key"), "{error}");
+
+        // Without the short timeout, which may pass before the second attempt.
+        let control = Scripted::start([Reaction::Lost, refused(403, "forbidden")]).await;
+        let error = send(&control, "none", Duration::from_secs(60)).await.unwrap_err();
+        assert!(error.to_string().contains("--idempotency-key the-key"), "{error}");
+        assert!(control.requests().len() > 1, "it was not tried again");
+    }
+
+    #[tokio::test]
+    async fn refusals_are_final() {
+        for (status, code) in [(403, "forbidden"), (422, "idempotency_mismatch")] {
+            let control = Scripted::start([refused(status, code)]).await;
+            let error = send(&control, "none", Duration::from_secs(10)).await.unwrap_err();
+            assert!(matches!(error, CommandError::Client(_)), "{error}");
+            assert!(error.to_string().contains("the scripted reason"), "{error}");
+            assert_eq!(control.requests().len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn waits_until_edges_have_applied_it() {
+        let (one, all) = (edges(1, &["iad-1"], &[]), edges(2, &[], &[]));
+        let reactions = [receipt(&one), view(&one), refused(503, "overloaded"), view(&all)];
+        let control = Scripted::start(reactions).await;
+        let outcome = send(&control, "effective", Duration::from_secs(10)).await.unwrap();
+        assert!(check_outcome(&outcome, "10s").is_ok());
+        assert_eq!(control.requests().len(), 4, "{:?}", control.requests());
+    }
+
+    #[tokio::test]
+    async fn fails_and_names_missing_edges() {
+        let one = edges(1, &["iad-1"], &[]);
+        let control = Scripted::start([receipt(&one), view(&one)]).await;
+        let outcome = send(&control, "effective", Duration::from_millis(150)).await.unwrap();
+        let error = check_outcome(&outcome, "150ms").unwrap_err();
+        assert!(error.to_string().contains("iad-1"), "{error}");
+        assert_eq!(error.exit_code(), 1.into());
+        let names_of = format_outcome(&tag(), &outcome);
+        let want = "purge accepted: tag:a; applied at 1 of 2 edges so far\npending: iad-1\nid p1";
+        assert_eq!(names_of, want);
+    }
+
+    #[tokio::test]
+    async fn a_purge_without_a_wait_reads_as_a_success() {
+        let none = edges(0, &["fra-1", "iad-1"], &[]);
+        let control = Scripted::start([receipt(&none), view(&none)]).await;
+        let outcome = send(&control, "none", Duration::from_secs(10)).await.unwrap();
+        let want = "purge accepted: tag:a; to wait for the edges, add --wait effective\nid p1";
+        assert_eq!(format_outcome(&tag(), &outcome), want);
+    }
+}

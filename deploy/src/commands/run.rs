@@ -1,0 +1,356 @@
+//! Runs one node in the foreground: start, signals, drain.
+//!
+//! # Invariants
+//! - The process always exits: within a limited time after the first stop signal, or immediately
+//!   after the second.
+
+pub(crate) mod edge;
+pub(crate) mod edge_flags;
+pub(crate) mod joined;
+pub(crate) mod reload;
+mod runtime;
+mod upgrade;
+
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::process;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use meridian_config::control::{Control, Front};
+use meridian_config::edge::Edge;
+use meridian_config::origin::Origin;
+use meridian_config::role::Role;
+use meridian_config::shared::Log;
+use meridian_config::units::NodeName;
+use meridian_control_node::metrics::record_process_start;
+use meridian_control_node::open_files;
+use meridian_control_node::reload::Reloader;
+use meridian_control_node::sys::{handover, platform};
+use meridian_control_node::upgrade::{is_restarting, set_restarting};
+use meridian_edge_front as front;
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::node::{HoldArgs, ProcessArgs};
+use crate::commands::run::traces::TracedRole;
+use crate::commands::run::upgrade::{Predecessor, Upgrader};
+use crate::error::CommandError;
+use crate::service_manager::notify_loop;
+use crate::telemetry;
+
+pub(crate) use crate::commands::run::runtime::runtime;
+
+pub(crate) mod traces;
+
+/// Time for a role's cleanup after `drain_timeout`. An edge reserves two seconds of it for its disk
+/// cache.
+const CLEANUP_GRACE: Duration = Duration::from_secs(3);
+
+/// Time for blocking tasks (files, DNS) at the very end.
+const BLOCKING_GRACE: Duration = Duration::from_millis(500);
+
+/// The process-level settings that the configuration of every role has.
+pub(crate) trait NodeConfig: Role + Clone + Send + 'static {
+    /// The path on the health listener that succeeds once a service manager may consider the node
+    /// started.
+    const READY_PATH: &'static str;
+    /// Threads of its runtime; an edge has additional threads for requests.
+    fn workers(&self) -> usize;
+    fn name(&self) -> &NodeName;
+    fn listen(&self) -> SocketAddr;
+    /// The address of the health endpoints.
+    fn health_addr(&self) -> SocketAddr;
+    /// The addresses that the node binds itself.
+    fn listen_addrs(&self) -> Vec<SocketAddr>;
+    fn log(&self) -> &Log;
+    /// Timeout for in-flight requests after the stop signal.
+    fn drain_timeout(&self) -> Duration;
+    /// Whether a changed file is reloaded without a signal.
+    fn watch(&self) -> bool;
+}
+
+macro_rules! node {
+    ($role:ty, $limits:ident, $health:ident, $ready:literal, $workers:expr, $own:expr) => {
+        impl NodeConfig for $role {
+            const READY_PATH: &'static str = $ready;
+            fn workers(&self) -> usize {
+                let workers: fn(&Self) -> usize = $workers;
+                workers(self)
+            }
+            fn name(&self) -> &NodeName {
+                &self.name
+            }
+            fn listen(&self) -> SocketAddr {
+                self.listen
+            }
+            fn health_addr(&self) -> SocketAddr {
+                self.$health
+            }
+            fn listen_addrs(&self) -> Vec<SocketAddr> {
+                let own: fn(&Self) -> Vec<SocketAddr> = $own;
+                own(self)
+            }
+            fn log(&self) -> &Log {
+                &self.log
+            }
+            fn drain_timeout(&self) -> Duration {
+                self.$limits.drain_timeout.get()
+            }
+            fn watch(&self) -> bool {
+                self.watch
+            }
+        }
+    };
+}
+
+node!(Edge, accept, admin, "/readyz", |_| 2, |edge| {
+    let tls = edge.tls.as_ref().map(|tls| tls.listen);
+    [edge.listen, edge.admin].into_iter().chain(tls).collect()
+});
+node!(Origin, limits, admin, "/readyz", |_| 2, |origin| vec![origin.listen, origin.admin]);
+// One thread: a purge passes through a dozen tasks, which then never have to wake another thread.
+// `/healthz` instead of `/readyz`: the first replica is not ready until others have started, so a
+// service manager would kill it.
+node!(Control, limits, listen, "/healthz", |_| 1, |control| vec![control.listen]);
+node!(
+    Front,
+    limits,
+    admin,
+    "/readyz",
+    |front| front.cores.get().into(),
+    |front| match front.holder {
+        Some(_) => Vec::new(), // the sockets belong to `meridian hold`, and are shared by several front doors
+        None => {
+            let tls = front.tls.as_ref().map(|tls| tls.listen);
+            [front.listen, front.admin].into_iter().chain(tls).collect()
+        }
+    }
+);
+
+/// Runs a node until a stop signal. `run` is the entry point of its role.
+pub(crate) fn run_node<C, F, E>(
+    reloader: Arc<Reloader<C>>,
+    args: &ProcessArgs,
+    run: impl FnOnce(Arc<Reloader<C>>, CancellationToken) -> F,
+) -> Result<(), CommandError>
+where
+    C: NodeConfig + TracedRole,
+    F: Future<Output = Result<(), E>>,
+    E: Error + Send + Sync + 'static,
+{
+    let mut built_from = env!("MERIDIAN_BUILT_FROM").split([' ', '(', ')', ',']);
+    record_process_start(built_from.find(|word| !word.is_empty()));
+    open_files::raise_limit();
+    let config = reloader.running();
+    let fingerprint = reload::fingerprint_blocking(&reloader); // before any slow step, so that a change during startup is detected
+    let predecessor = Predecessor::find()?;
+    if !args.supervised && !args.take_over {
+        let addrs = config.listen_addrs().into_iter();
+        addrs.filter(|addr| handover::listeners_at(*addr) == 0).try_for_each(check_addr_free)?;
+    }
+    telemetry::log_functions(args.supervised);
+    telemetry::init(config.log());
+    reloader.set_process_hook(|config| telemetry::set_level(config.log()));
+    let name = config.name().to_string();
+    traces::start_tracing(&config, &name)?;
+    let stop_timeout = config.drain_timeout() + CLEANUP_GRACE;
+    tracing::info!(role = C::NAME, node = name, listen = %config.listen(), "starting");
+
+    let stop = CancellationToken::new();
+    if args.supervised {
+        let stop = stop.clone();
+        on_stdin_closed(move || stop.cancel());
+    }
+    let health = config.health_addr();
+    let runtime = runtime(config.workers())?;
+    let outcome = runtime.block_on(async {
+        let reload_signal = Arc::new(Notify::new());
+        let on_sighup = Arc::clone(&reload_signal);
+        let signals = Signals::new(move || on_sighup.notify_one())?;
+        let upgrades = Upgrader::new::<C>(args, reloader.file(), predecessor)?;
+        let running = run(Arc::clone(&reloader), stop.clone());
+        tokio::select! { // the other futures are not needed any more
+            biased; // a successor must be notified before this process exits
+            never = upgrades.serve(&stop) => match never {},
+            outcome = running => {
+                outcome.map_err(|source| CommandError::Node { node: name, source: source.into() })
+            }
+            () = drain_deadline(&stop, stop_timeout) => {
+                Err(CommandError::StopTimeout { node: name, seconds: stop_timeout.as_secs() })
+            }
+            () = drain_on_signal(signals, &stop) => process::exit(1), // second signal: exit immediately
+            never = notify_loop(health, C::READY_PATH, &stop) => match never {},
+            never = reload::reload_loop(reloader, fingerprint, reload_signal, C::watch) => match never {},
+        }
+    });
+    runtime.shutdown_timeout(BLOCKING_GRACE);
+    meridian_control_client::traces::finish(traces::FLUSH_TIMEOUT);
+    if outcome.is_ok() {
+        tracing::info!("drained");
+    }
+    if is_restarting() {
+        // Also after a slow drain: a replica recovers from a crash, and nothing else may restart it.
+        return Err(upgrade::exec_binary());
+    }
+    outcome
+}
+
+/// Fails if another process listens on `address`. Nodes could share it, but each would then get
+/// only some of the clients.
+pub(crate) fn check_addr_free(address: SocketAddr) -> Result<(), CommandError> {
+    // Bind without listening, or a TCP health check could succeed before the node serves.
+    let bind = || {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        socket.set_reuse_address(true)?; // ignores the connections of an earlier process
+        socket.bind(&address.into())
+    };
+    match bind() {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            Err(CommandError::Failed(format!(
+                "another process listens at {address} already; --take-over shares the address with it \
+             until it ends"
+            )))
+        }
+        _ => Ok(()), // the node itself reports any other error
+    }
+}
+
+/// `meridian hold`: keeps the listening sockets of front doors open until a signal.
+pub(crate) fn run_hold(args: &HoldArgs) -> Result<(), CommandError> {
+    telemetry::init(&Log::default());
+    runtime(1)?.block_on(async {
+        let mut signals =
+            Signals::new(|| tracing::info!("SIGHUP ignored: there is no configuration"))?;
+        tokio::select! { // nothing to drain: front doors own the sockets that they got
+            result = front::hold_sockets(&args.socket) => result.map_err(|source| {
+                CommandError::Node { node: "hold".to_owned(), source: source.into() }
+            }),
+            _ = signals.recv() => Ok(()),
+        }
+    })
+}
+
+/// Completes when the time for the drain and the cleanup is over.
+async fn drain_deadline(stop: &CancellationToken, stop_timeout: Duration) {
+    stop.cancelled().await;
+    sleep(stop_timeout).await;
+}
+
+/// Starts the drain at the first signal; completes at the second.
+async fn drain_on_signal(mut signals: Signals, stop: &CancellationToken) {
+    let first = signals.recv().await;
+    tracing::info!(signal = first, "stop signal received; draining");
+    set_restarting(false);
+    stop.cancel();
+    signals.recv().await;
+}
+
+/// Calls `callback` when standard input closes, because the parent process has ended or requests a stop.
+/// Needs its own thread, since a read of standard input cannot be cancelled.
+pub(crate) fn on_stdin_closed(callback: impl FnOnce() + Send + 'static) {
+    thread::spawn(move || {
+        let mut input = io::stdin().lock();
+        let mut bytes = [0; 64];
+        loop {
+            match input.read(&mut bytes) {
+                Ok(1..) => {} // input is ignored
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => break,
+            }
+        }
+        callback();
+    });
+}
+
+/// The signals that stop a process. SIGHUP means reload to a daemon, so it only stops a process
+/// whose terminal was closed.
+pub(crate) struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hang_up: Signal,
+    /// Whether closing the terminal stops the process; false under `nohup` and for daemons.
+    needs_terminal: bool,
+    /// Called for a SIGHUP that does not stop the process.
+    on_hang_up: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Signals {
+    /// Installs handlers, so that these signals no longer kill the process.
+    pub(crate) fn new(on_hang_up: impl Fn() + Send + Sync + 'static) -> Result<Self, CommandError> {
+        let needs_terminal = has_terminal() && !platform::ignores_hang_up();
+        let listen = |kind| {
+            signal(kind)
+                .map_err(|source| CommandError::System { action: "listen to signals", source })
+        };
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hang_up: listen(SignalKind::hangup())?,
+            needs_terminal,
+            on_hang_up: Box::new(on_hang_up),
+        })
+    }
+
+    /// The name of the next signal that stops the process. Cancel-safe.
+    pub(crate) async fn recv(&mut self) -> &'static str {
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => return "SIGINT",
+                _ = self.terminate.recv() => return "SIGTERM",
+                _ = self.hang_up.recv() => {}
+            }
+            if self.needs_terminal && !has_terminal() {
+                return "SIGHUP";
+            }
+            (self.on_hang_up)();
+        }
+    }
+}
+
+/// Whether this process has a terminal that is open.
+fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use socket2::{Domain, Socket, Type};
+
+    use super::{Front, NodeConfig, check_addr_free, runtime};
+
+    #[test]
+    fn a_front_door_has_one_thread_per_configured_core() {
+        let example = include_str!("../../../config/examples/front.toml");
+        let front: Front = toml::from_str(example).unwrap();
+        for cores in [1_u16, 2, 5] {
+            let front = Front { cores: cores.try_into().unwrap(), ..front.clone() };
+            assert_eq!(
+                runtime(front.workers()).unwrap().0.metrics().num_workers(),
+                usize::from(cores)
+            );
+        }
+    }
+
+    #[test]
+    fn refuses_addresses_where_another_node_listens() {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.set_reuse_address(true).unwrap();
+        socket.set_reuse_port(true).unwrap();
+        socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        let address = socket.local_addr().unwrap().as_socket().unwrap();
+        #[cfg(target_os = "linux")]
+        assert!(check_addr_free(address).is_ok(), "reserved, but free");
+        socket.listen(1).unwrap();
+        let error = check_addr_free(address).unwrap_err().to_string();
+        assert!(error.contains(&address.to_string()) && error.contains("--take-over"), "{error}");
+    }
+}

@@ -1,0 +1,304 @@
+//! `meridian seed`: fills the caches of edges before the first request.
+//!
+//! # Invariants
+//! - It succeeds only if every edge has all responses with the same content.
+
+mod manifest;
+mod orders;
+mod push;
+pub(crate) mod retry;
+pub(crate) mod sitemap;
+
+use std::io;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use meridian_config::text::{read_all_text as text_of, read_text_file};
+use meridian_config::units::{ByteSize, HumanDuration};
+use meridian_control_wire::seed::{
+    SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
+};
+use meridian_load::catalogue::list_origin;
+use tokio::task::LocalSet;
+
+use crate::cli::seed::SeedArgs;
+use crate::commands::run::runtime;
+use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
+use crate::commands::seed::orders::{
+    cancel_orders, fetch_orders, merge_views, submit_orders, wait_for_orders,
+};
+use crate::discovery::Search;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_result};
+use crate::table::Table;
+use crate::target::Target;
+use crate::url_input;
+
+/// Max failures and differences in the text output.
+const MAX_LISTED: usize = 10;
+
+/// Starts, shows, lists or cancels seeds.
+pub(crate) fn seed(args: &SeedArgs) -> Result<(), CommandError> {
+    let is_read = args.list || args.show.is_some() && args.cancel.is_none() && args.push.is_none();
+    let target =
+        Target::search(&args.target, if is_read { Search::Machine } else { Search::Here })?;
+    let format = Format::from_flag(args.target.json);
+    runtime(1)?.block_on(async {
+        let control = &target.control;
+        if args.list {
+            let seeds: Seeds = control.get("/v1/seeds").await?;
+            return write_result(&seeds, format, |seeds| format_seeds(&seeds.seeds));
+        }
+        if let Some(ids) = &args.cancel {
+            return write_result(
+                &merge_or_fail(cancel_orders(control, ids).await?)?,
+                format,
+                format_seed,
+            );
+        }
+        if let Some(dir) = &args.push {
+            return run_push(&target, dir, args, format).await;
+        }
+        let accepted = match &args.show {
+            Some(ids) => fetch_orders(control, ids).await?,
+            None => {
+                let random = || format!("meridian-{:032x}", rand::random::<u128>());
+                let key = args.idempotency_key.clone().unwrap_or_else(random);
+                submit_orders(control, build_order(args, &target).await?, &key).await?
+            }
+        };
+        if args.no_wait {
+            return write_result(&merge_or_fail(accepted)?, format, format_seed);
+        }
+        let view = merge_or_fail(wait_for_orders(control, accepted, &progress_bar()).await?)?;
+        write_result(&view, format, format_seed)?;
+        check_seed(&view)
+    })
+}
+
+fn merge_or_fail(views: Vec<SeedView>) -> Result<SeedView, CommandError> {
+    merge_views(views).ok_or_else(|| CommandError::Usage("no URLs to seed".to_owned()))
+}
+
+/// Uploads files directly to the edges, without the control plane.
+async fn run_push(
+    target: &Target,
+    dir: &Path,
+    args: &SeedArgs,
+    format: Format,
+) -> Result<(), CommandError> {
+    let pin_until =
+        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
+    let mut edges = Vec::new();
+    for region in &args.regions {
+        edges.extend(target.edges_in(Some(region.as_str())).await?);
+    }
+    if args.regions.is_empty() {
+        edges = target.edges_in(None).await?;
+    }
+    let bar = progress_bar();
+    let options = push::PushOptions { ttl: args.lifetime, pin_until };
+    let upload = push::push_dir(target, edges, dir, options, &bar);
+    let sent = LocalSet::new().run_until(upload).await?;
+    bar.finish_and_clear();
+    write_result(&sent, format, |sent| {
+        let count = sent.urls;
+        let mut text = format!(
+            "uploaded: {count} URLs{}\n\n{}",
+            format_pin(pin_until),
+            progress_table(&sent.edges)
+        );
+        text.push_str(&format_failures(&sent.failures));
+        text
+    })?;
+    if sent.failures.is_empty() { Ok(()) } else { Err(incomplete_error()) }
+}
+
+async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, CommandError> {
+    let (prefixes, plain): (Vec<&String>, Vec<_>) =
+        args.urls.iter().partition(|url| url_input::is_prefix(url));
+    let plain = plain.into_iter().map(|url| SeedUrl::new(url_input::parse_url(url)?));
+    let mut urls: Vec<SeedUrl> = plain.collect::<Result<_, _>>().map_err(CommandError::Usage)?;
+    if let Some(file) = &args.manifest {
+        let invalid = |rule| CommandError::Usage(format!("{}: {rule}", file.display()));
+        let list = parse_manifest(&read_list(file)?).map_err(invalid)?;
+        list.warnings
+            .iter()
+            .for_each(|warning| print_notice(&format!("{}: {warning}", file.display())));
+        urls.extend(list.urls);
+    }
+    if let Some(source) = &args.sitemap {
+        urls.extend(sitemap::read_pages(source, args.ca.as_deref()).await?);
+    }
+    for prefix in prefixes.into_iter().chain(&args.prefix) {
+        let start = prefix.trim().trim_end_matches('*');
+        let start = if start.is_empty() { "/" } else { start };
+        let prefix = url_input::parse_url(start).map_err(CommandError::Usage)?;
+        urls.extend(list_prefix(&prefix, target).await?);
+    }
+    urls.sort_by(|a, b| a.url.cmp(&b.url));
+    urls.dedup_by(|a, b| a.url == b.url);
+    if urls.is_empty() {
+        return Err(CommandError::Usage("no URLs to seed".to_owned()));
+    }
+    let unknown = urls.iter().filter(|url| url.size.is_none()).count();
+    if unknown > 0 && unknown < urls.len() {
+        print_notice(&format!(
+            "{unknown} URLs have no known size: assuming that they fit into the caches"
+        ));
+    }
+    let pin_until =
+        args.pin.as_deref().map(parse_pin_time).transpose().map_err(CommandError::Usage)?;
+    Ok(SeedOrder { urls, regions: args.regions.clone(), pin_until })
+}
+
+fn read_list(file: &Path) -> Result<String, CommandError> {
+    let read = match file.to_str() {
+        Some("-") => text_of(io::stdin(), MAX_LIST_SIZE),
+        _ => read_text_file(file, MAX_LIST_SIZE),
+    };
+    read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))
+}
+
+/// The paths below `prefix` that the origin of a running `up` lists, with sizes.
+async fn list_prefix(prefix: &str, target: &Target) -> Result<Vec<SeedUrl>, CommandError> {
+    let origins = target.cluster.iter().flat_map(|cluster| &cluster.origins);
+    let Some(admin) = origins.filter_map(|origin| origin.admin.as_deref()).next() else {
+        let text = "--prefix needs an origin that lists its paths: use --manifest or --sitemap \
+                    instead";
+        return Err(CommandError::Usage(text.to_owned()));
+    };
+    let admin = admin.parse().map_err(CommandError::Failed)?;
+    let listed = list_origin(&admin).await?;
+    let matching = listed.into_iter().filter(|object| object.path.as_str().starts_with(prefix));
+    let urls = matching.map(|object| {
+        let url = SeedUrl::new(object.path.to_string()).map_err(CommandError::Failed)?;
+        Ok(SeedUrl { size: object.size, ..url })
+    });
+    let urls: Vec<SeedUrl> = urls.collect::<Result<_, CommandError>>()?;
+    if urls.is_empty() {
+        let text = format!("--prefix {prefix}: the origin lists no path with this prefix");
+        return Err(CommandError::Usage(text));
+    }
+    Ok(urls)
+}
+
+/// Parses `--pin`: a duration from now such as `2h`, or a timestamp.
+fn parse_pin_time(text: &str) -> Result<Timestamp, String> {
+    if let Ok(span) = text.parse::<HumanDuration>() {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        return Ok(Timestamp::from_unix(now + span.get()));
+    }
+    let rule = "must be a duration such as 2h, or a time such as 2026-12-24T08:00:00Z";
+    text.parse().map_err(|_rule: String| format!("--pin {text}: {rule}"))
+}
+
+fn progress_bar() -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template("{bar:40} {human_pos} of {human_len}  {msg}") {
+        bar.set_style(style);
+    }
+    bar
+}
+
+fn format_seed(view: &SeedView) -> String {
+    let replayed = if view.replayed { " (already requested before; not repeated)" } else { "" };
+    let urls = if view.urls == 1 { "URL" } else { "URLs" };
+    let mut text = format!(
+        "{}: {} {urls}{}{replayed}\nid {}\n\n{}",
+        view.state.as_str(),
+        view.urls,
+        format_pin(view.pin_until),
+        view.id,
+        progress_table(&view.edges)
+    );
+    text.push_str(&format_failures(&view.failures));
+    for url in view.differing.iter().take(MAX_LISTED) {
+        text.push_str(&format!("\n{url}: the edges have different content"));
+    }
+    text
+}
+
+fn format_pin(until: Option<Timestamp>) -> String {
+    until.map(|until| format!(", pinned until {until}")).unwrap_or_default()
+}
+
+fn format_failures(failures: &[SeedFailure]) -> String {
+    let line =
+        |failure: &SeedFailure| format!("\n{} at {}: {}", failure.url, failure.edge, failure.why);
+    failures.iter().take(MAX_LISTED).map(line).collect()
+}
+
+fn progress_table(edges: &[SeedProgress]) -> Table {
+    let mut table = Table::default()
+        .text_col("edge")
+        .text_col("region")
+        .num_col("cached")
+        .num_col("fetched")
+        .num_col("failed")
+        .num_col("remaining")
+        .num_col("bytes")
+        .text_col("");
+    for edge in edges {
+        table.add_row([
+            edge.edge.to_string(),
+            edge.region.to_string(),
+            edge.stored.to_string(),
+            edge.fetched.to_string(),
+            edge.failed.to_string(),
+            edge.left.to_string(),
+            ByteSize::bytes(edge.bytes).to_string(),
+            if edge.heard { "" } else { "no contact" }.to_owned(),
+        ]);
+    }
+    table
+}
+
+fn format_seeds(seeds: &[SeedView]) -> String {
+    if seeds.is_empty() {
+        return "no seeds".to_owned();
+    }
+    let titles = ["id", "time", "token", "state"];
+    let table = titles.into_iter().fold(Table::default(), Table::text_col);
+    let mut table = table.num_col("urls").num_col("edges");
+    for seed in seeds {
+        table.add_row([
+            seed.id.clone(),
+            seed.at.to_string(),
+            seed.by.clone(),
+            seed.state.as_str().to_owned(),
+            seed.urls.to_string(),
+            seed.edges.len().to_string(),
+        ]);
+    }
+    table.to_string()
+}
+
+fn check_seed(view: &SeedView) -> Result<(), CommandError> {
+    match view.state {
+        SeedState::Done | SeedState::Running => Ok(()),
+        SeedState::Cancelled => Err(CommandError::Failed("the seed was cancelled".to_owned())),
+        SeedState::Incomplete => Err(incomplete_error()),
+    }
+}
+
+fn incomplete_error() -> CommandError {
+    let text = "some edges did not cache all URLs: see above, and seed again";
+    CommandError::Failed(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_pin_time;
+
+    #[test]
+    fn pins_end_after_a_duration_or_at_a_time() {
+        assert_eq!(
+            parse_pin_time("2026-12-24T08:00:00Z").unwrap().to_string(),
+            "2026-12-24T08:00:00Z"
+        );
+        assert!(parse_pin_time("1h").unwrap() > parse_pin_time("1m").unwrap());
+        assert!(parse_pin_time("soon").unwrap_err().contains("such as 2h"));
+    }
+}

@@ -1,0 +1,387 @@
+//! Sitemaps (sitemaps.org): finds their pages, and those of nested sitemaps.
+//!
+//! They may be XML in any declared encoding, or lists of URLs, gzipped or not.
+//!
+//! # Invariants
+//! - At most [`MAX_SITEMAPS`] sitemaps are read, each once, so cycles end.
+//! - A sitemap from a server cannot refer to a local file.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::Path;
+use std::time::Duration;
+
+use meridian_config::text::{read_all_text, read_text_file};
+use meridian_control_wire::seed::SeedUrl;
+use quick_xml::Reader;
+use quick_xml::escape::resolve_predefined_entity;
+use quick_xml::events::Event;
+
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::seed::manifest::{MAX_LIST_SIZE, parse_manifest};
+use crate::error::CommandError;
+use crate::output::print_notice;
+use crate::url_input;
+
+/// Limit of nested sitemaps.
+const MAX_SITEMAPS: usize = 1_000;
+
+/// Max pages: what the control plane accepts by default.
+const MAX_PAGES: usize = 500_000;
+
+/// Timeout for one sitemap. Generous, because many sites generate their sitemap on each request.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The links in one document.
+#[derive(Debug, Default)]
+pub(crate) struct Sitemap {
+    pub(crate) pages: Vec<SeedUrl>,
+    pub(crate) nested: Vec<String>,
+    /// Warnings about ambiguous lines.
+    warnings: Vec<String>,
+}
+
+/// A sitemap to read, and the server of the sitemap that refers to it.
+#[derive(Debug)]
+struct SitemapRef {
+    name: String,
+    server: Option<Client>,
+}
+
+/// The pages of the sitemap at `source`: a file or a URL. `ca` is a file with the CAs for `https`
+/// servers.
+pub(crate) async fn read_pages(
+    source: &str,
+    ca: Option<&Path>,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    collect_pages(source, None, ca).await
+}
+
+/// The pages of the sitemap at `path` of `server`. Nested sitemaps come from that server too, whatever host they name.
+pub(crate) async fn read_pages_at(
+    server: &Client,
+    path: &str,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    let server = server
+        .clone()
+        .with_timeout(FETCH_TIMEOUT)
+        .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX));
+    collect_pages(path, Some(&server), None).await
+}
+
+async fn collect_pages(
+    source: &str,
+    only_server: Option<&Client>,
+    ca: Option<&Path>,
+) -> Result<Vec<SeedUrl>, CommandError> {
+    let mut pages = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut queue = VecDeque::from([SitemapRef { name: source.to_owned(), server: None }]);
+    while let Some(SitemapRef { name, server }) = queue.pop_front() {
+        if !seen.insert(name.clone()) {
+            continue;
+        }
+        let invalid = |rule: String| CommandError::Usage(format!("--sitemap {name}: {rule}"));
+        let (text, server) = match only_server {
+            Some(server) => (fetch_from(server, &name).await?, Some(server.clone())),
+            None => load_sitemap(&name, server, ca).await?,
+        };
+        let map = parse_sitemap(&text).map_err(invalid)?;
+        map.warnings
+            .iter()
+            .for_each(|warning| print_notice(&format!("--sitemap {name}: {warning}")));
+        pages.extend(map.pages);
+        for link in map.nested {
+            let name = if link.contains("://") {
+                link
+            } else if server.is_none() {
+                Path::new(&name).with_file_name(link).display().to_string()
+            } else {
+                return Err(invalid(format!("{link:?} must begin with http:// or https://")));
+            };
+            queue.push_back(SitemapRef { name, server: server.clone() });
+        }
+        if seen.len() + queue.len() > MAX_SITEMAPS || pages.len() > MAX_PAGES {
+            let rule = format!("has more than {MAX_SITEMAPS} nested sitemaps or {MAX_PAGES} pages");
+            return Err(CommandError::Usage(format!("--sitemap {source}: {rule}")));
+        }
+    }
+    if pages.is_empty() {
+        return Err(CommandError::Usage(format!("--sitemap {source}: lists no page")));
+    }
+    Ok(pages)
+}
+
+/// Fetches the path of `source` from `server`.
+async fn fetch_from(server: &Client, source: &str) -> Result<String, CommandError> {
+    let path = source.split_once("://").map_or(source, |(_, rest)| {
+        rest.find('/').and_then(|start| rest.get(start..)).unwrap_or("/")
+    });
+    let bytes = server.get_bytes(path).await?;
+    read_all_text(&*bytes, MAX_LIST_SIZE)
+        .map_err(|error| CommandError::Usage(format!("--sitemap {source}: {error}")))
+}
+
+/// Loads the text at `source`, and returns it with its server, if it has one. An `https://` sitemap
+/// that an `http://` sitemap refers to is fetched from the latter's server, because one site serves
+/// all of its sitemaps.
+async fn load_sitemap(
+    source: &str,
+    server: Option<Client>,
+    ca: Option<&Path>,
+) -> Result<(String, Option<Client>), CommandError> {
+    let invalid =
+        |error: &dyn std::fmt::Display| CommandError::Usage(format!("--sitemap {source}: {error}"));
+    let Some((scheme, rest)) = source.split_once("://") else {
+        let read =
+            read_text_file(Path::new(source), MAX_LIST_SIZE).map_err(|error| invalid(&error))?;
+        return Ok((read, None));
+    };
+    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let client = match server {
+        Some(server) if scheme == "https" && !server.is_https() => server.with_host(host),
+        _ => Client::for_site(&format!("{scheme}://{host}"), ca)?
+            .with_timeout(FETCH_TIMEOUT)
+            .with_max_size(usize::try_from(MAX_LIST_SIZE).unwrap_or(usize::MAX)),
+    };
+    let bytes = client.get_bytes(if path.is_empty() { "/" } else { path }).await;
+    let bytes = bytes.map_err(|error| match error {
+        ClientError::Tls { .. } => {
+            CommandError::Failed(format!("{error} (for this command: --ca FILE)"))
+        }
+        error => error.into(),
+    })?;
+    Ok((read_all_text(&*bytes, MAX_LIST_SIZE).map_err(|error| invalid(&error))?, Some(client)))
+}
+
+/// Reads the `<loc>` of every `<url>` and `<sitemap>`, or the lines of a plain list.
+pub(crate) fn parse_sitemap(text: &str) -> Result<Sitemap, String> {
+    if !text.trim_start().starts_with('<') {
+        let list = parse_manifest(text)?;
+        return Ok(Sitemap { pages: list.urls, nested: Vec::new(), warnings: list.warnings });
+    }
+    let mut reader = Reader::from_str(text);
+    reader.config_mut().allow_dangling_amp = true; // `&` in a URL is often not escaped
+    reader.config_mut().expand_empty_elements = true;
+    let mut parser = SitemapParser::default();
+    loop {
+        let event = reader.read_event().map_err(|error| match parser.root.as_str() {
+            "html" | "HTML" => "is a web page, not a sitemap".to_owned(),
+            _ => format!("line {}: is not XML: {error}", line_at(text, reader.error_position())),
+        })?;
+        match event {
+            Event::Eof => return parser.finish(),
+            event => parser.on_event(&event, reader.buffer_position()).map_err(|(at, rule)| {
+                format!("line {}: {rule}", line_at(text, at)) // lines are only counted on errors, for speed
+            })?,
+        }
+    }
+}
+
+/// The line of a position in `text`.
+fn line_at(text: &str, position: u64) -> usize {
+    let before = usize::try_from(position).ok().and_then(|end| text.as_bytes().get(..end));
+    before.unwrap_or_default().iter().filter(|byte| **byte == b'\n').count() + 1
+}
+
+/// The state of parsing one XML document.
+#[derive(Debug, Default)]
+struct SitemapParser {
+    map: Sitemap,
+    root: String,
+    /// The open elements.
+    stack: Vec<String>,
+    /// The content of an open `<loc>`, and where it begins.
+    link: Option<(u64, String)>,
+}
+
+impl SitemapParser {
+    /// Handles an XML event that ends at `position`.
+    ///
+    /// # Errors
+    /// The position of an invalid URL, and the reason.
+    fn on_event(&mut self, event: &Event<'_>, position: u64) -> Result<(), (u64, String)> {
+        match (event, &mut self.link) {
+            (Event::Start(element), _) => {
+                let name = element.local_name().as_ref().to_owned();
+                if name == "loc" {
+                    self.link = Some((position, String::new()));
+                }
+                if self.stack.is_empty() {
+                    self.root.clone_from(&name);
+                }
+                self.stack.push(name);
+            }
+            (Event::Text(part), Some((_, url))) => url.push_str(part),
+            (Event::CData(part), Some((_, url))) => url.push_str(part),
+            (Event::GeneralRef(name), Some((_, url))) => match name.resolve_char_ref() {
+                Ok(Some(c)) => url.push(c),
+                _ => match resolve_predefined_entity(name) {
+                    Some(c) => url.push_str(c),
+                    None => url.push_str(&format!("&{};", &**name)),
+                },
+            },
+            (Event::End(_), _) => {
+                self.stack.pop();
+                if let Some((at, url)) = self.link.take() {
+                    self.add_loc(url.trim()).map_err(|rule| (at, rule))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Adds the `<loc>` of the innermost element. Those of images and videos are ignored.
+    fn add_loc(&mut self, url: &str) -> Result<(), String> {
+        match self.stack.last().map(String::as_str) {
+            Some("url") => {
+                let is_path = url.starts_with('/') && !url.starts_with("//");
+                if !is_path && !url.contains("://") {
+                    return Err(format!("{url:?} must begin with http:// or https://"));
+                }
+                self.map.pages.push(SeedUrl::new(url_input::parse_url(url)?)?);
+            }
+            Some("sitemap") => self.map.nested.push(url.to_owned()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<Sitemap, String> {
+        let Self { map, root, stack, .. } = self;
+        let is_known = matches!(root.as_str(), "urlset" | "sitemapindex");
+        match stack.last() {
+            Some(name) => Err(format!("ends within <{name}>: a part is missing")),
+            None if is_known || !map.pages.is_empty() || !map.nested.is_empty() => Ok(map),
+            None => Err(format!("is <{root}>, but a sitemap is <urlset> or <sitemapindex>")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::{parse_sitemap, read_pages};
+    use crate::scripted::{Reaction, Scripted};
+
+    fn gzipped(bytes: &[u8]) -> Vec<u8> {
+        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(bytes).unwrap();
+        packed.finish().unwrap()
+    }
+
+    fn set(urls: &[&str]) -> String {
+        let urls = urls.iter().map(|url| format!("<url><loc>{url}</loc></url>\n"));
+        format!("<urlset>\n{}</urlset>", urls.collect::<String>())
+    }
+
+    fn index(maps: &[&str]) -> String {
+        let maps = maps.iter().map(|map| format!("<sitemap><loc>{map}</loc></sitemap>"));
+        format!("<sitemapindex>{}</sitemapindex>", maps.collect::<String>())
+    }
+
+    async fn found(place: &str) -> Result<Vec<String>, String> {
+        let pages = read_pages(place, None).await.map_err(|error| error.to_string())?;
+        Ok(pages.into_iter().map(|page| page.url).collect())
+    }
+
+    #[test]
+    fn finds_pages_and_nested_sitemaps() {
+        let text = r#"<?xml version="1.0" encoding="UTF-8"?>
+            <urlset xmlns="http://www.sitemaps.org/schemas/sitemap/0.9"
+                    xmlns:image="http://www.google.com/schemas/sitemap-image/1.1">
+              <url><loc> http://h.example/a?b=1&amp;c=2 </loc><lastmod>2026-01-01</lastmod>
+                <image:image><image:loc>http://h.example/i.png</image:loc></image:image></url>
+              <!-- no page -->
+              <url><loc>http://h.example/b</loc></url>
+            </urlset>"#;
+        let urls: Vec<String> =
+            parse_sitemap(text).unwrap().pages.into_iter().map(|page| page.url).collect();
+        assert_eq!(urls, ["http://h.example/a?b=1&c=2", "http://h.example/b"]);
+        assert_eq!(parse_sitemap(&index(&["http://h/1.xml"])).unwrap().nested, ["http://h/1.xml"]);
+    }
+
+    #[tokio::test]
+    async fn sitemaps_are_read_as_sites_write_them() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("sitemap.xml");
+        let plain = set(&["http://h/caf\u{e9}?a=1&amp;b=2", "/c"]);
+        let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        let latin = format!("<?xml version='1.0' encoding='ISO-8859-1'?>{plain}");
+        let files = [
+            plain.clone().into_bytes(),
+            format!("\u{feff}{}", plain.replace('\n', "\r\n")).into_bytes(),
+            latin.chars().map(|letter| u8::try_from(u32::from(letter)).unwrap()).collect(),
+            wide(&format!("\u{feff}<?xml version=\"1.0\" encoding=\"utf-16\"?>{plain}")),
+            gzipped(plain.as_bytes()),
+            set(&["<![CDATA[http://h/caf\u{e9}?a=1&b=2]]>", "\n  /c\n"]).into_bytes(),
+            set(&["http://h/caf&#xe9;?a=1&b=2", "/c"]).into_bytes(),
+            plain.replace("<url", "<s:url").replace("</url", "</s:url").into_bytes(),
+            "http://h/caf\u{e9}?a=1&b=2\n/c\n".into(),
+        ];
+        for bytes in files {
+            std::fs::write(&file, &bytes).unwrap();
+            let urls = found(file.to_str().unwrap()).await;
+            let want = ["http://h/caf%C3%A9?a=1&b=2", "/c"].map(str::to_owned);
+            assert_eq!(urls, Ok(want.to_vec()), "{}", String::from_utf8_lossy(&bytes));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_index_may_name_empty_maps_and_files_of_its_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [
+            ("index.xml", index(&["none.xml", "bare.xml", "some.xml", "index.xml"])),
+            ("none.xml", set(&[])),
+            ("bare.xml", "<urlset/>".to_owned()),
+            ("some.xml", set(&["/a"])),
+        ];
+        for (name, text) in files {
+            std::fs::write(folder.path().join(name), text).unwrap();
+        }
+        let place = |name: &str| folder.path().join(name).display().to_string();
+        assert_eq!(found(&place("index.xml")).await, Ok(vec!["/a".to_owned()]));
+        let error = found(&place("none.xml")).await.unwrap_err();
+        assert!(error.ends_with("none.xml: lists no page"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn https_maps_come_from_the_server_of_the_index() {
+        let maps = ["https://shop.example/1.xml.gz"];
+        let answers = [index(&maps).into_bytes(), gzipped(set(&["/a"]).as_bytes())];
+        let server = Scripted::start(answers.map(Reaction::Content)).await;
+        let urls = found(&format!("{}/sitemap.xml", server.url())).await;
+        assert_eq!(urls, Ok(vec!["/a".to_owned()]));
+        let request = server.requests().remove(1);
+        assert!(request.starts_with("GET /1.xml.gz HTTP/1.1\r\n"), "{request}");
+        assert!(request.contains("host: shop.example\r\n"), "{request}");
+
+        let server = Scripted::start([Reaction::Content(index(&["/etc/hosts"]).into())]).await;
+        let error = found(server.url()).await.unwrap_err();
+        assert!(error.contains("\"/etc/hosts\" must begin with http://"), "{error}");
+    }
+
+    #[test]
+    fn errors_name_the_line_and_the_cause() {
+        let rows = [
+            (set(&["/a", "b.html"]), "line 3: \"b.html\" must begin with http:// or https://"),
+            (set(&["/a", "//h/b"]), "line 3: \"//h/b\" must begin with http://"),
+            (set(&["", "/a"]), "line 2: \"\" must begin with http://"),
+            (set(&["www.shop.example/a"]), "line 2: \"www.shop.example/a\" must begin"),
+            (set(&["/a"]).replace("</urlset>", ""), "ends within <urlset>: a part is missing"),
+            ("<urlset>\n<url><loc>/a</url></urlset>".to_owned(), "line 2: is not XML"),
+            ("<!doctype html><html><meta></html>".to_owned(), "is a web page, not a sitemap"),
+            ("<rss><channel/></rss>".to_owned(), "is <rss>, but a sitemap is <urlset>"),
+            ("not found".to_owned(), "line 1: \"not found\" is not a URL"),
+        ];
+        for (text, want) in rows {
+            let error = parse_sitemap(&text).unwrap_err();
+            assert!(error.contains(want), "{text}: {error}");
+        }
+    }
+}

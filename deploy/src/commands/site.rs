@@ -1,0 +1,271 @@
+//! `meridian site`: adds, shows and removes the sites of the control plane, and tests site files.
+
+mod confirm;
+mod history;
+mod rollout;
+mod site_file;
+pub(crate) mod test;
+mod trial;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use meridian_config::edge::Site;
+use meridian_config::edge::site_json::{site_from_json, without_defaults};
+use meridian_config::load::parse_site;
+use meridian_config::units::SiteName;
+use meridian_control_wire::purge::PurgeReceipt;
+use meridian_control_wire::register::{Register, Registers};
+use meridian_control_wire::selector::Selector;
+use meridian_control_wire::site_purge::pick_host;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::cli::site::{
+    SiteAddArgs, SiteArgs, SiteCommand, SiteNameArgs, SitePutArgs, SiteWriteArgs,
+};
+use crate::cli::target::TargetArgs;
+use crate::client::{Client, encode_query};
+use crate::commands::config::site::{SITE_PREFIX, check_origins, fetch_edge_site};
+use crate::commands::config::{
+    fetch_ap_etag, fetch_value, register_path, restore_file_secrets, write_register,
+};
+use crate::commands::purge::list_pending;
+use crate::commands::run::runtime;
+use crate::commands::site::confirm::Confirmation;
+use crate::commands::site::site_file::{LoadedSite, format_site, read_site};
+use crate::error::CommandError;
+use crate::numbers::format_count;
+use crate::output::{Format, print_notice, write_result};
+use crate::table::Table;
+use crate::target::Target;
+
+/// Runs the command.
+pub(crate) fn run_site(args: &SiteArgs) -> Result<(), CommandError> {
+    runtime(1)?.block_on(async {
+        match &args.command {
+            SiteCommand::Add(args) => add_site(args).await,
+            SiteCommand::List(args) => list_sites(args).await,
+            SiteCommand::Get(args) => print_site(args).await,
+            SiteCommand::Put(args) => put_site(args).await,
+            SiteCommand::Remove(args) => remove_site(args).await,
+            SiteCommand::History(args) => history::print_history(args).await,
+            SiteCommand::Diff(args) => history::print_diff(args).await,
+            SiteCommand::Rollback(args) => history::roll_back(args).await,
+            SiteCommand::Status(args) => rollout::print_status(args).await,
+            SiteCommand::Promote(args) => rollout::promote_rollout(args).await,
+            SiteCommand::Abort(args) => rollout::abort_rollout(args).await,
+            SiteCommand::Test(args) => test::run_tests(args).await,
+            SiteCommand::Try(args) => {
+                trial::try_site(args, read_site(&args.name, &args.file)?.site).await
+            }
+        }
+    })
+}
+
+fn format_key(name: &SiteName) -> String {
+    format!("{SITE_PREFIX}{name}")
+}
+
+async fn add_site(args: &SiteAddArgs) -> Result<(), CommandError> {
+    let SiteAddArgs { name, hosts, origins, write } = args;
+    let text = toml::to_string(&json!({"name": name, "hosts": hosts, "origins": origins}));
+    let text = text.map_err(|error| CommandError::Failed(error.to_string()))?;
+    let site = parse_site(&text, Path::new("the command line"))?.site;
+    let target = Target::find(&write.target)?;
+    let key = format_key(name);
+    if find_site(&target, &key).await?.is_some() {
+        return Err(CommandError::Failed(format!(
+            "site {name} exists: `meridian site put` replaces it"
+        )));
+    }
+    write_site(&target, &site, without_defaults(&site), write, false).await
+}
+
+async fn put_site(args: &SitePutArgs) -> Result<(), CommandError> {
+    let LoadedSite { site, mut value } = read_site(&args.name, &args.file)?;
+    if site.function.as_ref().is_some_and(|function| function.file.is_some()) {
+        let rule =
+            "edges do not have this file: remove the key, and use `meridian function deploy`";
+        return Err(CommandError::Usage(format!("{}: function.file: {rule}", args.file.display())));
+    }
+    let target = Target::find(&args.write.target)?;
+    restore_file_secrets(&target, &format_key(&args.name), &mut value).await?;
+    if !args.stages.is_empty() {
+        return rollout::start_rollout(target, args, value).await;
+    }
+    write_site(&target, &site, value, &args.write, args.purge).await
+}
+
+/// Writes `site` as `value`, and waits until every edge uses it.
+async fn write_site(
+    target: &Target,
+    site: &Site,
+    value: Value,
+    args: &SiteWriteArgs,
+    purge: bool,
+) -> Result<(), CommandError> {
+    let key = format_key(&site.name);
+    check_origins(target, &key, &value).await?;
+    let before = fetch_value(&target.control, &key).await?.map(|(before, _)| before);
+    let confirmation = Confirmation::begin(target, &site.name).await?;
+    write_register(
+        &target.control,
+        &key,
+        &value,
+        fetch_ap_etag(&target.control, &key).await?.as_deref(),
+    )
+    .await?;
+    let edges = confirmation.wait(&value, args.timeout.get()).await?;
+    if purge {
+        purge_site(&target.control, site).await?;
+    } else if before.is_some_and(|before| list_upstream_urls(&before) != list_upstream_urls(&value))
+    {
+        print_notice("responses from the earlier upstreams stay cached; --purge removes them");
+    }
+    let result = json!({"site": site.name, "edges": edges, "purged": purge});
+    write_result(&result, Format::from_flag(args.target.json), |_| {
+        if edges.is_empty() {
+            return format!("site {} is saved; no edge has confirmed it", site.name);
+        }
+        format!("site {} is in use at {}", site.name, format_count(edges.len() as u64, "edge"))
+    })
+}
+
+/// Purges all responses of `site`, and waits for the edges.
+pub(crate) async fn purge_site(control: &Client, site: &Site) -> Result<(), CommandError> {
+    let request = json!({"selectors": [Selector::Host(pick_host(&site.hosts))]});
+    let receipt: PurgeReceipt =
+        control.post("/v1/purges?ack=effective&timeout=5s", &request).await?;
+    let pending = list_pending(&receipt.edges);
+    if !pending.is_empty() {
+        print_notice(&format!("the purge is saved, but not yet applied by {}", pending.join(", ")));
+    }
+    Ok(())
+}
+
+fn list_upstream_urls(site: &Value) -> Vec<&str> {
+    let upstreams = site.get("upstream").and_then(Value::as_array).into_iter().flatten();
+    upstreams.filter_map(|upstream| upstream.get("url")?.as_str()).collect()
+}
+
+/// The site from the control plane or, failing that, from an edge's configuration file, with the
+/// name of that edge.
+async fn find_site(
+    target: &Target,
+    key: &str,
+) -> Result<Option<(Value, Option<String>)>, CommandError> {
+    if let Some((site, _etag)) = fetch_value(&target.control, key).await? {
+        return Ok(Some((site, None)));
+    }
+    Ok(fetch_edge_site(target, key, "").await?.map(|(edge, site)| (site, Some(edge))))
+}
+
+async fn print_site(args: &SiteNameArgs) -> Result<(), CommandError> {
+    let found = find_site(&Target::discover(&args.target)?, &format_key(&args.name)).await?;
+    let (site, edge) =
+        found.ok_or_else(|| CommandError::Failed(format!("there is no site {}", args.name)))?;
+    if let Some(edge) = edge {
+        print_notice(&format!(
+            "from the configuration file of {edge}; `meridian site put` replaces it"
+        ));
+    }
+    let site = expand_preset(&args.name, site);
+    let text = format_site(&site)?;
+    write_result(&site, Format::from_flag(args.target.json), |_| text.trim_end().to_owned())
+}
+
+/// Expands the preset, because `config put` and the API store a site as written.
+fn expand_preset(name: &SiteName, stored: Value) -> Value {
+    let expanded = stored.get("preset").and_then(|_| site_from_json(name.as_str(), &stored).ok());
+    expanded.map_or(stored, |site| without_defaults(&site))
+}
+
+async fn remove_site(args: &SiteNameArgs) -> Result<(), CommandError> {
+    let target = Target::find(&args.target)?;
+    let key = format_key(&args.name);
+    let name = &args.name;
+    let Some((_, etag)) = fetch_value(&target.control, &key).await? else {
+        return Err(CommandError::Failed(match fetch_edge_site(&target, &key, "").await? {
+            Some((edge, _)) => {
+                format!("site {name} is in the configuration file of {edge}: remove it there")
+            }
+            None => format!("there is no site {name}"),
+        }));
+    };
+    target.control.delete_if(&register_path(&key), etag.as_deref()).await?; // edges purge a removed site themselves
+    write_result(&json!({"removed": name}), Format::from_flag(args.target.json), |_| {
+        format!("removed site {name}")
+    })
+}
+
+/// One line of `meridian site list`.
+#[derive(Debug, Serialize)]
+struct ListedSite {
+    name: String,
+    hosts: Vec<String>,
+    origins: Vec<String>,
+    /// `control`, `file` or `conflict`.
+    source: &'static str,
+}
+
+impl ListedSite {
+    fn new(name: &str, site: &Value, source: &'static str) -> Self {
+        let list = |keys: &[&str]| -> Vec<String> {
+            let values = keys.iter().filter_map(|key| site.get(key));
+            let entries = values.flat_map(|value| {
+                value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+            });
+            entries.filter_map(Value::as_str).map(str::to_owned).collect()
+        };
+        let mut hosts = list(&["hosts"]);
+        hosts.extend((site.get("default") == Some(&Value::Bool(true))).then(|| "*".to_owned()));
+        Self {
+            name: name.to_owned(),
+            hosts,
+            origins: list(&["origin", "origins", "backup_origins"]),
+            source,
+        }
+    }
+}
+
+async fn list_sites(args: &TargetArgs) -> Result<(), CommandError> {
+    let target = Target::discover(args)?;
+    let mut sites = BTreeMap::new();
+    let mut after = Some(SITE_PREFIX.to_owned());
+    while let Some(key) = after.take().filter(|key| key.starts_with(SITE_PREFIX)) {
+        let page: Registers =
+            target.control.get(&format!("/v1/config?after={}", encode_query(&key))).await?;
+        for register in &page.registers {
+            let (key, value, source) = match register {
+                Register::Single(single) => (&single.key, &single.value, "control"),
+                Register::Conflict(conflict) => (&conflict.key, &Value::Null, "conflict"),
+            };
+            sites.extend(
+                key.strip_prefix(SITE_PREFIX)
+                    .map(|name| (name.to_owned(), ListedSite::new(name, value, source))),
+            );
+        }
+        after = page.next;
+    }
+    for name in confirm::list_site_names(&target).await? {
+        if !sites.contains_key(&name)
+            && let Some((_, site)) =
+                fetch_edge_site(&target, &format!("{SITE_PREFIX}{name}"), "").await?
+        {
+            sites.insert(name.clone(), ListedSite::new(&name, &site, "file"));
+        }
+    }
+    let sites: Vec<ListedSite> = sites.into_values().collect();
+    write_result(&json!({ "sites": sites }), Format::from_flag(args.json), |_| {
+        let mut table = Table::default()
+            .text_col("site")
+            .text_col("hosts")
+            .text_col("origins")
+            .text_col("source");
+        for ListedSite { name, hosts, origins, source } in &sites {
+            table.add_row([name.clone(), hosts.join(" "), origins.join(" "), (*source).to_owned()]);
+        }
+        table.to_string()
+    })
+}

@@ -1,0 +1,139 @@
+//! `meridian site history`, `diff` and `rollback`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use meridian_config::edge::site_json::format_site_file;
+use meridian_control_wire::site_history::{
+    RollbackReceipt, RollbackRequest, SiteDiff, SiteHistory, SiteRevision,
+};
+use serde_json::json;
+
+use crate::cli::site::{SiteDiffArgs, SiteNameArgs, SiteRollbackArgs};
+use crate::client::error::ClientError;
+use crate::commands::purge::{list_pending, wait_for_full_list};
+use crate::commands::site::confirm::Confirmation;
+use crate::error::CommandError;
+use crate::output::{Format, print_notice, write_result};
+use crate::table::Table;
+use crate::target::Target;
+
+/// Timeout of one rollback request, which includes the replica's wait for edges.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Adds a hint for an older replica, which only reports that it has no such endpoint.
+pub(super) fn explain_error(error: ClientError) -> CommandError {
+    if error.is_not_found() && error.to_string().contains("no endpoint") {
+        print_notice("this replica or the leader is too old for this command: upgrade it");
+    }
+    error.into()
+}
+
+pub(super) async fn print_history(args: &SiteNameArgs) -> Result<(), CommandError> {
+    let target = Target::discover(&args.target)?;
+    let path = format!("/v1/sites/{}/history", args.name);
+    let history: SiteHistory = target.control.get(&path).await.map_err(explain_error)?;
+    write_result(&history, Format::from_flag(args.target.json), |history| {
+        let mut table = Table::default()
+            .num_col("revision")
+            .text_col("time")
+            .text_col("token")
+            .text_col("change");
+        for (index, entry) in history.revisions.iter().enumerate() {
+            let [at, by] = [&entry.at, &entry.by]
+                .map(|text| text.as_deref().unwrap_or("-").escape_debug().to_string());
+            table.add_row([
+                entry.revision.to_string(),
+                at,
+                by,
+                describe_change(history.revisions.get(index + 1), entry),
+            ]);
+        }
+        table.to_string()
+    })
+}
+
+/// The kind of a change, or the keys of the site file that it has changed.
+fn describe_change(old: Option<&SiteRevision>, new: &SiteRevision) -> String {
+    let parse = |entry: &SiteRevision| {
+        format_site_file(entry.value.as_ref()?).ok()?.parse::<toml::Table>().ok()
+    };
+    match (new.restores, old.map(parse), parse(new)) {
+        (Some(restored), ..) => format!("rollback to {restored}"),
+        (_, _, None) => "removed".to_owned(),
+        (_, None, _) if new.revision > 1 || new.by.is_none() => "-".to_owned(),
+        (_, None | Some(None), _) => "added".to_owned(),
+        (_, Some(Some(old)), Some(new)) => {
+            let keys: BTreeSet<&str> = old.keys().chain(new.keys()).map(String::as_str).collect();
+            let keys: Vec<_> =
+                keys.into_iter().filter(|key| old.get(*key) != new.get(*key)).collect();
+            if keys.is_empty() { "-".to_owned() } else { keys.join(", ") }
+        }
+    }
+}
+
+pub(super) async fn print_diff(args: &SiteDiffArgs) -> Result<(), CommandError> {
+    let target = Target::discover(&args.target)?;
+    let name = &args.name;
+    let query = [("from", args.from), ("to", args.to)].into_iter();
+    let query: Vec<_> =
+        query.filter_map(|(key, number)| Some(format!("{key}={}", number?))).collect();
+    let path = format!("/v1/sites/{name}/diff?{}", query.join("&"));
+    let diff: SiteDiff = target.control.get(&path).await.map_err(explain_error)?;
+    write_result(&diff, Format::from_flag(args.target.json), |SiteDiff { from, to, diff }| {
+        match diff.strip_suffix('\n') {
+            Some(hunks) => format!("--- {name} revision {from}\n+++ {name} revision {to}\n{hunks}"),
+            None => format!("revisions {from} and {to} have the same settings"),
+        }
+    })
+}
+
+pub(super) async fn roll_back(args: &SiteRollbackArgs) -> Result<(), CommandError> {
+    let target = Target::find(&args.write.target)?;
+    let name = &args.name;
+    let history = target.control.get(&format!("/v1/sites/{name}/history")).await;
+    let SiteHistory { revisions, previous } = history.map_err(explain_error)?;
+    let to = args.to.or(previous).ok_or_else(|| {
+        CommandError::Failed(format!(
+            "site {name} has no earlier revision; if it replaced a site in the files of edges, \
+             run `meridian site remove {name}` and purge it"
+        ))
+    })?;
+    let from = revisions.first().map(|newest| newest.revision);
+    let request = RollbackRequest { to, from, keep_cached: args.keep_cached };
+    let confirmation = Confirmation::begin(&target, name).await?;
+    let control = target.control.with_timeout(REQUEST_TIMEOUT);
+    let path = format!("/v1/sites/{name}/rollback?ack=effective");
+    let advise = || print_notice(&format!("to finish it: meridian site rollback {name} --to {to}"));
+    let send = async || {
+        let receipt = control.post::<RollbackReceipt>(&path, &request).await;
+        if receipt.as_ref().is_err_and(ClientError::may_have_applied) {
+            advise();
+        }
+        receipt.map_err(explain_error)
+    };
+    let value = send().await?.value;
+    let edges =
+        confirmation.wait(&value, args.write.timeout.get()).await.inspect_err(|_| advise())?;
+    // Purges again: where sites and purges use different engines, an edge may get the first purge before the site.
+    let RollbackReceipt { revision, mut purge, .. } = send().await?;
+    if let Some(receipt) = &mut purge {
+        wait_for_full_list(&control, receipt, args.write.timeout.get()).await;
+    }
+    let result =
+        json!({"site": name, "revision": revision, "restores": to, "edges": edges, "purge": purge});
+    write_result(&result, Format::from_flag(args.write.target.json), |_| {
+        let cache = purge.as_ref().map_or("not purged".to_owned(), |purge| {
+            format!("purged at {} of {} edges", purge.edges.acked, purge.edges.total)
+        });
+        format!("site {name} is rolled back to revision {to}, as revision {revision}; {cache}")
+    })?;
+    let pending: Vec<_> = purge.iter().flat_map(|purge| list_pending(&purge.edges)).collect();
+    if pending.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Failed(format!(
+        "not yet applied at {}: edges apply it when they catch up",
+        pending.join(", ")
+    )))
+}

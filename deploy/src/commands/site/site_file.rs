@@ -1,0 +1,77 @@
+//! The files that `site get` writes, and that `site put` and `site try` read.
+//!
+//! # Invariants
+//! - What `site get` prints is read as the same site. Encrypted secrets and placeholders pass
+//!   through unchanged; only the control plane can resolve them.
+
+use std::path::Path;
+
+use meridian_config::edge::Site;
+use meridian_config::edge::site_json::{format_site_file, site_from_json, without_defaults};
+use meridian_config::file::read_text;
+use meridian_config::load::parse_site;
+use meridian_config::text::read_text_file;
+use meridian_config::units::SiteName;
+use meridian_config::violation::KeyPath;
+use meridian_console::sites::secrets::Secrets;
+use serde_json::Value;
+
+use crate::commands::config::MAX_FILE_SIZE;
+use crate::error::CommandError;
+use crate::output::print_notice;
+
+/// A validated site from a file.
+pub(super) struct LoadedSite {
+    /// Has dummies in place of encrypted secrets and placeholders.
+    pub(super) site: Site,
+    /// The site for the control plane, with its secrets as in the file.
+    pub(super) value: Value,
+}
+
+/// Formats a stored site as a site file.
+pub(super) fn format_site(stored: &Value) -> Result<String, CommandError> {
+    let text = format_site_file(stored).map_err(|error| CommandError::Failed(error.to_string()))?;
+    // A file expands environment variables, except in lines that look like comments.
+    let lines = text.split_inclusive('\n').map(|line| {
+        if line.trim_start().starts_with('#') { line.to_owned() } else { line.replace("${", "$${") }
+    });
+    Ok(lines.collect())
+}
+
+/// Reads the TOML or JSON file at `path` as the site `name`, and prints its warnings.
+pub(super) fn read_site(name: &SiteName, path: &Path) -> Result<LoadedSite, CommandError> {
+    let file = path.display().to_string();
+    let invalid = |rule: String| CommandError::Usage(format!("{file}: {rule}"));
+    let is_json_file = path.extension().is_some_and(|end| end.eq_ignore_ascii_case("json"));
+    let text = if is_json_file {
+        read_text_file(path, MAX_FILE_SIZE).map_err(|error| invalid(error.to_string()))?
+    } else {
+        read_text(path)?
+    };
+    let (site, secrets) = if is_json_file || text.trim_start().starts_with('{') {
+        let value = serde_json::from_str(&text);
+        let mut value = value.map_err(|error| invalid(format!("is not valid JSON: {error}")))?;
+        let secrets = Secrets::extract_encrypted(&mut value);
+        (site_from_json(name.as_str(), &value)?, secrets)
+    } else {
+        parse_toml(name, text, path)?
+    };
+    let value = secrets.restore(&without_defaults(&site)).map_err(|_marker| {
+        invalid("an encrypted secret or a placeholder is valid only in its own key".to_owned())
+    })?;
+    for warning in site.warnings(&KeyPath::root(&file)) {
+        print_notice(&format!("warning: {warning}"));
+    }
+    Ok(LoadedSite { site, value })
+}
+
+fn parse_toml(name: &SiteName, text: String, path: &Path) -> Result<(Site, Secrets), CommandError> {
+    let mut document: Value = toml::from_str(&text).unwrap_or_default(); // `parse_site` reports errors
+    let secrets = Secrets::extract_encrypted(&mut document);
+    let file = parse_site(&secrets.replace_stored(text), path)?;
+    if file.explicit_keys.contains("name") && file.site.name != *name {
+        let text = format!("{} has name = \"{}\", not {name}", path.display(), file.site.name);
+        return Err(CommandError::Usage(text));
+    }
+    Ok((Site { name: name.clone(), ..file.site }, secrets))
+}

@@ -1,0 +1,366 @@
+//! `meridian site try`: the edges evaluate a proposed site on live traffic, without applying it.
+//!
+//! # Invariants
+//! - The command only deletes the trial that it has started. If that fails, the trial expires.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use meridian_config::edge::Site;
+use meridian_config::edge::site_json::without_defaults;
+use meridian_config::violation::KeyPath;
+use meridian_console::traffic::wording::describe_inputs;
+use meridian_console::traffic::{Unreachable, compute_share};
+use meridian_control_wire::trial::{Conflict, TrialCounts, TrialReport, TrialRequest};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::cli::site::SiteTryArgs;
+use crate::client::error::ClientError;
+use crate::commands::purge::random_key;
+use crate::commands::run::Signals;
+use crate::commands::traffic::edges::{
+    Edge, describe_error, find_deployment, run_calls, warn_of_edges,
+};
+use crate::commands::traffic::text::{escape_text, format_unstable, write_escaped};
+use crate::discovery::Search;
+use crate::error::CommandError;
+use crate::numbers::{format_count, format_percent};
+use crate::output::{Format, print_notice};
+use crate::table::Table;
+
+/// Pause between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Max conflicts in the text output.
+const MAX_EXAMPLES: usize = 10;
+
+/// The trial at all edges.
+struct Trial {
+    path: String,
+    id: String,
+    trials: Vec<EdgeTrial>,
+    /// Edges at which the trial never started.
+    absent: Vec<Unreachable>,
+}
+
+/// The trial at one edge.
+struct EdgeTrial {
+    edge: Edge,
+    /// The last report received, so that an edge that fails later does not hide its conflicts.
+    report: TrialReport,
+    /// Why the last call failed.
+    error: Option<String>,
+}
+
+/// The result, summed over the edges.
+#[derive(Debug, Default, Serialize)]
+struct TrialOutcome {
+    site: String,
+    edges: usize,
+    unreachable: Vec<Unreachable>,
+    requests: u64,
+    skipped: u64,
+    current: VersionStats,
+    proposed: VersionStats,
+    conflicts: u64,
+    examples: Vec<Conflict>,
+    inputs: BTreeSet<String>,
+    /// All pages with conflicts also differ between identical requests.
+    undecided: bool,
+}
+
+/// The simulated results of the current or the proposed site.
+#[derive(Debug, Default, Serialize)]
+struct VersionStats {
+    hit_ratio: f64,
+    #[serde(flatten)]
+    counts: TrialCounts,
+}
+
+/// Edges accept no directory over the network. A trial contacts no origin, so any URL will do.
+fn replace_directories(site: &mut Site) {
+    let directories: Vec<_> = site.list_directories().map(Path::to_owned).collect();
+    site.visit_origins(&KeyPath::root(""), |_, origin| {
+        let index = directories.iter().position(|path| origin.as_directory() == Some(path));
+        if let Some(Ok(url)) = index.map(|index| format!("unix:/directory-{index}").parse()) {
+            *origin = url;
+        }
+    });
+}
+
+pub(super) async fn try_site(args: &SiteTryArgs, mut site: Site) -> Result<(), CommandError> {
+    let duration = args.duration.get();
+    if duration < Duration::from_secs(1) {
+        return Err(CommandError::Usage("--for must be at least 1s".to_owned()));
+    }
+    if site.function.take().is_some() {
+        print_notice("the site's function is left out: trials do not run functions");
+    }
+    replace_directories(&mut site);
+    let edges = find_deployment(&args.single, &args.target, Search::Here).await?.edges;
+    let mut signals = Signals::new(|| print_notice("SIGHUP ignored"))?;
+    let request = TrialRequest {
+        id: random_key(),
+        site: without_defaults(&site),
+        seconds: duration.as_secs(),
+    };
+    let mut trial = Trial::start(edges, args.name.as_str(), &request).await?;
+    print_notice(&format!(
+        "trying {} on live traffic at {} for {}; Ctrl-C ends it early",
+        args.file.display(),
+        format_count(trial.trials.len() as u64, "edge"),
+        args.duration,
+    ));
+    tokio::select! {
+        () = trial.wait_for_end(duration, args.requests.map_or(u64::MAX, u64::from)) => {}
+        _ = signals.recv() => {}
+    }
+    trial.stop().await;
+    let outcome = trial.summarize(args.name.as_str());
+    warn_of_edges(&outcome.unreachable);
+    write_escaped(&outcome, Format::from_flag(args.target.json), format_outcome)?;
+    check_outcome(&outcome).map_err(CommandError::Failed)
+}
+
+impl Trial {
+    /// Starts the trial. Skips edges that are down or run too old a version, but fails if an edge
+    /// rejects the request.
+    async fn start(
+        edges: Vec<Edge>,
+        site: &str,
+        request: &TrialRequest,
+    ) -> Result<Self, CommandError> {
+        let path = format!("/v1/trials/{site}");
+        let calls = edges.into_iter().map(|edge| {
+            let path = path.clone();
+            let request = json!(request);
+            async move { (edge.api.put(&path, &request).await, edge) }
+        });
+        let responses = run_calls(calls).await;
+        let mut trial =
+            Self { path, id: request.id.clone(), trials: Vec::new(), absent: Vec::new() };
+        let mut is_rejected = false;
+        for (response, edge) in responses {
+            match response {
+                Ok(_) => {
+                    let report = TrialReport { running: true, ..TrialReport::default() };
+                    trial.trials.push(EdgeTrial { edge, report, error: None });
+                }
+                Err(error) => {
+                    is_rejected |= !error.is_retryable() && !error.is_not_found();
+                    let error = describe_error(&error);
+                    trial.absent.push(Unreachable { edge: edge.name, error });
+                }
+            }
+        }
+        if is_rejected || trial.trials.is_empty() {
+            trial.stop().await;
+            warn_of_edges(&trial.absent);
+            return Err(CommandError::Failed("the trial did not start".to_owned()));
+        }
+        Ok(trial)
+    }
+
+    async fn wait_for_end(&mut self, duration: Duration, requests: u64) {
+        let start = Instant::now();
+        while start.elapsed() < duration
+            && self.trials.iter().any(|trial| trial.report.running)
+            && self.trials.iter().map(|trial| trial.report.requests).sum::<u64>() < requests
+        {
+            sleep(POLL_INTERVAL).await;
+            self.poll().await;
+        }
+    }
+
+    async fn poll(&mut self) {
+        let calls = self.trials.iter().map(|trial| {
+            let client = trial.edge.api.clone();
+            let path = self.path.clone();
+            async move { client.get(&path).await }
+        });
+        let responses = run_calls(calls).await;
+        for (trial, response) in self.trials.iter_mut().zip(responses) {
+            trial.record_response(response, &self.id);
+        }
+    }
+
+    /// Stops the trial. Polls first, because a DELETE would also end a trial that has replaced this
+    /// one.
+    async fn stop(&mut self) {
+        self.poll().await;
+        let ours: Vec<_> = self.trials.iter_mut().filter(|trial| trial.error.is_none()).collect();
+        let calls = ours.iter().map(|trial| {
+            let client = trial.edge.api.clone();
+            let path = self.path.clone();
+            async move { client.delete(&path).await }
+        });
+        let responses = run_calls(calls).await;
+        for (trial, response) in ours.into_iter().zip(responses) {
+            trial.record_response(response, &self.id);
+        }
+    }
+
+    fn summarize(self, site: &str) -> TrialOutcome {
+        let site = site.to_owned();
+        let edges = self.trials.len();
+        let unreachable = self.absent;
+        let mut sum = TrialOutcome { site, edges, unreachable, ..TrialOutcome::default() };
+        for EdgeTrial { edge, report, error } in self.trials {
+            sum.unreachable.extend(error.map(|error| Unreachable { edge: edge.name, error }));
+            sum.requests += report.requests;
+            sum.skipped += report.skipped;
+            sum.conflicts += report.conflicts;
+            sum.current.add_counts(report.current, sum.requests);
+            sum.proposed.add_counts(report.proposed, sum.requests);
+            sum.examples.extend(report.examples);
+            sum.inputs.extend(report.inputs);
+        }
+        // Real conflicts first, so that neither the limit nor another edge hides them.
+        sum.examples.sort_by_key(|one| (one.difference.is_some(), one.url.clone()));
+        sum.undecided = sum.examples.first().is_some_and(|first| first.difference.is_some());
+        let mut seen = BTreeSet::new();
+        sum.examples.retain(|one| seen.insert(one.url.clone()));
+        sum
+    }
+}
+
+impl EdgeTrial {
+    fn record_response(&mut self, response: Result<TrialReport, ClientError>, id: &str) {
+        match response {
+            Ok(report) if report.id == id => (self.report, self.error) = (report, None),
+            Err(error) if !error.is_not_found() => self.error = Some(describe_error(&error)),
+            Ok(_) | Err(_) => {
+                self.report.running = false;
+                self.error = Some("it no longer has the trial; has it restarted?".to_owned());
+            }
+        }
+    }
+}
+
+impl VersionStats {
+    /// Adds `more`, and updates the hit ratio. `requests` is the new total, including the requests
+    /// of `more`.
+    fn add_counts(&mut self, more: TrialCounts, requests: u64) {
+        self.counts.hits += more.hits;
+        self.counts.refused += more.refused;
+        self.counts.redirected += more.redirected;
+        self.hit_ratio = compute_share(self.counts.hits, requests);
+    }
+}
+
+fn check_outcome(outcome: &TrialOutcome) -> Result<(), String> {
+    if outcome.undecided {
+        Err("the trial cannot decide whether this file is safe; nothing was applied".to_owned())
+    } else if outcome.conflicts > 0 {
+        let requests = format_count(outcome.conflicts, "request");
+        Err(format!("do not apply this file: {requests} would have received a wrong response"))
+    } else if outcome.requests == 0 {
+        Err(format!("site {} had no requests during the trial", outcome.site))
+    } else {
+        Ok(())
+    }
+}
+
+fn format_outcome(outcome: &TrialOutcome) -> String {
+    let requests = format_count(outcome.requests, "request");
+    let mut text =
+        format!("{}: {requests} at {}", outcome.site, format_count(outcome.edges as u64, "edge"));
+    if outcome.skipped > 0 {
+        text += &format!("; {} more were skipped under load", outcome.skipped);
+    }
+    if outcome.requests == 0 {
+        return text;
+    }
+    let mut table =
+        Table::default().text_col("").num_col("hit ratio").num_col("denied").num_col("redirected");
+    for (name, version) in [("current", &outcome.current), ("proposed", &outcome.proposed)] {
+        let TrialCounts { refused, redirected, .. } = version.counts;
+        let ratio = format_percent(version.hit_ratio);
+        table.add_row([name.to_owned(), ratio, refused.to_string(), redirected.to_string()]);
+    }
+    text += &format!("\n\n{table}\nBoth are simulated, starting with an empty cache.\n\n");
+    if outcome.conflicts == 0 {
+        return text + "No conflicts: each request would have received the same response.";
+    }
+    if let Some(Conflict { url, difference: Some(difference), .. }) = outcome.examples.first() {
+        return format!(
+            "{text}{}\n\n{}",
+            format_unstable(url, difference),
+            format_condition(outcome)
+        );
+    }
+    let conflicts = format_count(outcome.conflicts, "conflict");
+    let mut table = Table::default().text_col("url").text_col("requests differed in").text_col("");
+    for Conflict { url, inputs, difference } in outcome.examples.iter().take(MAX_EXAMPLES) {
+        let inputs =
+            if inputs.is_empty() { "-".to_owned() } else { describe_inputs(&inputs.join(" ")) };
+        let note = if difference.is_some() { "undecided: differs at every fetch" } else { "" };
+        table.add_row([escape_text(url), escape_text(&inputs), note.to_owned()]);
+    }
+    format!("{text}{conflicts}: different responses would share a cache key.\n\n{table}")
+}
+
+/// What the user must know about the application, since the trial cannot show it.
+fn format_condition(outcome: &TrialOutcome) -> String {
+    if outcome.inputs.is_empty() {
+        return "The file is safe if these pages are otherwise the same for all clients."
+            .to_owned();
+    }
+    let inputs = Vec::from_iter(outcome.inputs.iter().map(String::as_str)).join(" ");
+    let inputs = escape_text(&describe_inputs(&inputs));
+    format!("The file is safe if your application does not use {inputs} to build these pages.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Client;
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    async fn start_trial(listeners: &[&Scripted]) -> Result<Trial, CommandError> {
+        let edges = listeners.iter().enumerate().map(|(index, listener)| Edge {
+            name: format!("edge-{index}"),
+            region: "fra".to_owned(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
+        });
+        let order = TrialRequest { id: "own".to_owned(), site: json!({}), seconds: 60 };
+        Trial::start(edges.collect(), "shop", &order).await
+    }
+
+    fn answer_with(id: &str, requests: u64, hits: u64, conflicts: u64) -> Reaction {
+        let proposed = TrialCounts { hits, ..TrialCounts::default() };
+        let id = id.to_owned();
+        ok(json!(TrialReport { id, requests, proposed, conflicts, ..TrialReport::default() }))
+    }
+
+    fn was_deleted(listener: &Scripted) -> bool {
+        listener.requests().iter().any(|request| request.starts_with("DELETE /v1/trials/shop "))
+    }
+
+    #[tokio::test]
+    async fn a_rejection_ends_only_the_own_trial() {
+        let free = Scripted::start([answer_with("own", 0, 0, 0)]).await;
+        let busy = Scripted::start([Reaction::Answer(409, "", json!({}))]).await;
+        assert!(start_trial(&[&free, &busy]).await.is_err());
+        assert_eq!((was_deleted(&free), was_deleted(&busy)), (true, false));
+    }
+
+    #[tokio::test]
+    async fn keeps_the_conflicts_of_an_edge_that_loses_the_trial() {
+        let steady = Scripted::start([answer_with("own", 30, 27, 0)]).await;
+        let seen = answer_with("own", 10, 3, 2);
+        let replaced = Scripted::start([seen.clone(), seen, answer_with("other", 0, 0, 0)]).await;
+        let old = Scripted::start([Reaction::Answer(404, "", json!({}))]).await;
+        let mut trial = start_trial(&[&steady, &replaced, &old]).await.unwrap();
+        trial.poll().await;
+        trial.stop().await;
+        assert_eq!((was_deleted(&steady), was_deleted(&replaced)), (true, false));
+        let outcome = trial.summarize("shop");
+        assert_eq!((outcome.requests, outcome.proposed.hit_ratio), (40, 0.75));
+        assert!(outcome.unreachable.iter().map(|one| &one.edge).eq(["edge-2", "edge-1"]));
+        assert!(check_outcome(&outcome).unwrap_err().contains("2 requests"));
+    }
+}

@@ -1,0 +1,304 @@
+//! Queries one node for `meridian status`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use meridian_control_tls::node_role::NodeRole;
+use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus, MemoryStatus, OriginStatus};
+use meridian_control_wire::node_problem::{FrontStatus, NodeProblem};
+use meridian_control_wire::replica_status::ReplicaStatus;
+use meridian_control_wire::seed::Timestamp;
+use serde::Serialize;
+
+use crate::client::Client;
+use crate::client::error::ClientError;
+use crate::commands::status::origins::{OriginView, list_origins};
+use crate::error::error_chain;
+
+/// A node that does not respond within this timeout is unhealthy.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Serialize)]
+pub(super) struct NodeStatus {
+    pub(super) name: String,
+    pub(super) role: &'static str,
+    pub(super) region: Option<String>,
+    pub(super) url: String,
+    /// Its HTTPS URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) https: Option<String>,
+    pub(super) admin: Option<String>,
+    pub(super) pid: Option<u32>,
+    /// `ready`, or the reason why not.
+    pub(super) health: String,
+    /// The edge's state in the control plane.
+    pub(super) state: Option<&'static str>,
+    pub(super) traffic: Option<Traffic>,
+    /// The memory budget of an edge.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) memory: Option<MemoryStatus>,
+    /// The origins, as this edge sees them.
+    pub(super) origins: Vec<OriginView>,
+    /// The same, as the edge has sent them.
+    #[serde(skip)]
+    pub(super) upstreams: Vec<OriginStatus>,
+    /// The progress of a control replica.
+    pub(super) replica: Option<ReplicaStatus>,
+    /// When its node certificate expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) certificate_expires: Option<Timestamp>,
+    /// Why information is missing, or why its disk cache accepts no writes.
+    #[serde(skip)]
+    pub(super) note: Option<String>,
+    #[serde(skip)]
+    pub(super) probe: Probe,
+    /// The problems that it reports; `None` if its status was not read.
+    #[serde(skip)]
+    pub(super) problems: Option<Vec<NodeProblem>>,
+    /// The error, if its status could not be read although the node is not known to be down.
+    #[serde(skip)]
+    pub(super) status_error: Option<String>,
+    /// Its address comes from the control plane, and may be unreachable from here by design.
+    #[serde(skip)]
+    pub(super) is_discovered: bool,
+}
+
+/// The result of the health check of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Probe {
+    /// It has no health endpoint, or this command cannot use it.
+    None,
+    Ready,
+    NotReady,
+    /// It did not respond.
+    Failed,
+}
+
+/// The counters of an edge.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(super) struct Traffic {
+    pub(super) requests: u64,
+    /// Requests without their own origin fetch: served from the cache, or collapsed.
+    pub(super) hits: u64,
+    pub(super) hit_ratio: Option<f64>,
+    pub(super) store_bytes: u64,
+    pub(super) store_capacity_bytes: u64,
+    pub(super) store_urls: u64,
+    /// The edge's estimates of the hit ratio with half, once, twice and four times the memory;
+    /// empty while it has too little data.
+    pub(super) estimated_hit_ratio: BTreeMap<String, f64>,
+    /// The disk cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) disk: Option<DiskStatus>,
+    /// Hit ratio estimates for multiples of the disk cache size.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) estimated_hit_ratio_by_disk: BTreeMap<String, f64>,
+}
+
+/// A node before its status is known.
+pub(super) fn new_status(
+    name: &str,
+    role: &'static str,
+    region: Option<&str>,
+    url: &str,
+) -> NodeStatus {
+    NodeStatus {
+        name: name.to_owned(),
+        role,
+        region: region.map(str::to_owned),
+        url: url.to_owned(),
+        https: None,
+        admin: None,
+        pid: None,
+        health: String::new(),
+        state: None,
+        traffic: None,
+        memory: None,
+        origins: Vec::new(),
+        upstreams: Vec::new(),
+        replica: None,
+        certificate_expires: None,
+        note: None,
+        probe: Probe::None,
+        problems: None,
+        status_error: None,
+        is_discovered: false,
+    }
+}
+
+/// Queries a node of a cluster.
+pub(super) async fn query_node(mut node: NodeStatus, token: Option<String>) -> NodeStatus {
+    let (listener, target) = match (&node.admin, node.role) {
+        (Some(admin), _) => (admin, "/readyz"),
+        (None, "control") => (&node.url, "/readyz"),
+        (None, "front") => (&node.url, "/"), // a front door of an earlier version, whose admin URL is not recorded
+        (None, _) => {
+            node.health = "not monitored".to_owned(); // an external web server has no health endpoint
+            return node;
+        }
+    };
+    // Over HTTPS, the certificate must have the role of the node.
+    let role = node.role.parse().unwrap_or(NodeRole::Control);
+    let client = match Client::for_role(role, listener, None) {
+        Ok(client) => client.with_timeout(NODE_TIMEOUT),
+        Err(error) => {
+            return NodeStatus { health: error_chain(&error), probe: Probe::Failed, ..node };
+        }
+    };
+    // The front door of a local CDN is ready only if it redirects a request for a page.
+    let pages = Client::new(&node.url, None).ok();
+    match pages.filter(|_| node.role == "front" && node.admin.as_ref() != Some(&node.url)) {
+        Some(pages) => node.check_health(&pages.with_timeout(NODE_TIMEOUT), "/").await,
+        None => node.check_health(&client, target).await,
+    }
+    // A local front door is checked at another listener, so its status may still be readable.
+    if node.status_error.is_some() || (node.probe == Probe::Failed && node.role != "front") {
+        return node;
+    }
+    let client = client.with_challenge_token(token);
+    let result = match node.role {
+        "edge" => client.get("/v1/status").await.map(|status| node.record_edge(status)),
+        "control" => client.get("/v1/status").await.map(|status| node.record_replica(status)),
+        "front" if node.admin.is_some() => {
+            client.get("/v1/status").await.map(|status| node.record_front(status))
+        }
+        _ => Ok(()),
+    };
+    // A failed read is only worth reporting if the node is ready.
+    if let (Err(error), Probe::Ready) = (result, node.probe) {
+        node.note = (node.role == "edge").then(|| no_counters_note(&node.name, &error));
+        node.status_error = Some(error_chain(&error));
+    }
+    node
+}
+
+impl NodeStatus {
+    /// Requests `target`, and records whether the node is ready.
+    pub(super) async fn check_health(&mut self, client: &Client, target: &str) {
+        let response = client.probe(target).await;
+        // Without the cluster's CA, for example, no request was sent.
+        if let Err(ClientError::Url { rule, .. }) = &response {
+            "unknown".clone_into(&mut self.health);
+            self.note = Some(rule.clone());
+            self.status_error = Some(rule.clone());
+            return;
+        }
+        self.probe = match &response {
+            Ok((status, _)) if status.is_success() || status.is_redirection() => Probe::Ready,
+            // The page of a site may be missing or protected.
+            Ok((status, _)) if self.role == "front" && status.is_client_error() => Probe::None,
+            Ok(_) => Probe::NotReady,
+            Err(_) => Probe::Failed,
+        };
+        self.health = match response {
+            Ok(_) if self.probe == Probe::Ready => "ready".to_owned(),
+            Ok((status, detail)) if detail.is_empty() => format!("not ready ({status})"),
+            Ok((_, detail)) => format!("not ready: {detail}"),
+            Err(error) => error_chain(&error),
+        };
+    }
+
+    pub(super) fn record_edge(&mut self, status: EdgeStatus) {
+        // An edge on another machine may have registered an admin address on loopback.
+        if !status.name.is_empty() && status.name != self.name {
+            self.health = format!("its admin address belongs to {}", status.name);
+            self.probe = Probe::Failed;
+            return;
+        }
+        self.traffic = Some(Traffic::from_status(&status));
+        self.origins = list_origins(&status);
+        self.upstreams = status.origins;
+        self.certificate_expires = status.certificate_expires;
+        self.problems = Some(require_problems(status.problems));
+        // Earlier versions have no budget.
+        self.memory = Some(status.memory).filter(|memory| memory.limit_bytes > 0);
+        self.note = status.disk.and_then(|disk| disk_note(&self.name, disk));
+    }
+
+    fn record_front(&mut self, status: FrontStatus) {
+        (self.name, self.problems) = (status.name, Some(status.problems));
+    }
+
+    fn record_replica(&mut self, status: ReplicaStatus) {
+        self.name = status.name.to_string();
+        self.region = Some(status.region.to_string());
+        self.certificate_expires = status.certificate_expires;
+        self.problems = Some(require_problems(status.problems.clone()));
+        self.replica = Some(status);
+    }
+}
+
+/// The reported problems, or an "old version" problem if the node reports no list: such a node must
+/// not pass `--check`.
+fn require_problems(reported: Option<Vec<NodeProblem>>) -> Vec<NodeProblem> {
+    reported.unwrap_or_else(|| vec![NodeProblem::for_old_version()])
+}
+
+/// The note for an edge whose status cannot be read, such as an earlier version without this
+/// endpoint.
+fn no_counters_note(edge: &str, error: &ClientError) -> String {
+    format!("no counters of {edge}: {}", error_chain(error))
+}
+
+/// The note for an edge that does not write to its disk cache, with the reason.
+fn disk_note(edge: &str, disk: DiskStatus) -> Option<String> {
+    disk.reason.map(|reason| format!("the disk of {edge} is {}: {reason}", disk.state))
+}
+
+impl Traffic {
+    fn from_status(edge: &EdgeStatus) -> Self {
+        let estimates = edge.hit_ratio_estimates.iter();
+        let by_disk = edge.disk_hit_ratio_estimates.iter();
+        Self {
+            requests: edge.requests.total,
+            hits: edge.requests.hits,
+            hit_ratio: edge.requests.hit_ratio,
+            store_bytes: edge.store.bytes,
+            store_capacity_bytes: edge.store.capacity_bytes,
+            store_urls: edge.store.urls,
+            estimated_hit_ratio: estimates
+                .map(|estimate| (estimate.memory.to_string(), estimate.hit_ratio))
+                .collect(),
+            disk: edge.disk.clone(),
+            estimated_hit_ratio_by_disk: by_disk
+                .map(|estimate| (estimate.disk.to_string(), estimate.hit_ratio))
+                .collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_control_wire::edge_status::{DiskStatus, EdgeStatus};
+    use serde_json::json;
+
+    use super::{NodeStatus, new_status, query_node};
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    #[tokio::test]
+    async fn explains_missing_status() {
+        let missing = Reaction::Answer(404, "", json!({"detail": "no endpoint at /v1/status"}));
+        let admin = Scripted::start([ok(json!("ready")), missing]).await;
+        let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+        let edge =
+            query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+        assert_eq!((edge.health.as_str(), &edge.traffic), ("ready", &None));
+        let note = edge.note.unwrap();
+        assert!(note.starts_with("no counters of fra-1: "), "{note}");
+        assert!(note.contains("no endpoint at /v1/status"), "{note}");
+    }
+
+    #[tokio::test]
+    async fn says_why_a_disk_takes_nothing() {
+        for reason in [None, Some("it is full".to_owned())] {
+            let want = reason.is_some().then(|| "the disk of fra-1 is off: it is full".to_owned());
+            let disk = DiskStatus { state: "off".to_owned(), reason, ..DiskStatus::default() };
+            let status = EdgeStatus { disk: Some(disk), ..EdgeStatus::default() };
+            let admin = Scripted::start([ok(json!("ready")), ok(json!(status))]).await;
+            let edge = new_status("fra-1", "edge", Some("fra"), "http://127.0.0.1:1");
+            let edge =
+                query_node(NodeStatus { admin: Some(admin.url().to_owned()), ..edge }, None).await;
+            assert_eq!(edge.note, want);
+        }
+    }
+}

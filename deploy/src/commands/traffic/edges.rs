@@ -1,0 +1,161 @@
+//! Queries the admin listeners of all edges concurrently.
+
+use meridian_config::shared::Scope;
+use meridian_console::outage;
+use meridian_console::traffic::{Report, Unreachable, merge};
+use meridian_control_wire::traffic::EdgeTraffic;
+use tokio::task::JoinSet;
+
+use crate::cli::target::{SingleEdgeArgs, TargetArgs};
+use crate::client::error::ClientError;
+use crate::client::{Client, encode_query};
+use crate::commands::traffic::text::escape_text;
+use crate::discovery::Search;
+use crate::error::{CommandError, error_chain};
+use crate::output::print_notice;
+use crate::target::Target;
+use crate::target::single_edge::SingleEdge;
+
+/// An edge, with an admin client that has the scope `operate`.
+pub(crate) type Edge = outage::Edge<Client>;
+
+/// The single edge that the arguments select, or else all edges of the cluster. Only for commands
+/// that change nothing.
+pub(crate) async fn find_edges(
+    single: &SingleEdgeArgs,
+    args: &TargetArgs,
+) -> Result<Vec<Edge>, CommandError> {
+    Ok(find_deployment(single, args, Search::Machine).await?.edges)
+}
+
+/// A cluster or a single edge, with clients that may operate the edges.
+#[derive(Debug)]
+pub(crate) struct Deployment {
+    pub(crate) edges: Vec<Edge>,
+    /// `None` for a single edge.
+    pub(crate) target: Option<Target>,
+}
+
+/// Finds the cluster or single edge that the arguments select. An edge that is known only by its
+/// address uses that as its name and region.
+pub(crate) async fn find_deployment(
+    single: &SingleEdgeArgs,
+    args: &TargetArgs,
+    search: Search,
+) -> Result<Deployment, CommandError> {
+    if let Some(edge) = SingleEdge::find(single.edge.as_deref(), args).await? {
+        let api = edge.connect(Scope::Operate).await?;
+        let (name, region) = match edge.config {
+            Some(config) => (config.name.to_string(), config.region.to_string()),
+            None => (edge.admin.clone(), edge.admin),
+        };
+        return Ok(Deployment { edges: vec![Edge { name, region, api }], target: None });
+    }
+    let target = Target::search(args, search)?;
+    let mut edges = Vec::new();
+    for edge in target.edges_in(None).await? {
+        let api = target.edge_operator(&edge)?;
+        edges.push(Edge { name: edge.name.to_string(), region: edge.region.to_string(), api });
+    }
+    Ok(Deployment { edges, target: Some(target) })
+}
+
+/// Runs `calls` concurrently, so that the delays of slow edges do not add up. Results keep their
+/// order.
+pub(crate) async fn run_calls<T: Send + 'static>(
+    calls: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let numbered = calls.enumerate().map(|(index, call)| async move { (index, call.await) });
+    let mut results = numbered.collect::<JoinSet<_>>().join_all().await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// The message for a failed call. A 404 that is not about a site means an unknown route.
+pub(crate) fn describe_error(error: &ClientError) -> String {
+    match error {
+        ClientError::Rejected { detail, .. }
+            if error.is_not_found() && !detail.contains("site") =>
+        {
+            format!("{}; the edge may be too old for this command", error_chain(error))
+        }
+        _ => error_chain(error),
+    }
+}
+
+/// Prints a warning for each edge that is missing from a result.
+pub(crate) fn warn_of_edges(edges: &[Unreachable]) {
+    for Unreachable { edge, error } in edges {
+        let lines: Vec<String> = error.lines().map(escape_text).collect();
+        print_notice(&format!("warning: {}: {}", escape_text(edge), lines.join("\n")));
+    }
+}
+
+/// Prints each edge's error, and returns the error for when no edge has responded.
+pub(crate) fn no_response_error(edges: &[Unreachable]) -> CommandError {
+    warn_of_edges(edges);
+    CommandError::Failed("no edge responded".to_owned())
+}
+
+/// The traffic of `site` or of all sites, with `rows` rows in each top list. Fails if no edge
+/// responds, or if none has the site.
+pub(super) async fn fetch_report(
+    edges: &[Edge],
+    site: Option<&str>,
+    rows: usize,
+) -> Result<Report, CommandError> {
+    let report = query_edges(edges, site, rows).await;
+    if report.edges > 0 {
+        return Ok(report);
+    }
+    // Edges respond with 404 for a site that they do not have.
+    if let Some(site) = site {
+        let all = query_edges(edges, None, 0).await;
+        if all.edges > 0 && !all.sites.contains_key(site) {
+            warn_of_edges(&all.unreachable);
+            let sites: Vec<String> = all.sites.keys().map(|name| escape_text(name)).collect();
+            let text = format!("there is no site {site}; the sites are: {}", sites.join(", "));
+            return Err(CommandError::Failed(text));
+        }
+    }
+    Err(no_response_error(&report.unreachable))
+}
+
+async fn query_edges(edges: &[Edge], site: Option<&str>, rows: usize) -> Report {
+    let site_param = site.map(|site| format!("&site={}", encode_query(site))).unwrap_or_default();
+    let calls = edges.iter().cloned().map(|Edge { name, api, .. }| {
+        let path = format!("/v1/traffic?top={rows}&minutes=0{site_param}");
+        async move {
+            (name, api.get::<EdgeTraffic>(&path).await.map_err(|error| describe_error(&error)))
+        }
+    });
+    merge(run_calls(calls).await, site)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::scripted::{Reaction, Scripted, ok};
+
+    #[tokio::test]
+    async fn names_older_edges_and_unknown_sites() {
+        let traffic = EdgeTraffic { sites: [("shop".to_owned(), 0)].into(), ..Default::default() };
+        let no_site = Reaction::Answer(404, "", json!({"detail": "this edge has no site blog"}));
+        let new = Scripted::start([ok(json!(traffic)), no_site, ok(json!(traffic))]).await;
+        let old = Scripted::start([Reaction::Answer(404, "", json!({"title": "Not Found"}))]).await;
+        let edges = [("old", &old), ("new", &new)].map(|(name, listener)| Edge {
+            name: name.to_owned(),
+            region: "fra".to_owned(),
+            api: Client::for_edge(listener.url(), None).unwrap(),
+        });
+        let report = fetch_report(&edges, Some("shop"), 0).await.unwrap();
+        assert_eq!((report.edges, report.unreachable[0].edge.as_str()), (1, "old"));
+        assert!(report.unreachable[0].error.contains("too old"), "{report:?}");
+        let unknown = fetch_report(&edges, Some("blog"), 0).await.unwrap_err();
+        assert_eq!(unknown.to_string(), "there is no site blog; the sites are: shop");
+        let silent = fetch_report(&edges[..1], None, 0).await.unwrap_err();
+        assert_eq!(silent.to_string(), "no edge responded");
+    }
+}

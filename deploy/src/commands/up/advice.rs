@@ -1,0 +1,329 @@
+//! Inspects the home page of a web server: suggests a preset, and warns if redirects or links lead
+//! visitors out of the CDN.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CACHE_CONTROL, LOCATION, SET_COOKIE, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, Uri};
+use meridian_config::loopback::is_address;
+use meridian_config::preset::Preset;
+
+use crate::client::Client;
+use crate::commands::up::options::Options;
+use crate::commands::up::report;
+use crate::commands::up::web_server::WebServer;
+use crate::reachable::reachable_addr;
+
+/// Max requests to follow the redirects from `/`.
+const MAX_REQUESTS: usize = 4;
+
+struct Application {
+    name: &'static str,
+    /// Lowercase patterns, one of which is in its headers or body.
+    patterns: &'static [&'static str],
+    preset: Option<Preset>,
+    /// The file that sets its public address, and the line for it, with `{url}` as placeholder.
+    address_setting: Option<(&'static str, &'static str)>,
+}
+
+const MEDIAWIKI: &str = "MediaWiki";
+
+/// The first match counts.
+const APPLICATIONS: [Application; 6] = [
+    Application {
+        name: "WordPress",
+        patterns: &["api.w.org", "x-redirect-by: wordpress", "/wp-includes/"],
+        preset: Some(Preset::Wordpress),
+        address_setting: Some((
+            "at the top of wp-config.php",
+            "define('WP_HOME', '{url}'); define('WP_SITEURL', WP_HOME);",
+        )),
+    },
+    Application {
+        name: MEDIAWIKI,
+        patterns: &["content=\"mediawiki "],
+        preset: None,
+        address_setting: Some(("at the end of LocalSettings.php", "$wgServer = '{url}';")),
+    },
+    Application {
+        name: "Drupal",
+        patterns: &["x-generator: drupal", "x-drupal-cache: ", "data-drupal-"],
+        preset: Some(Preset::Drupal),
+        address_setting: None,
+    },
+    Application {
+        name: "Next.js",
+        patterns: &["x-powered-by: next.js", "x-nextjs-cache: ", "/_next/static/"],
+        preset: Some(Preset::Nextjs),
+        address_setting: None,
+    },
+    Application {
+        name: "Django",
+        patterns: &["set-cookie: csrftoken=", "csrfmiddlewaretoken", "server: wsgiserver/"],
+        preset: Some(Preset::Django),
+        address_setting: None,
+    },
+    Application {
+        name: "a single-page app",
+        patterns: &["<div id=\"root\"></div>", "<div id=\"app\"></div>", "<app-root>"],
+        preset: Some(Preset::Spa),
+        address_setting: None,
+    },
+];
+
+/// Whether these are the headers of a public page that HTTP does not allow to be served stale on
+/// errors.
+fn needs_last_resort(headers: &HeaderMap) -> bool {
+    let has = |name: &str, texts: &[&str]| {
+        let mut lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+        lines.any(|line| texts.iter().any(|text| line.to_ascii_lowercase().contains(text)))
+    };
+    let has_none = |names: &[&str]| !names.iter().any(|name| headers.contains_key(*name));
+    has("content-type", &["text/html"])
+        && has_none(&["set-cookie", "location", "cdn-cache-control"])
+        && !has("cache-control", &["private", "no-store", "stale-if-error"])
+        && (has("cache-control", &["no-cache", "must-revalidate", "s-maxage"])
+            || has_none(&["cache-control", "expires", "etag", "last-modified"]))
+}
+
+/// The last response on the way from `/`.
+struct Page {
+    target: String,
+    headers: HeaderMap,
+    /// Its headers and body, in lower case.
+    text: String,
+}
+
+impl Page {
+    fn new(target: String, headers: HeaderMap, body: &[u8]) -> Self {
+        let lines = headers
+            .iter()
+            .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\n"]);
+        let text = String::from_utf8_lossy(&lines.chain([body]).collect::<Vec<_>>().concat())
+            .to_lowercase();
+        Self { target, headers, text }
+    }
+
+    fn location(&self) -> Option<Uri> {
+        Uri::try_from(self.headers.get(LOCATION)?.as_bytes()).ok()
+    }
+}
+
+pub(super) struct Advisor {
+    server: WebServer,
+    /// The address that visitors use.
+    site: String,
+    /// The `Host` that the server gets, unless that is its own address.
+    host: Option<String>,
+    has_preset: bool,
+    has_site_file: bool,
+    /// The `--dir` argument for suggested commands.
+    dir_flag: String,
+}
+
+impl Advisor {
+    pub(super) fn new(server: &WebServer, options: &Options, site: SocketAddr, dir: &Path) -> Self {
+        let site = reachable_addr(site).to_string();
+        let file = options.site_file.as_ref().map(|file| &file.loaded);
+        let default_host = file.and_then(|file| file.site.default_host.as_ref());
+        let preserves_host = match file {
+            Some(file) if file.explicit_keys.contains("preserve_host") => file.site.preserve_host,
+            _ => options.preserve_host,
+        };
+        Self {
+            server: server.clone(),
+            host: default_host
+                .map(ToString::to_string)
+                .or_else(|| preserves_host.then(|| site.clone())),
+            site,
+            has_preset: options.preset.is_some()
+                || file.is_some_and(|file| file.explicit_keys.contains("preset")),
+            has_site_file: file.is_some(),
+            dir_flag: report::dir_flag(dir),
+        }
+    }
+
+    pub(super) async fn print_advice(self) {
+        let Some(page) = self.fetch_home().await else { return };
+        let application = APPLICATIONS
+            .iter()
+            .find(|known| known.patterns.iter().any(|pattern| page.text.contains(pattern)));
+        let warning = self.find_exit(&page).map(|exit| self.format_warning(&exit, application));
+        for text in warning.into_iter().chain(self.suggest_caching(&page, application)) {
+            text.lines().for_each(|line| report::print_event("up", line));
+        }
+    }
+
+    /// Requests `/`, and follows the redirects that keep visitors in the CDN.
+    async fn fetch_home(&self) -> Option<Page> {
+        let roots = self.server.tls.as_ref().and_then(|tls| tls.roots_file());
+        let mut client = Client::for_site(&self.server.to_string(), roots).ok()?;
+        if let Some(host) = &self.host {
+            client = client.with_host(host);
+        }
+        let extra = [(USER_AGENT, "Meridian-probe"), (ACCEPT, "text/html")];
+        let extra = extra
+            .into_iter()
+            .map(|(name, value)| (name, HeaderValue::from_static(value)))
+            .collect();
+        let mut target = "/".to_owned();
+        let mut last = None;
+        for _ in 0..MAX_REQUESTS {
+            let response = client.exchange(Method::GET, &target, &extra, Bytes::new()).await;
+            let Ok((_, headers, body)) = response else { break };
+            let page = last.insert(Page::new(target, headers, &body));
+            let location = page.location().filter(|to| self.stays_in_cdn(page, to));
+            let next = location.and_then(|to| Some(to.path_and_query()?.to_string()));
+            let Some(next) = next.filter(|next| *next != page.target) else { break };
+            target = next;
+        }
+        last
+    }
+
+    /// Whether the redirect from `page` to `location` keeps visitors in the CDN.
+    fn stays_in_cdn(&self, page: &Page, location: &Uri) -> bool {
+        let Some(host) = location.authority().map(|host| host.as_str()) else { return true };
+        let is_at =
+            |own: &str| [host, &format!("{host}:80"), &format!("{host}:443")].contains(&own);
+        let is_origin =
+            is_at(self.server.address.as_str()) || self.host.as_deref().is_some_and(is_at);
+        // Edges map a redirect to the origin back to their own address, unless that would loop.
+        let would_loop = location.path_and_query().is_some_and(|to| to.as_str() == page.target)
+            && !page.headers.contains_key(SET_COOKIE);
+        is_at(&self.site) || is_origin && !would_loop
+    }
+
+    /// Describes how visitors of `page` leave the CDN, if they do.
+    fn find_exit(&self, page: &Page) -> Option<String> {
+        let target = &page.target;
+        if let Some(location) = page.location() {
+            let host = location.authority().filter(|_| !self.stays_in_cdn(page, &location))?;
+            return Some(format!("redirects {target} to {host}"));
+        }
+        // The pages of a public site are expected to name it, and its owner cannot change that for
+        // a local CDN.
+        let address = Some(self.server.address.as_str()).filter(|address| is_address(address))?;
+        let (host, port) = address.rsplit_once(':')?;
+        let is_loopback = ["localhost", "127.0.0.1"].contains(&host);
+        let aliases = ["localhost", "127.0.0.1"].into_iter().filter(|_| is_loopback);
+        let suffix = if ["80", "443"].contains(&port) { String::new() } else { format!(":{port}") };
+        let mut addresses = aliases.chain([host]).map(|host| format!("{host}{suffix}"));
+        let linked = addresses.find(|address| {
+            ['/', '"', '\''].iter().any(|end| page.text.contains(&format!("//{address}{end}")))
+        })?;
+        Some(format!("links from {target} to {linked}"))
+    }
+
+    fn format_warning(&self, exit: &str, application: Option<&Application>) -> String {
+        let url = format!("http://{}", self.site);
+        let name = application.map_or("the application", |known| known.name);
+        let remedy = match application.and_then(|known| known.address_setting) {
+            Some((place, line)) => {
+                format!(
+                    "It uses its stored address. Add {place}:\n    {}",
+                    line.replace("{url}", &url)
+                )
+            }
+            None => format!("Set its public address (base URL) to {url}"),
+        };
+        let host = match self.host {
+            None => "\n  If it takes its address from the Host header, use --preserve-host yes.",
+            Some(_) => "",
+        };
+        format!(
+            "warning: {name} {exit}, so visitors leave the CDN.\n  {remedy}{host}\n  \
+             Then run `meridian purge --all{}`, and clear the browser's cache.",
+            self.dir_flag
+        )
+    }
+
+    /// Suggests the setting that makes the application's pages cacheable, or available in an outage.
+    fn suggest_caching(&self, page: &Page, application: Option<&Application>) -> Option<String> {
+        if self.has_preset {
+            let is_wordpress =
+                application.is_some_and(|known| known.preset == Some(Preset::Wordpress));
+            let text = "hint: visitors see an edit after up to 5 minutes, or after `meridian purge`. To \
+                        purge at each edit, see `meridian help applications`";
+            return is_wordpress.then(|| text.to_owned());
+        }
+        match application {
+            Some(Application { name, preset: Some(preset), .. }) => {
+                let how = if self.has_site_file {
+                    format!("add preset = \"{}\" to the site file", preset.name())
+                } else {
+                    format!("restart with --preset {}", preset.name())
+                };
+                Some(format!("hint: this looks like {name}. To cache its public pages, {how}"))
+            }
+            Some(Application { name: MEDIAWIKI, .. }) if is_private(&page.headers) => {
+                Some(format!(
+                    "hint: this looks like MediaWiki. To cache its pages and purge them at each edit, add \
+                 at the end of LocalSettings.php:\n    $wgUseCdn = true; $wgCdnServers = ['{}'];",
+                    self.site
+                ))
+            }
+            _ => (!self.has_site_file && needs_last_resort(&page.headers)).then(|| {
+                format!(
+                    "hint: {} would fail if the origin went down. To keep serving it, set \
+                     last_resort = \"1d\" in a rule; see `meridian help outages`",
+                    page.target
+                )
+            }),
+        }
+    }
+}
+
+fn is_private(headers: &HeaderMap) -> bool {
+    let mut lines = headers.get_all(CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
+    lines.any(|line| line.contains("private"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_how_visitors_leave_the_cdn() {
+        let advisor = Advisor {
+            server: WebServer::parse("http://127.0.0.1:800").unwrap(),
+            site: "127.0.0.1:8079".to_owned(),
+            host: None,
+            has_preset: false,
+            has_site_file: false,
+            dir_flag: String::new(),
+        };
+        let rows = [
+            (Some("http://127.0.0.1:800/"), "", Some("redirects / to 127.0.0.1:800")),
+            (Some("https://blog.example/a"), "", Some("redirects / to blog.example")),
+            (Some("http://127.0.0.1:800/login"), "", None),
+            (Some("http://127.0.0.1:8079/"), "", None),
+            (Some("/login"), "", None),
+            (None, "<a href='http://localhost:800/a'>", Some("links from / to localhost:800")),
+            (None, "<a href='http://127.0.0.1:8000/a'>", None),
+        ];
+        for (location, body, want) in rows {
+            let headers = location.map(|to| (LOCATION, HeaderValue::from_static(to)));
+            let page = Page::new("/".to_owned(), headers.into_iter().collect(), body.as_bytes());
+            assert_eq!(advisor.find_exit(&page).as_deref(), want, "{location:?} {body}");
+        }
+    }
+
+    #[test]
+    fn suggests_last_resort_only_where_it_helps() {
+        for (name, value, helps) in [
+            ("server", "a", true),
+            ("cache-control", "S-Maxage=60", true),
+            ("cache-control", "max-age=60", false),
+            ("cache-control", "no-cache, private", false),
+            ("set-cookie", "a=1", false),
+        ] {
+            let lines = [("content-type", "text/html"), (name, value)];
+            let headers = lines
+                .into_iter()
+                .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+            assert_eq!(needs_last_resort(&headers.collect()), helps, "{name}: {value}");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! `--function FILE`: every edge watches the file, and reloads it on save.
+
+use std::path::Path;
+
+use crate::cluster::Cluster;
+use crate::commands::config::fetch_value;
+use crate::commands::up::dir::ClusterDir;
+use crate::commands::up::log::WARNING_PREFIX;
+use crate::commands::up::report;
+use crate::target::Target;
+
+/// The control plane's key for the site of `up`.
+const SITE_KEY: &str = "site/default";
+
+/// Warns if the control plane has another configuration for the site, which overrides the file.
+pub(super) async fn warn_if_replaced(file: Option<&Path>, cluster: &Cluster, dir: &ClusterDir) {
+    let Some(file) = file else { return };
+    let Ok(target) = Target::from_cluster(cluster.clone(), dir.path().to_owned()) else { return };
+    if let Ok(Some((site, _))) = fetch_value(&target.control, SITE_KEY).await
+        && site.pointer("/function/file").and_then(|value| value.as_str()) != file.to_str()
+    {
+        let file = file.display();
+        let text = format!(
+            "warning: --function {file} is ignored, because an earlier run stored {SITE_KEY} in the \
+             control plane. Use --fresh, or run: meridian function deploy default {file}"
+        );
+        report::print_event("up", &text);
+    }
+}
+
+/// Suppresses repeated log messages about the function. Holds the last one that any edge has
+/// logged.
+#[derive(Debug, Default)]
+pub(super) struct LogDedup(Option<String>);
+
+impl LogDedup {
+    /// Records `text`. Returns whether it repeats the last message about the function, as when
+    /// several edges log the same event.
+    pub(super) fn is_repeat(&mut self, text: &str) -> bool {
+        let is_function_log = text.trim_start_matches(WARNING_PREFIX).starts_with("function ");
+        if !is_function_log {
+            return false;
+        }
+        let is_same = self.0.as_deref() == Some(text);
+        self.0 = Some(text.to_owned());
+        is_same
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LogDedup;
+
+    #[test]
+    fn edges_repeat_each_other_only_about_functions() {
+        let mut last = LogDedup::default();
+        let lines = [
+            ("function loaded file=\"a.js\" version=\"1\"", false),
+            ("function loaded file=\"a.js\" version=\"1\"", true),
+            ("sites changed", false),
+            ("sites changed", false),
+            ("warning: function not loaded", false),
+            ("warning: function not loaded", true),
+            ("function loaded file=\"a.js\" version=\"1\"", false),
+        ];
+        for (line, is_repeated) in lines {
+            assert_eq!(last.is_repeat(line), is_repeated, "{line}");
+        }
+    }
+}

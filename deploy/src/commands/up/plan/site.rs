@@ -1,0 +1,122 @@
+//! The site in the configuration of every edge.
+
+use std::net::SocketAddr;
+
+use meridian_config::edge::Site as EdgeSite;
+use meridian_config::edge::site_file::SiteFile;
+use meridian_config::network_set::NetworkSet;
+use meridian_config::origin_url::OriginRef;
+use meridian_config::site_function::Function;
+use meridian_config::site_rule::SiteRule;
+use meridian_config::tls::CertificateSource;
+use meridian_config::violation::KeyPath;
+
+use crate::commands::up::addresses::{node_name, to_address};
+use crate::commands::up::options::SiteSource;
+use crate::commands::up::plan::{Planner, parse_table};
+use crate::commands::up::web_server::WebServer;
+use crate::reachable::reachable_addr;
+
+impl Planner<'_> {
+    pub(super) fn plan_site(&self) -> EdgeSite {
+        if let Some(file) = &self.layout.site_file {
+            return self.adapt_site(file);
+        }
+        EdgeSite {
+            default: true,
+            profile: self.options.profile,
+            default_host: self
+                .options
+                .preserve_host
+                .then(|| to_address(reachable_addr(self.layout.site))),
+            preset: self.options.preset,
+            purge_allow: self.purge_networks(),
+            rule: self.site_rules(),
+            function: self.function(),
+            ..parse_table("name = \"default\"\norigins = [\"origin-1\"]")
+        }
+    }
+
+    /// The site from a site file, adapted with the defaults that `up URL` uses.
+    fn adapt_site(&self, file: &SiteFile) -> EdgeSite {
+        let mut site = file.site.clone();
+        let is_written = |key: &str| file.explicit_keys.contains(key);
+        site.default = true; // visitors use the local address
+        if !is_written("profile") {
+            site.profile = self.options.profile;
+        }
+        if !is_written("purge_allow") {
+            site.purge_allow = self.purge_networks();
+        }
+        site.preset = self.options.preset;
+        let flag = self.options.site_file.as_ref().and_then(|file| file.preserve_host);
+        if !is_written("preserve_host") && !is_written("default_host") {
+            site.preserve_host = flag.unwrap_or(site.preserve_host);
+            // A fixed host lets all local addresses share one cache.
+            if site.preserve_host && site.hosts.is_empty() {
+                (site.preserve_host, site.default_host) =
+                    (false, Some(to_address(reachable_addr(self.layout.site))));
+            }
+        }
+        if site.certificate == CertificateSource::Acme {
+            site.certificate = CertificateSource::Files; // no CA reaches this machine
+            site.challenge = None;
+        }
+        site.function = self.function().or(site.function);
+        site.rule.extend(self.site_rules());
+        self.use_link(&mut site);
+        site
+    }
+
+    /// The networks that may purge without a token: loopback and the application's address, for its
+    /// purge plugin.
+    fn purge_networks(&self) -> NetworkSet {
+        let server = match &self.options.site {
+            SiteSource::Server(server) => server.address.as_str().parse::<SocketAddr>().ok(),
+            SiteSource::Sample | SiteSource::Dir(_) | SiteSource::Trace(_) => None,
+        };
+        let server = server.map(|server| server.ip()).filter(|address| !address.is_loopback());
+        let networks = ["127.0.0.0/8".to_owned(), "::1".to_owned()]
+            .into_iter()
+            .chain(server.map(|address| address.to_string()));
+        networks.filter_map(|network| network.parse().ok()).collect::<Vec<_>>().into()
+    }
+
+    /// Replaces the URL of `origin-1` by that name, so that `meridian net` can cut and delay it.
+    fn use_link(&self, site: &mut EdgeSite) {
+        let SiteSource::Server(server) = &self.options.site else { return };
+        let first = site.find_main_origin().cloned();
+        let is_server = |url: &str| {
+            WebServer::parse(url).is_ok_and(|parsed| parsed.to_string() == server.to_string())
+        };
+        let Some(first) = first.filter(|first| is_server(first.as_str())) else { return };
+        site.visit_origins(&KeyPath::root(""), |_, origin| {
+            if *origin == first {
+                *origin = OriginRef::Name(node_name("origin-1"));
+            }
+        });
+    }
+
+    /// Describes what the cluster serves, for display.
+    pub(super) fn describe_content(&self) -> String {
+        let file = self
+            .options
+            .site_file
+            .as_ref()
+            .map(|file| format!("site file {}", file.path.display()));
+        file.unwrap_or_else(|| self.options.to_saved().site)
+    }
+
+    /// Removes HSTS from the responses of an HTTPS origin: browsers would otherwise refuse plain
+    /// HTTP for months, for every program at `localhost`.
+    fn site_rules(&self) -> Vec<SiteRule> {
+        let rule = "name = \"local\"\nresponse_remove = [\"Strict-Transport-Security\"]";
+        self.origin_tls().map(|_| parse_table(rule)).into_iter().collect()
+    }
+
+    /// The module that handles all requests, which the edges watch.
+    fn function(&self) -> Option<Function> {
+        let file = self.options.function.clone()?;
+        Some(Function { file: Some(file), ..parse_table("") })
+    }
+}
