@@ -6,7 +6,7 @@
 //!
 //! Each layer is a function in its own file: it allows a request, responds to it, or returns a
 //! future. The decisions are pure functions in `meridian_edge_access`. The site's code
-//! ([`function`]) runs after all layers.
+//! ([`crate::function_call`]) runs after all layers.
 //!
 //! # Invariants
 //! - A rule that protects a path protects each spelling that an origin may read as this path.
@@ -21,7 +21,6 @@ pub mod decision;
 pub mod describe;
 pub(crate) mod error_pages;
 pub(crate) mod forward_auth;
-pub mod function;
 pub mod limits;
 pub(crate) mod link_map;
 mod networks;

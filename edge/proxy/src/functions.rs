@@ -11,7 +11,7 @@
 //!   Cache API without an edge
 //!
 //! Defined elsewhere: which requests a function gets ([`crate::site::function`]), and what it may
-//! do to them (`access_rules/function.rs`).
+//! do to them ([`crate::function_call`]).
 
 pub mod activity;
 pub(crate) mod cache_entry;

@@ -6,6 +6,7 @@
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`listeners`] serves the sockets of one core
 //! - [`request`] the phases of a request, in order
+//! - [`function_call`] runs a site's function for one request
 //! - [`access_rules`] access control and other rules that run before the cache lookup
 //! - [`seeding`] prefills the cache
 //! - [`range`] ranges and slices
@@ -23,6 +24,7 @@ pub mod access_rules;
 pub mod collapse;
 pub mod downstream;
 pub mod fetch;
+pub mod function_call;
 pub mod functions;
 mod http3;
 pub mod listeners;

@@ -21,7 +21,7 @@ pub(crate) struct Credentials {
     /// contain a signature.
     pub(super) client_target: Option<Uri>,
     /// The target before a rewrite. A signature for its path is valid for the rewritten one.
-    pub(super) rewritten_from: Option<Uri>,
+    pub(crate) rewritten_from: Option<Uri>,
     /// The client's cookies, for subrequests.
     pub(super) cookies: Option<HeaderValue>,
     /// The client's headers, for the subrequests of a site with an auth service.
@@ -34,7 +34,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Derives the credentials for the subrequests of the function that handles this request.
-    pub(super) fn for_subrequests(
+    pub(crate) fn for_subrequests(
         mut self,
         target: &Uri,
         headers: &HeaderMap,
@@ -85,7 +85,7 @@ impl Credentials {
     }
 
     /// The client's country, if known. `is_trusted`: whether the headers come from a trusted proxy.
-    pub(super) fn find_country(
+    pub(crate) fn find_country(
         &self,
         core: &Core,
         headers: &HeaderMap,

@@ -1,14 +1,19 @@
-//! The decision of an access layer, and the client's address and country.
+//! The decision of an access layer, and its inputs: the client's address and country, and whether
+//! a function handles the request.
 
 use std::net::IpAddr;
 use std::pin::Pin;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use meridian_edge_base::message::destination::Destination;
 use meridian_edge_base::message::header_edits::AccessEffects;
 use meridian_edge_http::forwarded::find_client_address;
 
 use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
+use crate::site::Site;
+use crate::site::evaluate::find_function;
+use crate::site::function::SiteFunction;
 use crate::site::visitor::Visitor;
 use crate::state::Core;
 
@@ -74,4 +79,23 @@ pub(crate) fn find_visitor(core: &Core, headers: &HeaderMap, state: &RequestStat
     let address = client_address(core, headers, state);
     let country = core.edge.settings().geoip.find_country(headers, state.peer.trusted, address);
     Visitor { address: Some(address), country, request_id: rand::random() }
+}
+
+/// The function that has to handle a request. `None`: none matches, or it has already run.
+pub(crate) fn select_function<'s>(
+    site: &'s Site,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    state: &RequestState<'_>,
+) -> Option<&'s SiteFunction> {
+    site.function.as_ref()?;
+    count_access_check();
+    let has_run = state
+        .subrequest
+        .as_ref()
+        .is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
+    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
+    let may_run = state.child.is_none() && !has_run && has_url;
+    if may_run { find_function(site, method, target, headers, &state.visitor) } else { None }
 }

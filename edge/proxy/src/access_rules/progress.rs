@@ -42,18 +42,18 @@ pub(crate) enum AccessCheck {
 /// The access state of a request when it reaches a function. Subrequests inherit it.
 #[derive(Clone, Default)]
 pub(crate) struct AccessContext {
-    pub(super) credentials: Credentials,
+    pub(crate) credentials: Credentials,
     pub(crate) passed: AccessRules,
     /// The access rules that have restricted which clients reach this point. Only tracked for sites
     /// with a function.
-    pub(super) guards: RuleSet,
+    pub(crate) guards: RuleSet,
     /// The rule whose auth service decides on a miss.
     pub(crate) miss_auth: Option<u16>,
     /// Those of the URL that was checked last.
     pub(super) auth_aliases: AuthAliases,
     /// The function runs for the client's URL only, so the rewrite applies to its subrequests.
     pub(super) is_rewrite_deferred: bool,
-    pub(super) check: AccessCheck,
+    pub(crate) check: AccessCheck,
 }
 
 #[derive(Default)]

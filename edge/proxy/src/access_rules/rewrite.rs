@@ -6,7 +6,7 @@ use http::Request;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_http::client_body::ClientBody;
 
-use crate::access_rules::function::select_function;
+use crate::access_rules::decision::select_function;
 use crate::access_rules::progress::{AccessProgress, Stage};
 use crate::downstream::request_state::RequestState;
 use crate::site::rewrite::rewrite_target;

@@ -12,9 +12,9 @@ use http::Request;
 use meridian_control_node::boxed::pin_in_place;
 use meridian_edge_http::client_body::ClientBody;
 
-use crate::access_rules::function::subrequest::SubrequestFuture;
 use crate::access_rules::progress::AccessContext;
 use crate::downstream::request_state::RequestState;
+use crate::function_call::subrequest::SubrequestFuture;
 use crate::request::check_access::check_access;
 use crate::request::check_miss::{check_miss, intercept_purge};
 use crate::request::invalidation;

@@ -1,10 +1,10 @@
-//! The phase that hands a request to the site's [function], if one
+//! The phase that hands a request to the site's [function](function_call), if one
 //! applies.
 
 use meridian_edge_semantics::decide::Fwd;
 
-use crate::access_rules::function;
-use crate::access_rules::function::subrequest::SubrequestHandler;
+use crate::function_call;
+use crate::function_call::subrequest::SubrequestHandler;
 use crate::request::purge_method;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Phase, Session, Step};
@@ -22,7 +22,7 @@ pub(super) fn run_function(session: &mut Session<'_, '_>, handler: SubrequestHan
     }
     let is_websocket = !state.is_plain && upgrade::is_websocket(request);
     let access = progress.as_ref().map(|progress| &progress.access);
-    let Some(running) = function::handle(core, site, request, state, access, handler) else {
+    let Some(running) = function_call::handle(core, site, request, state, access, handler) else {
         return Step::Next(Phase::LookUp);
     };
     if is_websocket {

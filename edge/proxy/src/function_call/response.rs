@@ -22,9 +22,9 @@ use meridian_edge_semantics::validate::{
 };
 use meridian_edge_upstream::shield_protocol::{is_internal, remove_internal};
 
-use crate::access_rules::function::bodies::TakenBody;
-use crate::access_rules::function::invocation::Invocation;
 use crate::downstream::body::Body;
+use crate::function_call::bodies::TakenBody;
+use crate::function_call::invocation::Invocation;
 use crate::respond::{self, uncached_gzip};
 use crate::site::identity::identify;
 

@@ -12,7 +12,7 @@ use meridian_edge_semantics::identity::is_credential_header;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use url::Url;
 
-use crate::access_rules::function::headers::{ClientHeaders, hash_parts};
+use crate::function_call::headers::{ClientHeaders, hash_parts};
 use crate::functions::cache_options::CacheOptions;
 use crate::functions::external::{is_at_origin, remove_client_headers};
 use crate::site::Site;

@@ -18,9 +18,9 @@ use meridian_edge_function::stream::BodyStream;
 use meridian_edge_http::client_body::{ClientBody, ClientGone};
 use parking_lot::Mutex;
 
-use crate::access_rules::function::decode::decode_stream;
-use crate::access_rules::function::tee::Tee;
 use crate::downstream::body::Body;
+use crate::function_call::decode::decode_stream;
+use crate::function_call::tee::Tee;
 
 /// The ID of the client's body, if there is one.
 pub(super) const CLIENT_BODY_ID: u32 = 0;

@@ -30,7 +30,7 @@ mod tee;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use meridian_edge_access::countries::Country;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_function::call::{
@@ -39,43 +39,23 @@ use meridian_edge_function::call::{
 use meridian_edge_http::client_body::ClientBody;
 use parking_lot::Mutex;
 
-use crate::access_rules::decision::client_address;
-use crate::access_rules::function::bodies::BodyTable;
-use crate::access_rules::function::headers::ClientHeaders;
-use crate::access_rules::function::invocation::Invocation;
-use crate::access_rules::function::subrequest::{SubrequestFuture, SubrequestHandler};
+use crate::access_rules::decision::{client_address, select_function};
 use crate::access_rules::progress::{AccessCheck, AccessContext};
 use crate::downstream::body::Body;
 use crate::downstream::function_subrequest::{FetchCounter, FunctionSubrequest};
 use crate::downstream::request_state::RequestState;
+use crate::function_call::bodies::BodyTable;
+use crate::function_call::headers::ClientHeaders;
+use crate::function_call::invocation::Invocation;
+use crate::function_call::subrequest::{SubrequestFuture, SubrequestHandler};
 use crate::functions::activity::FunctionOutcome;
 use crate::functions::cache_sources::CacheSources;
 use crate::functions::request_cf::format_request_cf;
 use crate::functions::version::FunctionVersion;
 use crate::respond;
 use crate::site::Site;
-use crate::site::evaluate::find_function;
 use crate::site::function::SiteFunction;
 use crate::state::Core;
-
-/// The function that has to handle a request. `None`: none matches, or it has already run.
-pub(super) fn select_function<'s>(
-    site: &'s Site,
-    method: &Method,
-    target: &Destination<'_>,
-    headers: &HeaderMap,
-    state: &RequestState<'_>,
-) -> Option<&'s SiteFunction> {
-    site.function.as_ref()?;
-    crate::access_rules::decision::count_access_check();
-    let has_run = state
-        .subrequest
-        .as_ref()
-        .is_some_and(|subrequest| subrequest.call_chain.contains(&site.name));
-    let has_url = target.path().starts_with('/'); // unlike OPTIONS *
-    let may_run = state.child.is_none() && !has_run && has_url;
-    if may_run { find_function(site, method, target, headers, &state.visitor) } else { None }
-}
 
 /// Starts the site's function, if it applies to the request. `access`: the result of the access
 /// rules, if any.
@@ -114,7 +94,7 @@ struct CallSetup<'a> {
 
 impl CallSetup<'_> {
     fn start(self, mut request: Request<ClientBody>, state: &RequestState<'_>) -> SubrequestFuture {
-        let Self { core, site, function, entered_sites, fetches, access, handler } = self;
+        let Self { core, site, function, entered_sites, fetches, mut access, handler } = self;
         let scheme = state.scheme(request.headers());
         let client = client_address(core, request.headers(), state);
         let country =
@@ -125,7 +105,7 @@ impl CallSetup<'_> {
         let target = destination.format_target();
         let sees_ranges = function.config.sees_ranges;
         let headers = ClientHeaders::take(&mut request, &authority, client, sees_ranges);
-        let credentials =
+        access.credentials =
             access.credentials.for_subrequests(request.uri(), &headers.visible, country);
         let version = function.select_version(client);
         let method = request.method().clone();
@@ -172,7 +152,7 @@ impl CallSetup<'_> {
             site: Arc::clone(site),
             state: RequestState { is_plain: false, ..state.detach() },
             subrequest,
-            access: AccessContext { credentials, ..access },
+            access,
             handler,
             method,
             target,
@@ -246,7 +226,8 @@ async fn handle_failure(visit: &Invocation, failure: &FunctionError) -> Response
     {
         let subrequest = Some(Arc::new(visit.subrequest.clone()));
         let state = RequestState { subrequest, ..visit.state.clone() };
-        let access = AccessContext { check: AccessCheck::Passed, ..visit.access.clone() };
+        let mut access = visit.access.clone();
+        access.check = AccessCheck::Passed;
         return (visit.handler)(core, site, request, state, access).await;
     }
     let (status, detail) = match failure {

@@ -21,11 +21,11 @@ use meridian_edge_semantics::decide::Lookup;
 use meridian_edge_semantics::exchange::{ExchangeTimes, RequestView, ResponseView};
 use meridian_edge_semantics::verdict::Source;
 
-use crate::access_rules::function::decode::decode_bytes;
-use crate::access_rules::function::headers::hash_parts;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::fetch::storing::{build_entry, prepare_head};
+use crate::function_call::decode::decode_bytes;
+use crate::function_call::headers::hash_parts;
 use crate::functions::cache_entry::{explain_rejection, filter_entry_headers, remove_encodings};
 use crate::functions::cache_sources::CacheSources;
 use crate::respond;
