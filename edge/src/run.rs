@@ -47,12 +47,13 @@ use meridian_edge_proxy::listeners::{CoreSockets, serve_clients};
 use meridian_edge_proxy::request::handler::ClientHandler;
 use meridian_edge_proxy::site::purge_selectors::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
-use meridian_edge_proxy::site::traffic::TrafficAnalytics;
 use meridian_edge_proxy::state::limit_log::LimitLog;
 use meridian_edge_proxy::state::password_checks::PasswordChecks;
 use meridian_edge_proxy::state::seed_queue::SeedQueue;
 use meridian_edge_proxy::state::{Core, Edge};
 use meridian_edge_proxy::tls::Tls;
+use meridian_edge_proxy::traffic::TrafficAnalytics;
+use meridian_edge_proxy::trials::Trials;
 use meridian_edge_upstream::peers::PeerTable;
 use meridian_edge_upstream::shield_protocol::ShieldProtocol;
 use parking_lot::Mutex;
@@ -280,6 +281,7 @@ pub(crate) fn build_edge(
         disk_validity,
         not_stored: NotStoredLog::default(),
         traffic: TrafficAnalytics::new(&traffic, cores),
+        trials: Arc::new(Trials::new(traffic.max_trial.get())),
         memory_files: MemoryFiles::new(config.cache.memory_files),
         body_memory: BodyMemory::new(config.accept.body_memory.get()),
         background: Arc::new(Semaphore::new(to_usize(config.cache.max_background))),

@@ -168,11 +168,11 @@ fn reload_changed_files(edge: &Edge) {
 /// Ends idle tails, and replays trials. Call it once a second.
 async fn maintain_traffic(edge: &Edge) {
     let now = edge.clock.now();
-    let traffic = Arc::clone(&edge.traffic);
-    traffic.refill_samplers();
-    traffic.tails.expire(now.mono);
-    if traffic.trials.is_active()
-        && let Err(error) = sys::blocking(move || traffic.trials.replay_queued(now.mono)).await
+    edge.traffic.refill_samplers();
+    edge.traffic.tails.expire(now.mono);
+    let trials = Arc::clone(&edge.trials);
+    if trials.is_active()
+        && let Err(error) = sys::blocking(move || trials.replay_queued(now.mono)).await
     {
         tracing::error!(%error, "cannot replay a trial");
     }

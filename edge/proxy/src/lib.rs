@@ -15,7 +15,9 @@
 //! - [`state`] global and per-core state
 //! - [`http3`] client connections over QUIC
 //! - [`downstream`] client connections
+//! - [`trials`] replays live requests against a proposed site
 //! - [`site`] sites, their rules, and other reloadable settings
+//! - [`traffic`] counters and traffic reports
 //! - [`functions`] the code of sites, and its runtime
 //! - [`collapse`] one fetch for many clients
 //! - [`tls`] certificates and session tickets of HTTPS
@@ -35,3 +37,5 @@ pub mod seeding;
 pub mod site;
 pub mod state;
 pub mod tls;
+pub mod traffic;
+pub mod trials;

@@ -2,7 +2,6 @@
 
 pub(crate) mod access_rules;
 pub mod cache_key;
-pub mod counters;
 pub mod evaluate;
 pub mod fallback;
 pub mod fingerprint;
@@ -11,20 +10,17 @@ pub mod function;
 pub(crate) mod identity;
 pub mod languages;
 pub(crate) mod origin_links;
-pub mod outcome;
 mod overlaps;
 mod policy;
 pub mod purge_selectors;
 pub mod resilience;
 pub(crate) mod resolved;
-pub mod response_counters;
 pub mod rewrite;
 pub mod routes;
 pub mod rules;
 pub mod settings;
 pub mod signatures;
 pub mod stage;
-pub mod traffic;
 pub mod verdict;
 pub mod visitor;
 
@@ -57,7 +53,6 @@ use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_upstream::server::Upstream;
 
-use crate::site::counters::SiteCounters;
 use crate::site::fingerprint::Fingerprint;
 use crate::site::forward_auth::SiteAuth;
 use crate::site::function::SiteFunction;
@@ -66,7 +61,8 @@ use crate::site::resilience::SiteResilience;
 use crate::site::routes::{Route, Routes, normalize_paths};
 use crate::site::rules::{RuleSet, SiteRules};
 use crate::site::stage::RolloutStage;
-use crate::site::traffic::site_traffic::SiteTraffic;
+use crate::traffic::counters::SiteCounters;
+use crate::traffic::site_traffic::SiteTraffic;
 
 pub use self::policy::build_policy;
 

@@ -64,17 +64,18 @@ use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::tunnel::Tunnels;
 use crate::functions::edge_functions::EdgeFunctions;
-use crate::site::counters::{LagAction, SiteCounters};
-use crate::site::outcome::Outcome;
 use crate::site::purge_selectors::Purger;
 use crate::site::settings::{EdgeSettings, SharedSettings};
-use crate::site::traffic::TrafficAnalytics;
 use crate::site::{Site, Sites};
 use crate::state::limit_log::LimitLog;
 use crate::state::password_checks::PasswordChecks;
 use crate::state::purge_relay::PurgeRelay;
 use crate::state::seed_queue::SeedQueue;
 use crate::tls::Tls;
+use crate::traffic::TrafficAnalytics;
+use crate::traffic::counters::{LagAction, SiteCounters};
+use crate::traffic::outcome::Outcome;
+use crate::trials::Trials;
 
 /// The shared state of an edge.
 pub struct Edge {
@@ -129,6 +130,7 @@ pub struct Edge {
     /// Recent reasons why responses were not stored.
     pub not_stored: NotStoredLog,
     pub traffic: Arc<TrafficAnalytics>,
+    pub trials: Arc<Trials>,
     /// URLs to fetch before clients request them.
     pub seed_queue: SeedQueue,
     pub memory: Arc<MemoryTracker>,

@@ -25,11 +25,11 @@ use meridian_edge_access::rehearsal::sign_token;
 use meridian_edge_base::message::host;
 use meridian_edge_cache::store::key::resource;
 use meridian_edge_proxy::downstream::body::Body;
-use meridian_edge_proxy::site::traffic::targets::PathTargets;
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
 use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_proxy::traffic::targets::PathTargets;
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::{Admin, AsyncCall, add_header, auth_error_response, parse_target};

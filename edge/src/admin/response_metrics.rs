@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use meridian_control_node::metrics::StatusCodeCounters;
 use meridian_control_wire::traffic::Cause;
-use meridian_edge_proxy::site::counters::SiteCounters;
-use meridian_edge_proxy::site::response_counters::{
+use meridian_edge_proxy::site::{Site, Sites};
+use meridian_edge_proxy::traffic::counters::SiteCounters;
+use meridian_edge_proxy::traffic::response_counters::{
     BUCKET_BOUNDS, DurationHistogram, STATUS_CLASSES,
 };
-use meridian_edge_proxy::site::{Site, Sites};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;

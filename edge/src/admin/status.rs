@@ -10,9 +10,9 @@ use meridian_control_wire::seed::Timestamp;
 use meridian_control_wire::traffic::Cause;
 use meridian_edge_base::sys::process_metrics;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::{Edge, problems};
 use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_proxy::traffic::outcome::Outcome;
 use meridian_edge_upstream::resilience::breaker::TransitionReason;
 use meridian_edge_upstream::server::Upstream;
 

@@ -20,12 +20,12 @@ use meridian_control_wire::trial::{TrialReport, TrialRequest};
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::outcome::Outcome;
-use meridian_edge_proxy::site::traffic::counts::TrafficCounts;
-use meridian_edge_proxy::site::traffic::history::MAX_MINUTES;
-use meridian_edge_proxy::site::traffic::trials::{Trial, TrialError};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_proxy::traffic::counts::TrafficCounts;
+use meridian_edge_proxy::traffic::history::MAX_MINUTES;
+use meridian_edge_proxy::traffic::outcome::Outcome;
+use meridian_edge_proxy::trials::{Trial, TrialError};
 
 use crate::admin::handlers::{
     Admin, AsyncCall, SyncCall, auth_error_response, json_response, parse_query,
@@ -139,7 +139,7 @@ impl Admin {
         should_end: bool,
     ) -> Result<Arc<Trial>, AdminError> {
         let edge = &self.edge;
-        let trials = &self.edge.traffic.trials;
+        let trials = &self.edge.trials;
         if let Some(spec) = spec {
             let current = find_site(edge, name)?;
             let proposed = build_proposed_site(edge, self.reloader.running(), name, &spec.site);

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meridian_control_wire::purge::PurgeSpec;
-use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::outcome::Outcome;
 use meridian_edge_upstream::resilience::breaker::ForcedState;
 use meridian_edge_upstream::server::Upstream;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use meridian_control_wire::series::SAMPLE_SECONDS;
 use meridian_edge_proxy::site::Site;
-use meridian_edge_proxy::site::traffic::counts::TrafficCounts;
-use meridian_edge_proxy::site::traffic::history::{TrafficHistory, compute_share};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::tls::unix_time;
+use meridian_edge_proxy::traffic::counts::TrafficCounts;
+use meridian_edge_proxy::traffic::history::{TrafficHistory, compute_share};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 

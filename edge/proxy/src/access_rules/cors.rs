@@ -11,8 +11,8 @@ use crate::access_rules::decision::AccessDecision;
 use crate::downstream::body::Body;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 pub(crate) fn check_cors(
     core: &Arc<Core>,

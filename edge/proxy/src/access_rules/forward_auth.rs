@@ -41,8 +41,8 @@ use crate::respond;
 use crate::site::Site;
 use crate::site::access_rules::AuthAliases;
 use crate::site::forward_auth::AuthService;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 const AMBIGUOUS_PATH: &str = "the path is ambiguous, so the auth service cannot judge it";
 

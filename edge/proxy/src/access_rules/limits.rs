@@ -18,9 +18,9 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// Counts a request against all limits that apply to it, not only those of the last rule.
 pub(crate) fn check_request(

@@ -11,8 +11,8 @@ use crate::access_rules::decision::{AccessDecision, client_address};
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 pub(super) fn check_network(
     core: &Arc<Core>,

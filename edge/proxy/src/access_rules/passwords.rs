@@ -26,8 +26,8 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 pub(super) fn check_basic_auth(
     core: &Arc<Core>,

@@ -9,10 +9,10 @@ use meridian_edge_http::client_body::ClientBody;
 use crate::access_rules::decision::AccessDecision;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 pub(crate) fn check_redirect(
     core: &Arc<Core>,

@@ -10,9 +10,9 @@ use crate::access_rules::decision::AccessDecision;
 use crate::access_rules::error_pages::HasCustomBody;
 use crate::downstream::body::Body;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// `matched`: the rules whose response headers apply.
 pub(super) fn build_response(

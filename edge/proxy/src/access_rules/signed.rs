@@ -20,9 +20,9 @@ use crate::access_rules::progress::AccessProgress;
 use crate::downstream::request_state::RequestState;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::site::signatures::replace_target;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 pub(super) fn check_signature(
     core: &Arc<Core>,

@@ -33,11 +33,11 @@ use crate::functions::cache_options::CacheOptions;
 use crate::functions::cache_sources::CacheSources;
 use crate::site::Site;
 use crate::site::cache_key::{KeyInput, build_key};
-use crate::site::outcome::Outcome;
 use crate::site::rules::{RuleSet, VariableValues};
-use crate::site::traffic::findings::MissDetail;
-use crate::site::traffic::shadow::Shadow;
 use crate::site::visitor::Visitor;
+use crate::traffic::findings::MissDetail;
+use crate::traffic::outcome::Outcome;
+use crate::trials::shadow::Shadow;
 
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 

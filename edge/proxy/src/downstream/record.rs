@@ -15,9 +15,9 @@ use meridian_edge_base::message::min_rate::ConnectionRate;
 use meridian_edge_base::sys::meter::Meter;
 
 use crate::downstream::access_log::line::{PendingLine, RequestSummary};
-use crate::site::counters::SiteCounters;
-use crate::site::outcome::Outcome;
-use crate::site::response_counters::{ResponseCounters, SentResponse};
+use crate::traffic::counters::SiteCounters;
+use crate::traffic::outcome::Outcome;
+use crate::traffic::response_counters::{ResponseCounters, SentResponse};
 
 /// Updates the metrics and logs on drop.
 #[derive(Debug, Default)]

@@ -19,13 +19,13 @@ use meridian_edge_semantics::storable::NotStorable;
 use meridian_edge_semantics::stored::StoredHead;
 use meridian_edge_upstream::body::UpstreamBody;
 
-use crate::site::outcome::Outcome;
-use crate::site::traffic::findings::MissDetail;
-use crate::site::traffic::inputs::{RequestInputs, filter_name};
-use crate::site::traffic::recent_paths::RecentFetch;
 use crate::site::verdict::predict_head;
 use crate::state::miss_count::{find_client_target, strip_query};
 use crate::state::request_context::RequestContext;
+use crate::traffic::findings::MissDetail;
+use crate::traffic::inputs::{RequestInputs, filter_name};
+use crate::traffic::outcome::Outcome;
+use crate::traffic::recent_paths::RecentFetch;
 
 /// Max cookie names listed in the miss detail of one response.
 const MAX_COOKIES: usize = 4;

@@ -30,9 +30,9 @@ use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::repeat_lookup;
 use crate::respond::{self, shield_headers};
 use crate::site::fallback::Fallback;
-use crate::site::outcome::Outcome;
-use crate::site::traffic::findings::MissDetail;
 use crate::state::request_context::RequestContext;
+use crate::traffic::findings::MissDetail;
+use crate::traffic::outcome::Outcome;
 
 /// The reason for a stale response: the origin takes too long.
 const SLOW: &str = "slow-upstream";

@@ -36,8 +36,8 @@ use crate::functions::runtime::MAX_FETCHES;
 use crate::functions::version::FunctionVersion;
 use crate::site::Site;
 use crate::site::cache_key::format_purge_target;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// Max Cache API calls per request.
 const MAX_CACHE_CALLS: u32 = 64;

@@ -48,9 +48,9 @@ use crate::respond::range_outcome::RangeOutcome;
 use crate::respond::{self, shield_headers};
 use crate::site::evaluate;
 use crate::site::fallback::Fallback;
-use crate::site::outcome::Outcome;
 use crate::state::request_context::RequestContext;
 use crate::state::{Core, Edge};
+use crate::traffic::outcome::Outcome;
 
 /// How many slices are looked up to decide whether a response is a hit.
 const MAX_LOOKUPS: u64 = 256;

@@ -35,12 +35,12 @@ use crate::fetch::disk_read::{self, DiskLookup};
 use crate::request::session::LookupResult;
 use crate::site::access_rules::AccessRules;
 use crate::site::cache_key::{KeyInput, write_key};
-use crate::site::outcome::Outcome;
 use crate::site::rewrite::rewrite_target;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// Why a request with a dictionary did or did not get a delta.
 const DELTA_STATUS: HeaderName = HeaderName::from_static("delta-status");

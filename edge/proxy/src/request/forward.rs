@@ -39,10 +39,10 @@ use crate::respond::control_lag_policy::{ControlLagPolicy, FailClosed};
 use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::traffic::outcome::Outcome;
 use crate::{fetch, range, respond};
 
 /// The 413 for a request body that exceeds the limit of these rules.

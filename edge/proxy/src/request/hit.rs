@@ -29,8 +29,8 @@ use crate::respond::from_store::{self, CacheHit, hit_outcome};
 use crate::respond::negotiate::{self, Representation};
 use crate::site::Site;
 use crate::site::origin_links::restore_query;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
 pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit> {

@@ -16,9 +16,9 @@ use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::{https, markers, purge_method, trial};
 use crate::site::access_rules::AccessRules;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
+use crate::traffic::outcome::Outcome;
 
 #[inline]
 pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
@@ -46,7 +46,7 @@ pub(super) fn prepare_request(session: &mut Session<'_, '_>) -> Step {
         remove_connection_options(request.headers_mut(), is_country);
     }
     let link = if site.rules.has_signed() { SignedLink::take(request, state) } else { None };
-    if edge.traffic.trials.is_active() {
+    if edge.trials.is_active() {
         trial::attach_shadow(core, site, request, state);
     }
     site.languages.negotiate(request.headers_mut());

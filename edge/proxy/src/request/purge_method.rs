@@ -26,9 +26,9 @@ use crate::downstream::body::Body;
 use crate::downstream::request_state::RequestState;
 use crate::respond::problem;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::state::purge_relay::RelayError;
 use crate::state::{Core, Edge, RequestSource};
+use crate::traffic::outcome::Outcome;
 
 /// Why a strict edge refuses a token.
 const PLAINTEXT_TOKEN: &str =

@@ -20,10 +20,10 @@ use crate::request::https;
 use crate::request::response_future::ResponseFuture;
 use crate::respond;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::visitor::Visitor;
 use crate::state::{Core, owner};
+use crate::traffic::outcome::Outcome;
 
 /// The edits for one response. The fields are in the order in which they are applied.
 #[derive(Default)]

@@ -27,8 +27,8 @@ use crate::fetch::disk_read::{BodyPrefix, DiskLookup};
 use crate::request::response_edits::ResponseEdits;
 use crate::request::response_future::ResponseFuture;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
 use crate::state::Core;
+use crate::traffic::outcome::Outcome;
 
 /// One request and its site. It only borrows: moving these values would be a measurable part of the
 /// cost of a hit.

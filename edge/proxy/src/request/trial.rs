@@ -10,8 +10,8 @@ use meridian_edge_semantics::decide::Decision;
 use crate::access_rules::decision::find_visitor;
 use crate::downstream::request_state::RequestState;
 use crate::site::Site;
-use crate::site::traffic::shadow::{self, Shadow};
 use crate::state::{Core, RequestSource};
+use crate::trials::shadow::{self, Shadow};
 
 /// Attaches a `Shadow` if the site has a trial. Call it before any rule has changed the request. A
 /// request from a child edge already has its `Shadow` at that edge.
@@ -23,7 +23,7 @@ pub(super) fn attach_shadow(
     state: &RequestState<'_>,
 ) {
     let now = core.now();
-    let queue = core.edge.traffic.trials.find_queue(&site.name, now.mono);
+    let queue = core.edge.trials.find_queue(&site.name, now.mono);
     let Some(queue) =
         queue.filter(|_| state.child.is_none() && core.source == RequestSource::Client)
     else {

@@ -20,9 +20,9 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::respond;
 use crate::site::Site;
-use crate::site::counters::LagAction;
 use crate::site::rules::RuleSet;
 use crate::state::Core;
+use crate::traffic::counters::LagAction;
 
 /// The restrictions for one request of a route with `revalidate`.
 #[derive(Debug, Default)]

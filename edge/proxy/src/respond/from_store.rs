@@ -16,13 +16,13 @@ use crate::collapse::shared_fetch::LookupResult;
 use crate::downstream::body::Body;
 use crate::downstream::client_request::Recipient;
 use crate::respond::{self, shield_headers};
-use crate::site::counters::LagAction;
 use crate::site::origin_links::rewrite_origin_links;
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
 use crate::state::request_context::RequestContext;
+use crate::traffic::counters::LagAction;
+use crate::traffic::outcome::Outcome;
 
 /// A cached response that satisfies a request.
 pub(crate) struct CacheHit<'a> {

@@ -22,10 +22,10 @@ use crate::fetch::resume::send_upstream;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
 use crate::site::access_rules::AccessRules;
 use crate::site::rules::RuleSet;
-use crate::site::traffic::shadow::is_private;
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
+use crate::trials::shadow::is_private;
 
 /// Larger bodies are compared by their `ETag`, so their content explains nothing.
 const MAX_BODY: usize = 1 << 20;

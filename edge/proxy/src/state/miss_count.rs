@@ -10,8 +10,8 @@ use meridian_edge_semantics::decide::Fwd;
 
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
-use crate::site::traffic::findings::MissDetail;
 use crate::state::Core;
+use crate::traffic::findings::MissDetail;
 
 /// Counts a miss and returns its cause. `None`: the request is excluded from statistics.
 pub(super) fn count_miss(

@@ -20,9 +20,9 @@ use meridian_edge_upstream::shields::Shields;
 use crate::collapse::flight::Hop;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::Site;
-use crate::site::outcome::Outcome;
-use crate::site::traffic::findings::MissDetail;
 use crate::state::{Core, Edge};
+use crate::traffic::findings::MissDetail;
+use crate::traffic::outcome::Outcome;
 
 /// How the owner served a peer's request.
 const OUTCOME: HeaderName = HeaderName::from_static("meridian-outcome");

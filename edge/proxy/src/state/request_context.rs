@@ -19,12 +19,12 @@ use crate::downstream::body::Body;
 use crate::downstream::client_request::ClientRequest;
 use crate::site::identity::identify;
 use crate::site::origin_links::{restore_query, rewrite_origin_links};
-use crate::site::outcome::Outcome;
 use crate::site::rules::RuleSet;
 use crate::site::verdict::SiteRequest;
 use crate::site::{Site, evaluate};
 use crate::state::miss_count::{choose_cause, count_miss};
 use crate::state::{Core, owner};
+use crate::traffic::outcome::Outcome;
 
 /// Cheap to clone: a fetch holds one, and may outlive its client.
 #[derive(Clone)]

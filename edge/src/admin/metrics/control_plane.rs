@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use meridian_edge_proxy::site::counters::LagAction;
+use meridian_edge_proxy::traffic::counters::LagAction;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use meridian_control_wire::edge_status::{DiskHitRatioEstimate, HitRatioEstimate};
-use meridian_edge_proxy::site::outcome::Outcome;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::outcome::Outcome;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;

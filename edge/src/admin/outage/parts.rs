@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use http::{HeaderMap, HeaderValue, header};
 use meridian_control_wire::outage::{AT_SHIELD, Fix, NEW_QUERIES, Part, UNRECORDED, Verdict};
-use meridian_edge_proxy::site::traffic::targets::{
-    Handling, PathTargets, Target, format_parameter_names,
-};
 use meridian_edge_proxy::site::{Site, Sites};
 use meridian_edge_proxy::state::Edge;
 use meridian_edge_proxy::state::owner::find_owner;
+use meridian_edge_proxy::traffic::targets::{
+    Handling, PathTargets, Target, format_parameter_names,
+};
 use tokio::task::coop::consume_budget;
 
 use crate::admin::handlers::parse_target;

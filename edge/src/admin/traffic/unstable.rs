@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_edge_proxy::site::traffic::findings::Suspect;
 use meridian_edge_proxy::state::Edge;
+use meridian_edge_proxy::traffic::findings::Suspect;
 use tokio::join;
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -15,8 +15,8 @@ use tracing::info;
 use crate::downstream::access_log::entry::{EntryView, LogEntry, TextField};
 use crate::downstream::access_log::queue::CoreQueue;
 use crate::downstream::access_log::traffic_report::{RequestExtras, report_request};
-use crate::site::outcome::Outcome;
-use crate::site::traffic::TrafficSample;
+use crate::traffic::TrafficSample;
+use crate::traffic::outcome::Outcome;
 
 /// The status logged if the client disconnected before there was a response. This is nginx's
 /// convention, which log tools recognize.

@@ -6,10 +6,10 @@ use meridian_edge_base::message::cookies::list_cookies;
 use meridian_edge_base::message::host;
 
 use crate::downstream::access_log::entry::{EntryView, TextField};
-use crate::site::traffic::TrafficSample;
-use crate::site::traffic::inputs::{MAX_NAME, filter_name};
-use crate::site::traffic::targets::{Handling, TargetSample, format_parameter_names};
 use crate::tls::unix_time;
+use crate::traffic::TrafficSample;
+use crate::traffic::inputs::{MAX_NAME, filter_name};
+use crate::traffic::targets::{Handling, TargetSample, format_parameter_names};
 
 /// Longer URLs are truncated in a live tail.
 const MAX_URL_LEN: usize = 512;

@@ -9,7 +9,7 @@ use super::Formatter;
 use crate::downstream::access_log::entry::EntryBatch;
 use crate::downstream::access_log::line::{ClientInfo, LogTargets, PendingLine, RequestSummary};
 use crate::downstream::access_log::queue::{CoreQueue, QueueShared};
-use crate::site::outcome::Outcome;
+use crate::traffic::outcome::Outcome;
 
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 

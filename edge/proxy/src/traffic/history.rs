@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use meridian_control_wire::series::{EdgeSeries, SeriesRange};
 
-use crate::site::traffic::counts::{TrafficCounts, read_number, write_number};
+use crate::traffic::counts::{TrafficCounts, read_number, write_number};
 
 /// The minutes of a day.
 pub const MAX_MINUTES: usize = 1_440;

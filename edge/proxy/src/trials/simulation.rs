@@ -24,10 +24,10 @@ use crate::site::cache_key::{KeyInput, build_key};
 use crate::site::rewrite::rewrite_target;
 use crate::site::rules::{RuleSet, VariableValues};
 use crate::site::signatures::without_signature;
-use crate::site::traffic::inputs::RequestInputs;
-use crate::site::traffic::shadow::{ShadowRequest, ShadowResponse};
 use crate::site::verdict::predict_head;
 use crate::site::{Site, evaluate};
+use crate::traffic::inputs::RequestInputs;
+use crate::trials::shadow::{ShadowRequest, ShadowResponse};
 
 /// Max responses in a simulated cache. Beyond that, about half of them are dropped.
 const MAX_RESPONSES: usize = 50_000;

@@ -1,6 +1,10 @@
 //! Trials: the current and a proposed version of a site, replayed side by side on live requests.
 //!
-//! Requests only queue a copy of themselves. The replay runs on a thread that serves no clients.
+//! For `meridian site try`. Requests only queue a copy of themselves ([`shadow`]), so nothing here
+//! affects a response. The replay ([`simulation`]) runs on a thread that serves no clients.
+
+pub(crate) mod shadow;
+mod simulation;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,9 +18,9 @@ use meridian_edge_base::message::host;
 use parking_lot::{Mutex, RwLock};
 
 use crate::site::Site;
-use crate::site::traffic::findings::Suspect;
-use crate::site::traffic::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
-use crate::site::traffic::simulation::{CacheResult, SimulatedOutcome, Simulation};
+use crate::traffic::findings::Suspect;
+use crate::trials::shadow::{ResponseSource, ShadowQueue, ShadowRequest, ShadowResponse};
+use crate::trials::simulation::{CacheResult, SimulatedOutcome, Simulation};
 
 /// Max concurrent trials, for different sites. Each may take about 70 MB.
 const MAX_TRIALS: usize = 4;
@@ -68,7 +72,7 @@ impl fmt::Debug for Trial {
 }
 
 impl Trials {
-    pub(crate) fn new(max_duration: Duration) -> Self {
+    pub fn new(max_duration: Duration) -> Self {
         Self { is_active: AtomicBool::new(false), by_site: RwLock::default(), max_duration }
     }
 

@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use meridian_control_wire::traffic::{Cause, OTHER_NAME, TopList, TopRow};
 
-use crate::site::traffic::inputs::find_parameter_name;
-use crate::site::traffic::top_lists::TopLists;
+use crate::traffic::inputs::find_parameter_name;
+use crate::traffic::top_lists::TopLists;
 
 /// Rows for each row of a top list, since a path can have many queries.
 const ROWS_PER_PATH: u32 = 4;

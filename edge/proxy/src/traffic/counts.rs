@@ -10,7 +10,7 @@ use meridian_control_node::metrics::StatusCodeCounters;
 use meridian_control_wire::series::{BUCKETS, ResponseKind, SeriesStep};
 use meridian_control_wire::traffic::{Cause, Totals};
 
-use crate::site::counters::SiteCounters;
+use crate::traffic::counters::SiteCounters;
 
 // Where each group of counts starts. Before `CAUSES`: requests, hits, errors, and the wait time of
 // misses.

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_control_wire::traffic::Cause;
 
-use crate::site::outcome::Outcome;
-use crate::site::response_counters::ResponseCounters;
+use crate::traffic::outcome::Outcome;
+use crate::traffic::response_counters::ResponseCounters;
 
 /// How a request was served while purges may be missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

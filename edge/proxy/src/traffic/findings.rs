@@ -26,7 +26,7 @@ pub struct Suspect {
 }
 
 impl Suspect {
-    pub(super) fn new(name: &str, mut url: String) -> Option<Self> {
+    pub(crate) fn new(name: &str, mut url: String) -> Option<Self> {
         // Servlet containers put the session after a `;`.
         url.truncate(url.find(['?', ';']).unwrap_or(url.len()));
         (url.len() <= MAX_URL).then(|| Self { name: name.to_owned(), url })

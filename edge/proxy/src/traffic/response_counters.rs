@@ -1,7 +1,7 @@
 //! Counters of a site's responses to clients: duration, size and status.
 //!
 //! A response is counted once, when its last byte is sent or its client has left. As with
-//! [`SiteCounters`](crate::site::counters::SiteCounters), each core has its own.
+//! [`SiteCounters`](crate::traffic::counters::SiteCounters), each core has its own.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use meridian_control_wire::rollout::RolloutCounts;
 use meridian_control_wire::series::{BUCKETS, ResponseKind, find_bucket};
 use meridian_edge_semantics::decide::Fwd;
 
-use crate::site::outcome::Outcome;
+use crate::traffic::outcome::Outcome;
 
 /// Upper bounds of the histogram buckets. Hits fall into the first two, misses into the others.
 pub const BUCKET_BOUNDS: [Duration; 7] = [

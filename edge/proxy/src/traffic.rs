@@ -1,29 +1,29 @@
-//! Traffic analytics, for `meridian traffic`, `site try` and the console.
+//! Counts and analyses traffic, for metrics, `meridian traffic` and the console.
 //!
+//! - [`counters`], [`response_counters`]: the requests of a site, by [`outcome`]
 //! - [`site_traffic`], [`findings`], [`history`], [`counts`]: the details of a site's misses, and its
 //!   counts over time
 //! - [`inputs`], [`recent_paths`]: how two requests for one path differ
 //! - [`top_lists`], [`tails`]: URLs and clients, aggregated and live
 //! - [`targets`]: the requests behind a row of the top list, for outage reports
-//! - [`trials`], [`shadow`], [`simulation`]: a proposed site, evaluated on mirrored live traffic
 //!
 //! # Invariants
 //! - Nothing here affects a response.
-//! - Memory is bounded. Values of cookies are kept only as hashes, except while a request waits for
-//!   a trial. Values of parameters are in no report.
+//! - Memory is bounded. Values of cookies are kept only as hashes. Values of parameters are in no
+//!   report.
 
+pub mod counters;
 pub mod counts;
 pub mod findings;
 pub mod history;
 pub(crate) mod inputs;
+pub mod outcome;
 pub(crate) mod recent_paths;
-pub(crate) mod shadow;
-mod simulation;
+pub mod response_counters;
 pub mod site_traffic;
 pub(crate) mod tails;
 pub mod targets;
 pub(crate) mod top_lists;
-pub mod trials;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -31,12 +31,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use meridian_config::edge::traffic::Traffic as Config;
 use parking_lot::Mutex;
 
-use crate::site::traffic::history::TrafficHistory;
-use crate::site::traffic::recent_paths::RecentPaths;
-use crate::site::traffic::tails::Tails;
-use crate::site::traffic::targets::Targets;
-use crate::site::traffic::top_lists::TopLists;
-use crate::site::traffic::trials::Trials;
+use crate::traffic::history::TrafficHistory;
+use crate::traffic::recent_paths::RecentPaths;
+use crate::traffic::tails::Tails;
+use crate::traffic::targets::Targets;
+use crate::traffic::top_lists::TopLists;
 
 /// Requests per core and second that the top lists count without sampling, so that the lists of a
 /// quiet edge are exact.
@@ -53,7 +52,6 @@ pub struct TrafficAnalytics {
     pub top_lists: TopLists,
     pub targets: Targets,
     pub tails: Tails,
-    pub trials: Trials,
     /// Of all sites together. It stays complete however many sites share the memory.
     pub history: Mutex<TrafficHistory>,
     /// Two samplers per core: one for all requests and one for misses.
@@ -84,7 +82,6 @@ impl TrafficAnalytics {
             top_lists: TopLists::new(config.top),
             targets: Targets::new(config.top),
             tails: Tails::new(config.max_tails),
-            trials: Trials::new(config.max_trial.get()),
             history: Mutex::default(),
             samplers: (0..cores).map(|_| [(); 2].map(sampler)).collect(),
         })

@@ -3,7 +3,7 @@
 use meridian_edge_base::message::digest::Digest;
 use parking_lot::Mutex;
 
-use crate::site::traffic::inputs::RequestInputs;
+use crate::traffic::inputs::RequestInputs;
 
 const WAYS: usize = 4;
 /// One path is remembered for this many keys of `traffic.remembered`.

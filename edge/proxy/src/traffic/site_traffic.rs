@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 
-use crate::site::traffic::findings::Findings;
-use crate::site::traffic::history::TrafficHistory;
+use crate::traffic::findings::Findings;
+use crate::traffic::history::TrafficHistory;
 
 #[derive(Debug, Default)]
 pub struct SiteTraffic {
