@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{DataClass, Engine as Choice};
+use meridian_config::control::consistency::{DataClass, Engine};
 use meridian_config::control::etcd::CpEngine;
 use meridian_config::loopback::LoopbackGuard;
 use meridian_config::units::Address;
@@ -81,13 +81,13 @@ pub struct BoundReplica {
     address: SocketAddr,
     /// The dedicated listener for other replicas; `None`: they use the API listener.
     raft_listener: Option<TcpListener>,
-    engines: Vec<Engine>,
+    engines: Vec<OpenedEngine>,
     orders_certificates: bool,
 }
 
 /// The replication engine that orders changes.
 #[derive(Debug)]
-enum Engine {
+enum OpenedEngine {
     Single(Arc<SingleStore>, Writer),
     Ap(Arc<ApStore>, ApWriter),
     Raft(Arc<Replication>, Box<RaftTasks>),
@@ -98,13 +98,13 @@ enum Engine {
 /// The stores of a replica, and the engines to run for them.
 struct OpenedStores {
     stores: Stores,
-    engines: Vec<Engine>,
+    engines: Vec<OpenedEngine>,
     raft: Option<Arc<Replication>>,
     ap: Option<Arc<ApStore>>,
 }
 
 impl OpenedStores {
-    fn new(store: Arc<dyn ControlStore>, engine: Engine) -> Self {
+    fn new(store: Arc<dyn ControlStore>, engine: OpenedEngine) -> Self {
         Self { stores: Stores::uniform(store), engines: vec![engine], raft: None, ap: None }
     }
 }
@@ -128,7 +128,7 @@ impl LoadedConfig {
         let tokens = Tokens::read_distinct(&config.token)?;
         let steering = SteeringSettings::for_replica(&config)?;
         let registry = Arc::new(EdgeRegistry::new(&config));
-        let needs_secret = config.consistency.uses(Choice::Ap) || !is_standalone(&config);
+        let needs_secret = config.consistency.uses(Engine::Ap) || !is_standalone(&config);
         let needs_secret = needs_secret && config.cp.engine == CpEngine::Raft;
         let secret = config.raft.secret.as_ref().filter(|_| needs_secret).map(|file| {
             let to_error = |why| NodeError::Secret { key: "raft.secret", file: file.clone(), why };
@@ -169,8 +169,8 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
             has_purges: config.consistency.purges == engine,
         }),
         peers: match engine {
-            Choice::Ap => Arc::clone(&peers),
-            Choice::Cp => Arc::new(raft_client(&config, identity.clone(), idle_timeout)),
+            Engine::Ap => Arc::clone(&peers),
+            Engine::Cp => Arc::new(raft_client(&config, identity.clone(), idle_timeout)),
         },
         metrics: Arc::clone(&metrics.raft),
         secret: secret.clone(),
@@ -187,7 +187,7 @@ pub async fn bind(config: Control) -> Result<BoundReplica, RunError> {
     let broadcaster =
         Broadcaster::new(purges, site_store, name, limits, lease, Arc::clone(&metrics));
     registry.set_broadcaster(&broadcaster);
-    if let (Some(store), Choice::Ap) = (&ap, config.consistency.purges) {
+    if let (Some(store), Engine::Ap) = (&ap, config.consistency.purges) {
         store.exchange.set_ack_exchange(Arc::new(AckGossip::new(
             &registry,
             &broadcaster,
@@ -235,7 +235,7 @@ fn is_standalone(config: &Control) -> bool {
 
 /// Whether this replica uses Raft.
 fn uses_raft(config: &Control) -> bool {
-    config.cp.engine == CpEngine::Raft && config.consistency.uses(Choice::Cp)
+    config.cp.engine == CpEngine::Raft && config.consistency.uses(Engine::Cp)
 }
 
 /// The listener for other replicas, if configured.
@@ -254,22 +254,22 @@ fn raft_client(config: &Control, identity: Identity, idle_timeout: Duration) -> 
 /// Opens the stores for the classes of data.
 async fn open_stores(
     config: &Control,
-    parts: impl Fn(Choice) -> RaftDependencies,
+    parts: impl Fn(Engine) -> RaftDependencies,
 ) -> Result<OpenedStores, RunError> {
     let classes = config.consistency;
-    if !classes.uses(Choice::Ap) {
-        return open_cp_store(config, parts(Choice::Cp)).await;
+    if !classes.uses(Engine::Ap) {
+        return open_cp_store(config, parts(Engine::Cp)).await;
     }
-    let RaftDependencies { watcher, peers, secret, bounds, .. } = parts(Choice::Ap);
+    let RaftDependencies { watcher, peers, secret, bounds, .. } = parts(Engine::Ap);
     let (ap, writer) = ap::open::open(config, watcher, peers, secret, bounds).await?;
-    let ap_engine = Engine::Ap(Arc::clone(&ap), writer);
+    let ap_engine = OpenedEngine::Ap(Arc::clone(&ap), writer);
     let ap_store: Arc<dyn ControlStore> = Arc::clone(&ap) as _;
-    if !classes.uses(Choice::Cp) {
+    if !classes.uses(Engine::Cp) {
         return Ok(OpenedStores { ap: Some(ap), ..OpenedStores::new(ap_store, ap_engine) });
     }
     let mut cp_config = Control { data: config.data.join(CP_DIR), ..config.clone() };
     cp_config.journal.keep = cp_config.journal.keep.max(MIN_CP_ENTRIES);
-    let parts = RaftDependencies { bounds: single::state_limits(&cp_config), ..parts(Choice::Cp) };
+    let parts = RaftDependencies { bounds: single::state_limits(&cp_config), ..parts(Engine::Cp) };
     let mut opened = open_cp_store(&cp_config, parts).await?;
     let stores = Stores::mixed(classes, &ap_store, opened.stores.get(DataClass::Config));
     opened.engines.push(ap_engine);
@@ -287,20 +287,23 @@ async fn open_cp_store(
         let opened = sys::blocking(move || single::open(&config, watcher));
         let (single, writer) = opened.await??;
         let single = Arc::new(single);
-        return Ok(OpenedStores::new(Arc::clone(&single) as _, Engine::Single(single, writer)));
+        return Ok(OpenedStores::new(
+            Arc::clone(&single) as _,
+            OpenedEngine::Single(single, writer),
+        ));
     }
     match config.cp.engine {
         CpEngine::Raft => {
             let (replication, runners) = raft::open::open(config, parts).await?;
             let store = Arc::clone(&replication.store);
-            let engine = Engine::Raft(Arc::clone(&replication), Box::new(runners));
+            let engine = OpenedEngine::Raft(Arc::clone(&replication), Box::new(runners));
             Ok(OpenedStores { raft: Some(replication), ..OpenedStores::new(store as _, engine) })
         }
         #[cfg(feature = "etcd")]
         CpEngine::Etcd => {
             let (store, runners) =
                 meridian_control_replication::etcd::open::open(config, parts.watcher).await?;
-            Ok(OpenedStores::new(store as _, Engine::Etcd(Box::new(runners))))
+            Ok(OpenedStores::new(store as _, OpenedEngine::Etcd(Box::new(runners))))
         }
         #[cfg(not(feature = "etcd"))]
         CpEngine::Etcd => Err(RunError::NotBuilt { engine: "etcd" }),
@@ -341,7 +344,7 @@ impl BoundReplica {
         let drained = CancellationToken::new();
         let running: Vec<EngineHandle> =
             engines.into_iter().map(|engine| engine.start(&mut tasks, &drained)).collect();
-        if let (Some(ap), Choice::Cp) =
+        if let (Some(ap), Engine::Cp) =
             (context.ap_store(DataClass::Purges), context.config.consistency.config)
         {
             let cp_store = Arc::clone(context.stores.get(DataClass::Config));
@@ -399,7 +402,7 @@ fn with_guard(
     ))
 }
 
-impl Engine {
+impl OpenedEngine {
     /// Runs the engine until `stop`.
     fn start(self, tasks: &mut Tasks, stop: &CancellationToken) -> EngineHandle {
         match self {

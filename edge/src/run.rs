@@ -45,7 +45,7 @@ use meridian_edge_proxy::downstream::tunnel::Tunnels;
 use meridian_edge_proxy::functions::edge_functions::EdgeFunctions;
 use meridian_edge_proxy::listeners::{CoreSockets, serve_clients};
 use meridian_edge_proxy::request::handler::ClientHandler;
-use meridian_edge_proxy::site::purge_selectors::Purger;
+use meridian_edge_proxy::site::purger::Purger;
 use meridian_edge_proxy::site::settings::EdgeSettings;
 use meridian_edge_proxy::state::limit_log::LimitLog;
 use meridian_edge_proxy::state::password_checks::PasswordChecks;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use meridian_config::hex;
 use meridian_config::shared::{Log, Scope};
-use meridian_console::cluster::{Cluster as Shown, DescribeCluster, Node, Role};
+use meridian_console::cluster::{Cluster, DescribeCluster, Node, Role};
 use meridian_console::load_tests::LoadCommand;
 use meridian_console::problems::CheckResult;
 use meridian_console::{Settings, bind};
@@ -19,7 +19,7 @@ use crate::cli::console::ConsoleArgs;
 use crate::cli::target::DEFAULT_DIR;
 use crate::client::base_address::BaseAddress;
 use crate::client::load_cluster_ca;
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{self, ClusterError};
 use crate::commands::run::{Signals, check_addr_free, on_stdin_closed, runtime};
 use crate::discovery::{self, Search};
 use crate::error::CommandError;
@@ -160,7 +160,7 @@ fn find_source(
         describe_replica(&dir)?;
         return Ok(Arc::new(move || describe_replica(&dir).ok()));
     }
-    Cluster::read(&dir)?;
+    cluster::Cluster::read(&dir)?;
     Ok(Arc::new(move || describe_local(&dir)))
 }
 
@@ -177,18 +177,18 @@ fn load_command(args: &ConsoleArgs) -> LoadCommand {
 }
 
 /// A cluster with only its tokens.
-fn describe_tokens(tokens: &Tokens) -> Shown {
-    Shown {
+fn describe_tokens(tokens: &Tokens) -> Cluster {
+    Cluster {
         token: tokens.select_for_replica(),
         edge_token: tokens.select_for_edge(Scope::Operate),
         read_token: tokens.select_for_edge(Scope::Read),
-        ..Shown::default()
+        ..Cluster::default()
     }
 }
 
 /// Describes a cluster by the URLs of its control replicas. The console discovers the edges through
 /// them.
-fn describe_replicas(urls: &[String], tokens: &Tokens) -> Result<Shown, CommandError> {
+fn describe_replicas(urls: &[String], tokens: &Tokens) -> Result<Cluster, CommandError> {
     let mut nodes = Vec::new();
     for (url, number) in urls.iter().zip(1..) {
         BaseAddress::parse(url)
@@ -202,11 +202,11 @@ fn describe_replicas(urls: &[String], tokens: &Tokens) -> Result<Shown, CommandE
             url,
         });
     }
-    Ok(Shown { nodes, ..describe_tokens(tokens) })
+    Ok(Cluster { nodes, ..describe_tokens(tokens) })
 }
 
 /// The cluster of the replica that `meridian init` or `meridian join` has set up in `dir`.
-fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
+fn describe_replica(dir: &Path) -> Result<Cluster, CommandError> {
     let target = Target::from_replica(dir)?;
     let others = NodeDirectory::new(dir).read_replicas();
     let others = others.map_err(|error| CommandError::Failed(error.to_string()))?;
@@ -217,8 +217,8 @@ fn describe_replica(dir: &Path) -> Result<Shown, CommandError> {
 }
 
 /// The cluster of the `up` in `dir`, if it is ready.
-fn describe_local(dir: &Path) -> Option<Shown> {
-    let cluster = Cluster::read(dir).ok()?;
+fn describe_local(dir: &Path) -> Option<Cluster> {
+    let cluster = cluster::Cluster::read(dir).ok()?;
     let node = |name: &str, role, region: Option<&str>, url: &str, api: Option<&String>| Node {
         name: name.to_owned(),
         role,
@@ -244,7 +244,7 @@ fn describe_local(dir: &Path) -> Option<Shown> {
         let region = Some(entry.region.as_str());
         node(entry.name.as_str(), Role::Edge, region, &entry.url, Some(&entry.admin))
     }));
-    Some(Shown {
+    Some(Cluster {
         site: Some(cluster.site.unwrap_or(cluster.front)),
         consistency: cluster.consistency,
         net: cluster.net,

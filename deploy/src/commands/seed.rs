@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use meridian_config::text::{read_all_text as text_of, read_text_file};
+use meridian_config::text::{read_all_text, read_text_file};
 use meridian_config::units::{ByteSize, HumanDuration};
 use meridian_control_wire::seed::{
     SeedFailure, SeedOrder, SeedProgress, SeedState, SeedUrl, SeedView, Seeds, Timestamp,
@@ -155,7 +155,7 @@ async fn build_order(args: &SeedArgs, target: &Target) -> Result<SeedOrder, Comm
 
 fn read_list(file: &Path) -> Result<String, CommandError> {
     let read = match file.to_str() {
-        Some("-") => text_of(io::stdin(), MAX_LIST_SIZE),
+        Some("-") => read_all_text(io::stdin(), MAX_LIST_SIZE),
         _ => read_text_file(file, MAX_LIST_SIZE),
     };
     read.map_err(|error| CommandError::Usage(format!("{}: {error}", file.display())))

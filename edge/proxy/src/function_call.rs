@@ -8,7 +8,7 @@
 //! - [`invocation`]: the host calls that it makes while it runs
 //! - [`bodies`], [`decode`], [`tee`]: bodies that it passes on, reads or clones
 //! - [`response`]: builds the client's response, without the headers in [`body_headers`]
-//! - [`fetch_plan`]: the server and cache key of a fetch
+//! - [`subrequest_plan`]: the server and cache key of a fetch
 //! - [`cache_api`]: its own cache entries
 //!
 //! # Invariants
@@ -20,11 +20,11 @@ mod bodies;
 mod body_headers;
 mod cache_api;
 pub mod decode;
-mod fetch_plan;
 mod headers;
 mod invocation;
 mod response;
 pub(crate) mod subrequest;
+mod subrequest_plan;
 mod tee;
 
 use std::sync::atomic::Ordering;
@@ -34,7 +34,7 @@ use http::{Request, Response, StatusCode};
 use meridian_edge_access::countries::Country;
 use meridian_edge_base::message::destination::Destination;
 use meridian_edge_function::call::{
-    CallOutcome as Ended, FetchOptions, FunctionBody, FunctionError, FunctionRequest, LogLevel,
+    CallOutcome, FetchOptions, FunctionBody, FunctionError, FunctionRequest, LogLevel,
 };
 use meridian_edge_http::client_body::ClientBody;
 use parking_lot::Mutex;
@@ -195,7 +195,7 @@ async fn call_function(
         return handle_failure(&visit, &why).await;
     };
     let host = Arc::clone(&visit) as _;
-    let Ended { result, cost } =
+    let CallOutcome { result, cost } =
         core.edge.functions.runtime_for(core.index).call(&version.code, call, host).await;
     let outcome = result
         .as_ref()

@@ -16,7 +16,7 @@ use meridian_edge_http::http3::misrouted::MisroutedQueues;
 use meridian_edge_http::http3::service::{self, Accepted, Limits};
 use meridian_edge_http::http3::shared::Http3Shared;
 use meridian_edge_http::interim::Interims;
-use meridian_edge_http::listener::limits::TimeoutKind as Late;
+use meridian_edge_http::listener::limits;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::downstream::accept::{ConnectionEntry, Listener, OpenConnections, shutdown_all};
@@ -133,11 +133,11 @@ impl<H: Handler> service::Handler for QuicHandler<H> {
         self.0.call(request, connection, peer, Some(interims))
     }
 
-    fn record_timeout(&self, limit: Late) {
+    fn record_timeout(&self, limit: limits::TimeoutKind) {
         match limit {
-            Late::Head => self.0.count_timeout(TimeoutKind::Head),
-            Late::Send => self.0.count_timeout(TimeoutKind::Send),
-            Late::Idle | Late::Handshake => {} // the sweep counts idle timeouts
+            limits::TimeoutKind::Head => self.0.count_timeout(TimeoutKind::Head),
+            limits::TimeoutKind::Send => self.0.count_timeout(TimeoutKind::Send),
+            limits::TimeoutKind::Idle | limits::TimeoutKind::Handshake => {} // the sweep counts idle timeouts
         }
     }
 }

@@ -13,7 +13,7 @@ use meridian_edge_base::message::header_kinds::HeaderKinds;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_semantics::decide::{Forward, Fwd};
-use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges as asked_for};
+use meridian_edge_semantics::ranges::{RangeSpec, requested_ranges};
 
 use crate::range::slices::{find_head, is_cached};
 use crate::respond::MAX_RANGES;
@@ -37,7 +37,7 @@ pub(crate) async fn try_serve(
     {
         return RangeOutcome::FetchFull;
     }
-    let specs = asked_for(&client.headers, MAX_RANGES);
+    let specs = requested_ranges(&client.headers, MAX_RANGES);
     let now = core.mono();
     if must_revalidate(site, client.matched, now) {
         // Only a complete response can be validated; parts are fetched without the store.

@@ -12,7 +12,7 @@ pub mod languages;
 pub(crate) mod origin_links;
 mod overlaps;
 mod policy;
-pub mod purge_selectors;
+pub mod purger;
 pub mod resilience;
 pub(crate) mod resolved;
 pub mod rewrite;
@@ -48,7 +48,7 @@ use meridian_edge_base::message::header_edits::{HeaderAction, HeaderEdit};
 use meridian_edge_cache::purge::control_lag::{ControlLag, LagLimit, LagPolicy};
 use meridian_edge_cache::purge::epochs::Stamp;
 use meridian_edge_cache::store::CacheObject;
-use meridian_edge_cache::store::encoder::CompressionSettings as Coding;
+use meridian_edge_cache::store::encoder::CompressionSettings;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::policy::Policy;
 use meridian_edge_upstream::server::Upstream;
@@ -93,7 +93,7 @@ pub struct Site {
     pub forwards_interims: bool,
     pub ranges: RangeRules,
     /// Compression settings for cached responses.
-    pub compression: Option<Coding>,
+    pub compression: Option<CompressionSettings>,
     /// The compiled `[[site.rule]]` entries.
     pub rules: SiteRules,
     /// The access control settings of each rule, which apply before the cache lookup

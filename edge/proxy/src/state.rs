@@ -64,7 +64,7 @@ use crate::downstream::counters::EdgeCounters;
 use crate::downstream::record::RequestRecord;
 use crate::downstream::tunnel::Tunnels;
 use crate::functions::edge_functions::EdgeFunctions;
-use crate::site::purge_selectors::Purger;
+use crate::site::purger::Purger;
 use crate::site::settings::{EdgeSettings, SharedSettings};
 use crate::site::{Site, Sites};
 use crate::state::limit_log::LimitLog;

@@ -12,7 +12,7 @@ use meridian_control_wire::site_purge::{AllowedSite, restrict_purge};
 use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_proxy::downstream::body::Body;
 use meridian_edge_proxy::respond::problem;
-use meridian_edge_proxy::site::purge_selectors::has_site;
+use meridian_edge_proxy::site::purger::has_site;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use meridian_config::control::Control;
-use meridian_config::control::consistency::{Consistency, Engine as Choice};
+use meridian_config::control::consistency::Consistency;
+use meridian_config::control::consistency::Engine::{Ap, Cp};
 use meridian_control_node::sys;
 use meridian_control_wire::secret::Secret;
 
@@ -24,13 +25,13 @@ use crate::net::replica_client::ReplicaClient;
 /// choice that it started with.
 fn select_engine(classes: Consistency) -> Engine {
     match (classes.purges, classes.config, classes.health) {
-        (Choice::Ap, Choice::Ap, Choice::Ap) => Engine::Ap,
-        (Choice::Ap, Choice::Cp, Choice::Cp) => Engine::ApPurges,
-        (Choice::Ap, Choice::Ap, Choice::Cp) => Engine::ApConfig,
-        (Choice::Ap, Choice::Cp, Choice::Ap) => Engine::ApHealth,
-        (Choice::Cp, Choice::Ap, Choice::Cp) => Engine::ApConfigOnly,
-        (Choice::Cp, Choice::Ap, Choice::Ap) => Engine::ApExceptPurges,
-        (Choice::Cp, Choice::Cp, _) => Engine::ApHealthOnly,
+        (Ap, Ap, Ap) => Engine::Ap,
+        (Ap, Cp, Cp) => Engine::ApPurges,
+        (Ap, Ap, Cp) => Engine::ApConfig,
+        (Ap, Cp, Ap) => Engine::ApHealth,
+        (Cp, Ap, Cp) => Engine::ApConfigOnly,
+        (Cp, Ap, Ap) => Engine::ApExceptPurges,
+        (Cp, Cp, _) => Engine::ApHealthOnly,
     }
 }
 

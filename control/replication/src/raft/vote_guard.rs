@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn votes_only_for_logs_with_all_that_may_be_acknowledged() {
         use LogIntegrity::{AwaitingReports, Intact, Recovering};
-        use VoteRejection::{AwaitingReports as Untold, LogBehind};
+        use VoteRejection::LogBehind;
         let rows = [
             // what it remembers, what a leader must have; the end of a log: the answer
             (Intact, None, None, Ok(())), // the first start of a new cluster
@@ -179,8 +179,8 @@ mod tests {
             (Intact, id(2, 7), id(3, 5), Ok(())), // a later leader had all that was committed
             (Intact, id(2, 7), id(2, 6), Err(LogBehind)),
             (Intact, id(2, 7), None, Err(LogBehind)),
-            (AwaitingReports, None, id(9, 9), Err(Untold)),
-            (AwaitingReports, id(2, 7), id(9, 9), Err(Untold)),
+            (AwaitingReports, None, id(9, 9), Err(VoteRejection::AwaitingReports)),
+            (AwaitingReports, id(2, 7), id(9, 9), Err(VoteRejection::AwaitingReports)),
             (Recovering, id(2, 7), id(2, 8), Ok(())),
             (Recovering, id(2, 7), id(1, 9), Err(LogBehind)),
         ];

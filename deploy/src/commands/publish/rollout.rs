@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::cli::publish::RolloutArgs;
 use crate::commands::publish::origin::{OriginClient, SwitchResult};
 use crate::commands::publish::verify::{VerifyResult, verify_release};
-use crate::commands::purge::{PurgeOutcome as Purged, send_purge};
+use crate::commands::purge::{PurgeOutcome, send_purge};
 use crate::error::{CommandError, error_chain};
 use crate::target::Target;
 
@@ -45,7 +45,7 @@ pub(crate) struct RolloutResult {
     /// Unversioned paths whose content changed.
     pub(crate) changed: Vec<String>,
     /// The purge of these paths; `None` if nothing changed.
-    pub(crate) purge: Option<Purged>,
+    pub(crate) purge: Option<PurgeOutcome>,
     pub(crate) verified: Option<VerifyResult>,
 }
 
@@ -114,7 +114,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Purges the changes of all origins in one purge.
-    async fn purge(&self, switched: &[SwitchResult]) -> Result<Option<Purged>, CommandError> {
+    async fn purge(&self, switched: &[SwitchResult]) -> Result<Option<PurgeOutcome>, CommandError> {
         let Some(selectors) = self.build_selectors(switched).await? else { return Ok(None) };
         // The key depends only on the switches, so a repeated command does not purge twice.
         let mut digest = Sha256::new();

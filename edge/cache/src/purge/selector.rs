@@ -1,7 +1,7 @@
 //! The resource of a stored response, and the selectors of purges.
 //!
 //! Both in this edge's own terms: sites by name, paths and queries normalised as in keys.
-//! `meridian_edge_proxy::site::purge_selectors` converts selectors from the wire; [`crate::purge::epochs`]
+//! `meridian_edge_proxy::site::purger` converts selectors from the wire; [`crate::purge::epochs`]
 //! matches them.
 
 /// Separates the targets of a resource. No target contains it.

@@ -32,8 +32,8 @@ use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
+use crate::fetch::send_options::SendOptions;
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
 use crate::site::Site;
 use crate::state::Core;
@@ -64,7 +64,7 @@ struct Attempts<'a> {
     client: &'a ClientRequest,
     withheld: &'a WithheldHeaders,
     purpose: Purpose<'a>,
-    priority: Priority<'a>,
+    options: SendOptions<'a>,
     /// Whether latency can be attributed to the upstream: any request body is buffered, so no
     /// attempt waits for the client.
     is_timed: bool,
@@ -96,7 +96,7 @@ pub(super) async fn try_upstreams(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
-    priority: Priority<'_>,
+    options: SendOptions<'_>,
 ) -> Result<UpstreamResponse, FetchError> {
     let RequestContext { core, site, client, withheld } = context;
     let had_body = body.is_streaming();
@@ -105,13 +105,12 @@ pub(super) async fn try_upstreams(
     let settings = core.edge.settings.load_full();
     let peers = core.edge.peers.load_full();
     let shields = peers.select_shields(&settings.shields);
-    let order = order_upstreams(core, priority.owner, shields, site, client, withheld, purpose);
+    let order = order_upstreams(core, options.owner, shields, site, client, withheld, purpose);
     *client.owner_outcome.lock() = None; // of an earlier fetch
-    let mut attempts =
-        Attempts { core, site, client, withheld, purpose, priority, is_timed, order };
+    let mut attempts = Attempts { core, site, client, withheld, purpose, options, is_timed, order };
     attempts.skip_disagreeing_shields();
     // The time that a client needs to send its body does not count against the origin.
-    let since = if had_body { core.mono() } else { priority.since };
+    let since = if had_body { core.mono() } else { options.since };
     loop {
         let spare_body = attempts.keep_for_fallback(&mut body);
         let mut reply = attempts.try_in_order(body, since).await?;
@@ -185,7 +184,7 @@ impl<'a> Attempts<'a> {
         // An announced edge has no configured timeout of its own.
         let configured = self.order.iter().find(|upstream| upstream.discovered.is_none());
         let total = configured.unwrap_or(first).limits.total;
-        let limit = total.min(self.site.resilience.total_timeout).min(self.priority.timeout);
+        let limit = total.min(self.site.resilience.total_timeout).min(self.options.timeout);
         let deadline = Deadline::after(since, limit);
         if deadline.remaining(now).is_zero() {
             return Err(FetchError::HttpResponseTimeout { upstream: first.name.clone(), limit });

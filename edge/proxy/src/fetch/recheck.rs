@@ -25,9 +25,9 @@ use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
 use crate::fetch::fallback_origin::confirms_deletion;
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
+use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 
 /// Max attempts per recheck. It is repeated if another rejection supersedes it.
@@ -95,8 +95,8 @@ async fn recheck(context: &RequestContext, key: &CacheKey, first: LeaderGuard) -
         let Some(leader) = first.take().or_else(|| lead_recheck(context, key)) else { break };
         let ticket = core.issue_ticket(key);
         let sent = core.now();
-        let priority = Priority::for_flight(&leader, false);
-        let received = send_upstream(context, RequestBody::Empty, Purpose::Store, priority).await;
+        let options = SendOptions::for_flight(&leader, false);
+        let received = send_upstream(context, RequestBody::Empty, Purpose::Store, options).await;
         // From here on, a new rejection either voids the ticket or starts its own recheck.
         drop(leader);
         let Ok(received) = received else { return RecheckResult::Failed };

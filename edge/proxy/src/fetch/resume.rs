@@ -16,8 +16,8 @@ use meridian_edge_upstream::idempotency::is_repeatable;
 
 use crate::fetch::attempts::{UpstreamResponse, try_upstreams};
 use crate::fetch::for_function::{record_failure, tag_response};
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::{Condition, Purpose};
+use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 
 /// Sends a request to the site's shields and origins.
@@ -25,10 +25,10 @@ pub(crate) async fn send_upstream(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
-    priority: Priority<'_>,
+    options: SendOptions<'_>,
 ) -> Result<UpstreamResponse, FetchError> {
     let has_body = !matches!(body, RequestBody::Empty);
-    let mut received = try_upstreams(context, body, purpose, priority)
+    let mut received = try_upstreams(context, body, purpose, options)
         .await
         .inspect_err(|error| record_failure(context, error))?;
     let client = &context.client;
@@ -59,9 +59,9 @@ fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBo
                 (false, _) => Purpose::Pass,
             };
             // The client's deadline only covered the response head, so start a new one.
-            let mut priority = Priority::for_client(&context.client, false);
-            (priority.since, priority.timeout) = (context.core.mono(), Duration::MAX);
-            let received = try_upstreams(&context, RequestBody::Empty, purpose, priority).await;
+            let mut options = SendOptions::for_client(&context.client, false);
+            (options.since, options.timeout) = (context.core.mono(), Duration::MAX);
+            let received = try_upstreams(&context, RequestBody::Empty, purpose, options).await;
             received.ok().map(|received| received.response)
         })
     })

@@ -18,9 +18,9 @@ use crate::collapse::flight::FetchResult;
 use crate::fetch::attempts::UpstreamResponse;
 use crate::fetch::diagnosis::record_removal;
 use crate::fetch::fallback::has_stale_fallback;
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
+use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 
 /// A fetch that clients may share.
@@ -73,11 +73,11 @@ impl Fetch {
                 && purge_state != PurgeState::Purged
                 && may_confirm(&self.context, stored)
         });
-        let priority = Priority::for_flight(
+        let options = SendOptions::for_flight(
             &self.leader,
             has_stale_fallback(&self.context, &self.key, &self.forward),
         );
-        let send = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, priority);
+        let send = |purpose| send_upstream(&self.context, RequestBody::Empty, purpose, options);
         let mut reply = send(purpose(validated)).await;
         if let (Ok(UpstreamResponse { response, .. }), Some(stored)) = (&reply, validated)
             && response.status() == StatusCode::NOT_MODIFIED

@@ -27,9 +27,9 @@ use crate::downstream::request_state::RequestState;
 use crate::function_call::bodies::{BodyTable, CLIENT_BODY_ID};
 use crate::function_call::body_headers::BodyHeaders;
 use crate::function_call::cache_api::{CacheClient, CacheSlot};
-use crate::function_call::fetch_plan::{Caller, FetchPlan};
 use crate::function_call::headers::ClientHeaders;
 use crate::function_call::subrequest::SubrequestHandler;
+use crate::function_call::subrequest_plan::{Caller, SubrequestPlan};
 use crate::functions::cache_entry::format_put_warning;
 use crate::functions::last_fetches::FetchRecord;
 use crate::functions::runtime::MAX_FETCHES;
@@ -233,7 +233,7 @@ impl Invocation {
         }
         let (scheme, url) = self.parse_url(&call.url)?;
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let FetchPlan { site, is_external, mut headers, function_key, credentials, options } = {
+        let SubrequestPlan { site, is_external, mut headers, function_key, credentials, options } = {
             let Self { core, site, authority, headers, .. } = self;
             let warn = &|text: &str| self.warn(text);
             let caller = Caller { edge: &core.edge, site, authority, headers, warn };

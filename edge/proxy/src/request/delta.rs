@@ -32,7 +32,7 @@ use meridian_edge_semantics::dictionary::{
 use meridian_edge_semantics::validate::Precondition;
 
 use crate::fetch::disk_read::{self, DiskLookup};
-use crate::request::session::LookupResult;
+use crate::request::session::CacheLookup;
 use crate::site::access_rules::AccessRules;
 use crate::site::cache_key::{KeyInput, write_key};
 use crate::site::rewrite::rewrite_target;
@@ -51,7 +51,7 @@ const SELECTING_HEADERS: [HeaderName; 4] =
 
 /// Replaces the response of a hit, if the client has a dictionary for it.
 #[inline]
-pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut LookupResult<'_>) {
+pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut CacheLookup<'_>) {
     if let Decision::Serve { stored, .. } = &lookup.decision
         && stored.is_dictionary()
         && let Some(selected) = build_response(core, lookup, stored)
@@ -65,7 +65,7 @@ pub(super) fn select_delta(core: &Arc<Core>, lookup: &mut LookupResult<'_>) {
 #[inline(never)]
 fn build_response(
     core: &Arc<Core>,
-    lookup: &LookupResult<'_>,
+    lookup: &CacheLookup<'_>,
     stored: &CacheObject,
 ) -> Option<CacheObject> {
     let site = lookup.site;
@@ -101,7 +101,7 @@ fn build_response(
 
 /// Whether a delta may be sent. Not for a range, which refers to the unencoded body, nor if the
 /// client gets a 304, which is shorter than any delta.
-fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
+fn wants_delta(lookup: &CacheLookup<'_>, stored: &CacheObject) -> bool {
     let request = lookup.view();
     lookup.state.child.is_none()
         && lookup.state.subrequest.is_none()
@@ -116,7 +116,7 @@ fn wants_delta(lookup: &LookupResult<'_>, stored: &CacheObject) -> bool {
 /// missing.
 fn find_delta(
     core: &Arc<Core>,
-    lookup: &LookupResult<'_>,
+    lookup: &CacheLookup<'_>,
     settings: &CompressionSettings,
     bodies: &Arc<EncodedBodies<StoredBody>>,
     headers: &HeaderMap,
@@ -149,11 +149,8 @@ fn find_delta(
 }
 
 /// The response that `Dictionary-ID` names, from memory or disk.
-fn find_dictionary(
-    core: &Arc<Core>,
-    lookup: &LookupResult<'_>,
-) -> Result<CacheObject, DeltaStatus> {
-    let LookupResult { site, request, now, .. } = lookup;
+fn find_dictionary(core: &Arc<Core>, lookup: &CacheLookup<'_>) -> Result<CacheObject, DeltaStatus> {
+    let CacheLookup { site, request, now, .. } = lookup;
     let selecting = request.headers().iter().filter(|(name, _)| SELECTING_HEADERS.contains(name));
     let mut anonymous: HeaderMap =
         selecting.map(|(name, value)| (name.clone(), value.clone())).collect();
@@ -175,8 +172,8 @@ fn find_dictionary(
 }
 
 /// The key of a request for the dictionary with the `anonymous` headers; `None` if its URL is protected.
-fn build_key(lookup: &LookupResult<'_>, anonymous: &HeaderMap) -> Option<String> {
-    let LookupResult { site, request, state, .. } = lookup;
+fn build_key(lookup: &CacheLookup<'_>, anonymous: &HeaderMap) -> Option<String> {
+    let CacheLookup { site, request, state, .. } = lookup;
     let id = read_id(request.headers()).filter(|id| id.starts_with('/'))?;
     let target = Destination::resolve(request.uri()).replace_target(&id)?;
     let target = Destination::resolve(&target);

@@ -25,9 +25,9 @@ use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
 use crate::fetch::fallback::{find_fallback, has_stale_fallback};
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
+use crate::fetch::send_options::SendOptions;
 use crate::fetch::task::{Fetch, remember_passed_error};
 use crate::fetch::waiting_request::Waiter;
 use crate::range::slices::serve_fetched;
@@ -81,12 +81,12 @@ pub(super) async fn forward_request(
     let status = site.cache_status(&core.edge.name, None);
     let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
     let snapshot = SendSnapshot::take(context, stale.map(|waiter| waiter.key));
-    let mut priority = Priority::for_client(client, fallback.is_some());
+    let mut options = SendOptions::for_client(client, fallback.is_some());
     let hop = stale.map(|waiter| context.choose_hop(waiter.key));
     if let Some(Hop::ToOwner(owner)) = &hop {
-        priority.owner = Some(owner);
+        options.owner = Some(owner);
     }
-    let mut sending = pin!(send_upstream(context, body, purpose, priority));
+    let mut sending = pin!(send_upstream(context, body, purpose, options));
     let reply = match fallback {
         None => sending.await,
         Some(waiter) => match waiter.wait_or_serve_stale(sending.as_mut()).await {

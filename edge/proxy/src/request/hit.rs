@@ -24,7 +24,7 @@ use crate::downstream::http1_socket::{DirectWrite, UnsentBody};
 use crate::downstream::request_state::RequestState;
 use crate::range::disk_fallback;
 use crate::request::https;
-use crate::request::session::{Hit, LookupResult};
+use crate::request::session::{CacheLookup, Hit};
 use crate::respond::from_store::{self, CacheHit, hit_outcome};
 use crate::respond::negotiate::{self, Representation};
 use crate::site::Site;
@@ -33,7 +33,7 @@ use crate::state::Core;
 use crate::traffic::outcome::Outcome;
 
 /// Writes a hit as HTTP/1.1. `None`: it needs [`build_response`], or is no hit.
-pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit> {
+pub(super) fn write_http1(core: &Core, lookup: &CacheLookup<'_>) -> Option<Hit> {
     let VerbatimHit { stored, selected, age, status, outcome } = &find_verbatim_hit(core, lookup)?;
     let (copied, rest): (&[u8], _) = match selected.body {
         StoredBody::One(body) if body.len() <= MAX_COPY => (body, UnsentBody::default()),
@@ -79,7 +79,7 @@ pub(super) fn write_http1(core: &Core, lookup: &LookupResult<'_>) -> Option<Hit>
 }
 
 /// Builds a hit with a pre-serialized head for HTTP/2.
-pub(super) fn write_http2(core: &Core, lookup: &LookupResult<'_>) -> Option<Response<Body>> {
+pub(super) fn write_http2(core: &Core, lookup: &CacheLookup<'_>) -> Option<Response<Body>> {
     let found = find_verbatim_hit(core, lookup)?;
     let body = match found.selected.body {
         StoredBody::One(body) => Body::full(body.clone()),
@@ -130,8 +130,8 @@ struct VerbatimHit<'a> {
 }
 
 /// The stored response, if it is fresh enough and the client gets it unchanged.
-fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a LookupResult<'_>) -> Option<VerbatimHit<'a>> {
-    let LookupResult { site, state, key, now, .. } = lookup;
+fn find_verbatim_hit<'a>(core: &'a Core, lookup: &'a CacheLookup<'_>) -> Option<VerbatimHit<'a>> {
+    let CacheLookup { site, state, key, now, .. } = lookup;
     let Decision::Serve { stored, age, ttl, revalidate: None } = &lookup.decision else {
         return None;
     };

@@ -30,7 +30,7 @@ use crate::functions::cache_sources::{CacheSources, STALE};
 use crate::range::slices;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{
-    DiskRead, FetchPlan, HitFormat, LookupResult, Phase, Session, Step, Wait,
+    CacheLookup, DiskRead, FetchPlan, HitFormat, Phase, Session, Step, Wait,
 };
 use crate::request::upgrade::{self, IgnoreReason};
 use crate::request::{delta, hit, revalidate, trial};
@@ -77,7 +77,7 @@ pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
             }
             HitFormat::Response => {}
         }
-        let LookupResult { decision, disk, now, .. } = lookup;
+        let CacheLookup { decision, disk, now, .. } = lookup;
         withheld.attach(session.request.extensions_mut());
         let prefix = match &decision {
             Decision::Serve { stored, .. } => {
@@ -123,7 +123,7 @@ pub(super) fn look_up_after_disk(
 
 /// Searches memory, then the disk if that needs no wait.
 #[inline]
-fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> LookupResult<'a> {
+fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> CacheLookup<'a> {
     let Session { core, site, request, state, edits, .. } = session;
     let store = &core.edge.store;
     let view = request_view(request);
@@ -145,7 +145,7 @@ fn search_cache<'a>(session: &'a Session<'_, '_>, key: &'a str) -> LookupResult<
     let header_edits = edits.headers(site);
     let has_alt_svc = edits.has_alt_svc;
     let mut lookup =
-        LookupResult { site, request, state, header_edits, has_alt_svc, key, decision, disk, now };
+        CacheLookup { site, request, state, header_edits, has_alt_svc, key, decision, disk, now };
     delta::select_delta(core, &mut lookup);
     lookup
 }

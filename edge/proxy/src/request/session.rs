@@ -178,7 +178,7 @@ impl Hit {
 }
 
 /// A request and the result of its cache lookup.
-pub(super) struct LookupResult<'a> {
+pub(super) struct CacheLookup<'a> {
     pub(super) site: &'a Arc<Site>,
     pub(super) request: &'a Request<ClientBody>,
     pub(super) state: &'a RequestState<'a>,
@@ -192,7 +192,7 @@ pub(super) struct LookupResult<'a> {
     pub(super) now: Now,
 }
 
-impl LookupResult<'_> {
+impl CacheLookup<'_> {
     pub(super) fn view(&self) -> RequestView<'_> {
         RequestView { method: self.request.method(), headers: self.request.headers() }
     }

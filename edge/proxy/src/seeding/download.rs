@@ -16,9 +16,9 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use tokio::time::timeout;
 
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
+use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
 use crate::site::access_rules::AccessRules;
 use crate::site::rules::RuleSet;
@@ -47,8 +47,8 @@ pub async fn download_page(core: &Arc<Core>, url: String) -> Option<Bytes> {
     client.function_key = Some(BYPASSES_SHIELD.to_string().into());
     let context = fetcher.build_context(&Arc::new(client));
     let download = async {
-        let priority = Priority::for_client(&context.client, true);
-        let reply = send_upstream(&context, RequestBody::Empty, Purpose::Pass, priority).await;
+        let options = SendOptions::for_client(&context.client, true);
+        let reply = send_upstream(&context, RequestBody::Empty, Purpose::Pass, options).await;
         let response = reply.ok()?.response;
         if !response.status().is_success() || is_private(response.headers()) {
             return None;

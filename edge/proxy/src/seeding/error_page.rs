@@ -22,9 +22,9 @@ use meridian_edge_upstream::shield_response::ShieldFill;
 use crate::downstream::client_request::ClientRequest;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::last_resort::store_when_read;
-use crate::fetch::priority::Priority;
 use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
+use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{
     Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,
 };
@@ -143,8 +143,8 @@ impl PageRequest {
         leader.flight.backdate(site.retired.get());
         // Not at background priority: after a full purge, the origin has no free permit for
         // background fetches.
-        let priority = Priority::for_client(client, true);
-        let reply = send_upstream(&context, RequestBody::Empty, Purpose::Store, priority).await;
+        let options = SendOptions::for_client(client, true);
+        let reply = send_upstream(&context, RequestBody::Empty, Purpose::Store, options).await;
         let reply = reply.map_err(|error| transient_failure(error.to_string()))?;
         let times = reply.times(sent, core.now());
         let fill = ShieldFill::from_response(&reply.response);

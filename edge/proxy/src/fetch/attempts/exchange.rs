@@ -23,7 +23,7 @@ use tracing::debug;
 
 use crate::fetch::attempts::{Attempt, Attempts};
 use crate::fetch::origin_path::reject_for_bucket;
-use crate::fetch::priority::Urgency;
+use crate::fetch::send_options::Urgency;
 use crate::fetch::span;
 
 /// When a response head arrived, and its latency if that is attributable to the upstream.
@@ -55,7 +55,7 @@ impl Attempts<'_> {
             exchanged = self.exchange(upstream, &mut call, since, body, deadline, span_ref) => exchanged,
             error = wait_until_abandoned(upstream, fallbacks) => Err(error.into()),
             // Preemption is not an upstream failure, so it is not recorded.
-            () = self.priority.wait_until_preempted(upstream) => return Err(FetchError::Cancelled.into()),
+            () = self.options.wait_until_preempted(upstream) => return Err(FetchError::Cancelled.into()),
         };
         let head = exchanged.as_ref().map(|(response, _)| response.status());
         span::end_span(span, head.map_err(|failed| &failed.error));
@@ -84,7 +84,7 @@ impl Attempts<'_> {
         let core = self.core;
         // The time that a client needs to send its body does not count as upstream latency.
         let is_timed = !body.is_streaming();
-        let rank = match (self.priority.urgency, is_timed) {
+        let rank = match (self.options.urgency, is_timed) {
             (Urgency::Background, _) => None,
             (Urgency::Client | Urgency::HasFallback, true) => Some(RequestKind::Client),
             (Urgency::Client | Urgency::HasFallback, false) => Some(RequestKind::Upload),

@@ -31,7 +31,7 @@ impl<'a> Attempts<'a> {
             return next;
         }
         if next.is_some() || upstream.is_shield && is_from_fallback(response.headers()) {
-            withdraw_deleted(context, self.priority.find_ticket());
+            withdraw_deleted(context, self.options.find_ticket());
         }
         // Before its copy replaces the error, this edge finds out which origin has failed.
         if is_inconclusive(status, response.headers()) && find_first_origin_key(context).is_some() {

@@ -19,7 +19,7 @@ use meridian_edge_upstream::server::Upstream;
 use tokio::time::sleep;
 
 use crate::fetch::attempts::{Attempt, Attempts, Position, UpstreamResponse};
-use crate::fetch::priority::Urgency;
+use crate::fetch::send_options::Urgency;
 
 type Outcome = Result<Response<UpstreamBody>, FetchError>;
 
@@ -94,7 +94,7 @@ impl<'a> Attempts<'a> {
             retries,
             is_repeatable: self.is_repeatable(),
             has_others: index + 1 < self.order.len(),
-            is_needed: self.priority.urgency == Urgency::Client && !self.core.is_rehearsal(),
+            is_needed: self.options.urgency == Urgency::Client && !self.core.is_rehearsal(),
         }
     }
 

@@ -1,5 +1,4 @@
-//! The priority of a request to an origin: who needs the response, since when, and whether a client
-//! still waits.
+//! How a request is sent upstream: how urgently, until when, and to which owner first.
 //!
 //! # Invariants
 //! - A client's deadline counts from the arrival of its request, including any earlier waits.
@@ -27,10 +26,10 @@ pub(crate) enum Urgency {
     Background,
 }
 
-/// The priority of one request to an origin.
 #[derive(Clone, Copy)]
-pub(crate) struct Priority<'a> {
+pub(crate) struct SendOptions<'a> {
     pub(crate) urgency: Urgency,
+    /// The start of the deadline.
     pub(crate) since: Instant,
     /// The max wait of the clients. A shared fetch outlives the deadline of its first client.
     pub(crate) timeout: Duration,
@@ -40,15 +39,15 @@ pub(crate) struct Priority<'a> {
     leader: Option<&'a LeaderGuard>,
 }
 
-impl<'a> Priority<'a> {
-    /// The priority of a single client's request, which ends when the client disconnects.
+impl<'a> SendOptions<'a> {
+    /// For a single client's request, which ends when the client disconnects.
     pub(crate) fn for_client(client: &ClientRequest, has_fallback: bool) -> Self {
         let urgency = if has_fallback { Urgency::HasFallback } else { Urgency::Client };
         let timeout = client.child_timeout();
         Self { urgency, since: client.received_at, timeout, owner: None, leader: None }
     }
 
-    /// The priority of a shared fetch, on behalf of all requests that wait for it.
+    /// For a shared fetch, on behalf of all requests that wait for it.
     pub(crate) fn for_flight(leader: &'a LeaderGuard, has_fallback: bool) -> Self {
         let urgency = match leader.purpose {
             FetchPurpose::Background => Urgency::Background,

@@ -18,7 +18,7 @@ use crate::functions::external::{is_at_origin, remove_client_headers};
 use crate::site::Site;
 use crate::state::Edge;
 
-pub(super) struct FetchPlan {
+pub(super) struct SubrequestPlan {
     pub(super) site: Arc<Site>,
     /// Whether `site` is one of [`Site::external`].
     pub(super) is_external: bool,
@@ -77,7 +77,7 @@ impl Caller<'_> {
         &self,
         call: &mut FunctionRequest,
         url: &Uri,
-    ) -> Result<FetchPlan, String> {
+    ) -> Result<SubrequestPlan, String> {
         let Self { headers: client_headers, warn, .. } = *self;
         let authority = url.authority().map_or("", |authority| authority.as_str());
         let (site, is_external) = match self.find_external(url)? {
@@ -112,7 +112,7 @@ impl Caller<'_> {
             function_key =
                 Some(format_key_part(url, function_key.as_deref(), options.as_ref(), is_external));
         }
-        Ok(FetchPlan {
+        Ok(SubrequestPlan {
             site,
             is_external,
             headers,
