@@ -6,7 +6,7 @@ use std::str::FromStr;
 use crate::units::{Host, serde_as_text};
 
 /// A [`Host`], optionally prefixed with `*.`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPattern(String);
 
 impl HostPattern {
@@ -54,14 +54,6 @@ impl FromStr for HostPattern {
 impl fmt::Display for HostPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-/// Same output as for a [`Host`], because edges keep a hash of this text: see
-/// [`crate::site_rule::SiteRule`].
-impl fmt::Debug for HostPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Host").field(&self.0).finish()
     }
 }
 

@@ -203,7 +203,7 @@ impl fmt::Display for OriginUrl {
 }
 
 /// An origin in a site or rule.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OriginRef {
     /// An `[[upstream]]` of the site, or else an `[[origin]]` of the edge.
     Name(NodeName),
@@ -262,17 +262,6 @@ fn parse_directory(text: &str) -> Result<OriginRef, String> {
 impl fmt::Display for OriginRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-/// Omits the variant name, because edges keep a hash of this text: see
-/// [`crate::site_rule::SiteRule`].
-impl fmt::Debug for OriginRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Name(name) => fmt::Debug::fmt(name, f),
-            Self::Url(url) => fmt::Debug::fmt(url.as_str(), f),
-        }
     }
 }
 

@@ -4,7 +4,6 @@
 //! (headers, parts of the cache key) are combined.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -79,7 +78,7 @@ const UNNAMED: &str = "unnamed-rule";
 /// If a rule depends on more of a request than its path and method, its name becomes part of the
 /// cache key, so that one client's headers never determine what others get. A purge of a URL covers
 /// all of these entries.
-#[derive(Clone, PartialEq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct SiteRule {
     /// Its name, which `meridian explain` shows.
     /// Default: `rule-` and its position, counted from 1.
@@ -351,79 +350,6 @@ impl SiteRule {
     pub fn is_route(&self) -> bool {
         self.origin.is_some()
             && self.rewrite.as_ref().is_some_and(|to| rewrite::leaves_rule(to, &self.when))
-    }
-}
-
-/// Uses the old key names: edges hash this text and store the hash on disk with each cached
-/// response, to detect whether the rules have changed since.
-impl fmt::Debug for SiteRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            name,
-            when,
-            bypass,
-            origin,
-            fallback_origin,
-            query,
-            key_headers,
-            key_cookies,
-            ttl,
-            override_no_store,
-            browser_ttl,
-            stale_while_revalidate,
-            stale_if_error,
-            last_resort,
-            control_loss,
-            max_control_lag,
-            disk,
-            set_cookie,
-            request_set,
-            request_remove,
-            response_set,
-            response_remove,
-            redirect,
-            rewrite,
-            networks,
-            cors,
-            security_headers,
-            error_pages,
-            basic_auth,
-            signed,
-            rate_limits,
-            unless,
-            variables,
-            cookies,
-            image_types,
-            delta,
-            body_size,
-            respond,
-            redirects_file: _, // read into `redirects` before an edge gets the rule
-            redirects,
-            forward_auth: _, // runs before the cache, and does not affect cached responses
-        } = self;
-        let mut fields = f.debug_struct("SiteRule");
-        macro_rules! add {
-            ($($key:ident $(as $old:literal)?),*) => {
-                $(fields.field([$($old,)? stringify!($key)][0], $key);)*
-            };
-        }
-        add! {
-            name, when, bypass, origin, query, key_headers, key_cookies, ttl as "edge_lifetime", override_no_store,
-            browser_ttl as "browser_lifetime", stale_while_revalidate, stale_if_error, control_loss, max_control_lag,
-            disk, set_cookie, request_set, request_remove, response_set, response_remove, redirect, rewrite, networks,
-            cors, security_headers as "security_fields", error_pages, basic_auth as "passwords", signed,
-            rate_limits as "limits"
-        }
-        // Later keys are printed only if set, so that the hashes of existing rules do not change.
-        let newer = (unless, variables, cookies, body_size, respond, redirects);
-        if newer != (&None, &None, &None, &None, &None, &None) {
-            fields.field("newer", &newer);
-        }
-        macro_rules! add_if_set {
-            ($($key:ident),*) => { $(if $key.is_some() { add!($key); })* };
-        }
-        add_if_set!(last_resort, image_types, delta, fallback_origin);
-        fields.finish()
     }
 }
 

@@ -109,11 +109,10 @@ impl Default for BasicAuth {
     }
 }
 
-/// Omits the hashes, because rules are logged when a site changes. Uses the old name, because edges
-/// keep a hash of this text.
+/// Omits the hashes, because rules are logged when a site changes.
 impl std::fmt::Debug for BasicAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Passwords").field("realm", &self.realm).finish_non_exhaustive()
+        f.debug_struct("BasicAuth").field("realm", &self.realm).finish_non_exhaustive()
     }
 }
 

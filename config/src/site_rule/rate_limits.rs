@@ -20,7 +20,7 @@ const MAX_PERIOD: Duration = Duration::from_secs(31 * 86_400);
 
 /// A rate limit, which needs `rate` or `in_flight`. A rule may have 8. A request must stay within
 /// all limits of all rules that match it. `rate_limits = []` cancels those of earlier rules.
-#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RateLimit {
     /// Which requests are counted together: those from one IP `"address"`, those with the same
@@ -66,38 +66,6 @@ pub struct RateLimit {
     /// Maximum number of clients, values or paths with their own counter. Further ones share one.
     /// Range: 1 to 1000000.
     pub max_counters: NonZeroU32,
-}
-
-/// Uses the old key names, because edges keep a hash of this text.
-impl fmt::Debug for RateLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            by,
-            rate,
-            burst,
-            in_flight,
-            count_hits,
-            headers,
-            region,
-            ipv4_prefix,
-            ipv6_prefix,
-            per_address,
-            max_counters,
-        } = self;
-        f.debug_struct("Limit")
-            .field("by", by)
-            .field("rate", rate)
-            .field("burst", burst)
-            .field("in_flight", in_flight)
-            .field("count_hits", count_hits)
-            .field("fields", headers)
-            .field("region", region)
-            .field("ipv4_prefix", ipv4_prefix)
-            .field("ipv6_prefix", ipv6_prefix)
-            .field("per_address", per_address)
-            .field("max_counters", max_counters)
-            .finish()
-    }
 }
 
 impl Default for RateLimit {

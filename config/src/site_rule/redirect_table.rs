@@ -16,7 +16,6 @@ mod sheet;
 mod stored;
 
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -62,6 +61,11 @@ impl RedirectTable {
         let is_stored_form = read_entries(text).eq(sheet.entries.iter().cloned().map(Some));
         let text = if is_stored_form { text.into() } else { format_entries(&sheet.entries).into() };
         Ok(Self { text, report: Arc::new(Ok(report)) })
+    }
+
+    /// The stored form.
+    pub fn as_str(&self) -> &str {
+        &self.text
     }
 
     /// Parses the table into its redirects.
@@ -115,12 +119,10 @@ impl fmt::Display for RedirectTable {
     }
 }
 
-/// Prints a hash of the text: short, but different for each table.
+/// Omits the text, which may have a million rows.
 impl fmt::Debug for RedirectTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut hasher = DefaultHasher::new();
-        self.text.hash(&mut hasher);
-        f.debug_tuple("RedirectTable").field(&hasher.finish()).finish()
+        f.debug_struct("RedirectTable").field("bytes", &self.text.len()).finish_non_exhaustive()
     }
 }
 

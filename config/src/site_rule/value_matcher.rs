@@ -1,13 +1,11 @@
 //! A condition on one header or query parameter.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::regex_pattern::RegexPattern;
 
 /// A condition on a header or query parameter.
-#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct FieldTest {
     /// The name of the header (in any case) or parameter. Set at most one of `present`, `equals`,
     /// `one_of`, `matches` and `regex`; with none, it only has to be present.
@@ -36,18 +34,4 @@ pub struct FieldTest {
     /// Ignores letter case in the value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_case: bool,
-}
-
-/// Prints newer keys only if they are set, because edges keep a hash of this text.
-impl fmt::Debug for FieldTest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, present, equals, one_of, matches, regex, ignore_case } = self;
-        let mut fields = f.debug_struct("FieldTest");
-        fields.field("name", name).field("present", present);
-        fields.field("equals", equals).field("matches", matches);
-        if one_of.is_some() || regex.is_some() || *ignore_case {
-            fields.field("newer", &(one_of, regex, ignore_case));
-        }
-        fields.finish()
-    }
 }

@@ -1,7 +1,5 @@
 //! `when` and `unless` of a rule, and their checks.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use crate::checks::is_token;
@@ -21,7 +19,7 @@ pub(super) const MAX_ENTRIES: usize = 64;
 /// The conditions of the rule. All must match, and by default there are none. Of a list, one
 /// matching entry is enough, unless its description says otherwise. Each list except `network` may
 /// have 64 entries.
-#[derive(Clone, PartialEq, Default, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Deserialize, Serialize)]
 #[serde(from = "RawWhen", into = "RawWhen")]
 pub struct When {
     /// Patterns for the path. `*` matches any characters, including `/`. The path is normalized as
@@ -225,30 +223,6 @@ pub fn status_range(text: &str) -> Option<(u16, u16)> {
     };
     // Rules see only final responses, not 1xx.
     range.filter(|(first, last)| *first >= 200 && *last <= 599)
-}
-
-/// Prints newer keys only if they are set, because edges keep a hash of this text: see
-/// [`super::SiteRule`].
-impl fmt::Debug for When {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut fields = f.debug_struct("When");
-        fields.field("path", &self.path).field("host", &self.host).field("method", &self.method);
-        fields.field("header", &self.header).field("query", &self.query);
-        fields.field("status", &self.status).field("response_header", &self.response_header);
-        for condition in self.conditions() {
-            if let Condition::PathRegex(_)
-            | Condition::Cookie(_)
-            | Condition::Network(_)
-            | Condition::Country(_) = condition
-            {
-                fields.field(condition.name(), &condition);
-            }
-        }
-        if self.ignore_case {
-            fields.field("ignore_case", &true);
-        }
-        fields.finish()
-    }
 }
 
 /// Checks conditions, of a rule or of a function.

@@ -205,7 +205,7 @@ fn explain_rules(site: &Site, client_rules: RuleSet, matched: RuleSet) -> Vec<Ma
 fn applied_rules(site: &Site, stored: &CacheObject) -> Option<AppliedRules> {
     stored.head().edits.as_ref().map(|amended| AppliedRules {
         names: amended.rules.iter().map(ToString::to_string).collect(),
-        current: amended.rule_set == site.rules.fingerprint(),
+        current: amended.rule_set == site.rules.hash(),
     })
 }
 

@@ -13,6 +13,7 @@
 
 pub(crate) mod access_matching;
 mod glob;
+mod hash;
 mod index;
 mod request_headers;
 mod response_effects;
@@ -22,9 +23,6 @@ mod rule_set;
 mod tests;
 mod variables;
 mod when;
-
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
 
 use http::header::HeaderName;
 use http::{HeaderMap, Method, StatusCode};
@@ -39,6 +37,7 @@ use meridian_edge_cache::purge::selector::TARGET_SEPARATOR;
 use meridian_edge_semantics::policy::Policy;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use crate::site::rules::hash::hash_rules;
 use crate::site::rules::index::RuleIndex;
 use crate::site::rules::rule::CompiledRule;
 use crate::site::visitor::Visitor;
@@ -72,8 +71,7 @@ pub struct SiteRules {
     filters_cookies: bool,
     has_image_types: bool,
     has_deltas: bool,
-    /// A hash of all rules.
-    fingerprint: u64,
+    hash: u64,
     /// Whether any rule sets `control_loss` or `max_control_lag`.
     has_control: bool,
     rewrites_by_header: bool,
@@ -90,8 +88,6 @@ impl SiteRules {
         normalize: impl Fn(&str) -> String,
     ) -> Self {
         let rule = |config: &SiteRule| CompiledRule::new(config, origins, &normalize);
-        let mut hasher = DefaultHasher::new();
-        format!("{config:?}").hash(&mut hasher);
         let has_control =
             config.iter().any(|rule| rule.control_loss.is_some() || rule.max_control_lag.is_some());
         let rewrites = config.iter().filter(|rule| rule.rewrite.is_some());
@@ -125,7 +121,7 @@ impl SiteRules {
             has_deltas: config.iter().any(|rule| rule.delta.is_some()),
             filters_cookies: config.iter().any(|rule| rule.cookies.is_some()),
             rules,
-            fingerprint: hasher.finish(),
+            hash: hash_rules(config),
             has_control,
             rewrites_by_header,
             has_signed: config.iter().any(|rule| rule.signed.is_some()),
@@ -156,9 +152,9 @@ impl SiteRules {
         self.rules.is_empty()
     }
 
-    /// A hash that changes with any of the rules.
-    pub fn fingerprint(&self) -> u64 {
-        self.fingerprint
+    /// Tells `meridian explain` whether the rules have changed since a response was cached.
+    pub fn hash(&self) -> u64 {
+        self.hash
     }
 
     /// The rules that match a request, before the response is known.
@@ -354,7 +350,7 @@ impl SiteRules {
         if matched.is_empty() {
             return effects;
         }
-        effects.edits.rule_set = self.fingerprint;
+        effects.edits.rule_set = self.hash;
         let cache_rules = self.select(matched).filter(|rule| !rule.is_access_only);
         for rule in cache_rules.filter(|rule| rule.matches_response(status, headers)) {
             rule.apply_to_response(&mut effects, status, headers);

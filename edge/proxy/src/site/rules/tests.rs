@@ -154,8 +154,8 @@ fn separates_values_in_keys() {
 #[test]
 fn each_set_of_rules_has_its_own_number() {
     let base = "[[rule]]\nname = 'r'\nttl = '1s'";
-    assert_eq!(rules(base).fingerprint(), rules(base).fingerprint());
-    assert_ne!(rules(base).fingerprint(), rules(&base.replace("1s", "2s")).fingerprint());
+    assert_eq!(rules(base).hash(), rules(base).hash());
+    assert_ne!(rules(base).hash(), rules(&base.replace("1s", "2s")).hash());
     assert!(SiteRules::default().is_empty() && !rules(base).is_empty());
 }
 
