@@ -78,12 +78,12 @@ pub(super) fn get_edges(context: &Context, request: &Request<ClientBody>) -> Api
 /// An ETag for what front doors steer by, except the load. It is the same at all replicas.
 fn compute_steering_etag(listed: &Edges) -> HeaderValue {
     let mut digest = Sha256::new();
-    digest.update(format!("{:?} {}", listed.observers, listed.recovering));
+    digest.update(serde_json::json!([listed.observers, listed.recovering]).to_string());
     for edge in &listed.edges {
         let EdgeView { name, region, city, location, url, https, state, intent, .. } = edge;
         let is_known = edge.heard_ms_ago.is_some();
         let fields = (name, region, city, location, url, https, state, intent, is_known);
-        digest.update(format!("{fields:?}"));
+        digest.update(serde_json::json!(fields).to_string());
     }
     let digits = hex::encode(digest.finalize().iter().take(16));
     HeaderValue::try_from(format!("W/\"{digits}\"")).expect("digits are valid in a header")

@@ -197,7 +197,7 @@ fn diff_hashes(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> V
 fn hash_register(register: &Register) -> u64 {
     let text = match register {
         Register::Single(entry) => entry.value.to_string(),
-        Register::Conflict(all) => format!("{:?}", all.siblings),
+        Register::Conflict(all) => serde_json::json!(all.siblings).to_string(),
     };
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);

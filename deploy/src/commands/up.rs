@@ -170,18 +170,22 @@ fn ensure_local_ca() -> Option<PathBuf> {
 }
 
 /// Identifies the settings that determine which responses edges cache, and for how long. Disk
-/// caches are kept while it is unchanged. `port` is the site's port.
+/// caches are kept while it is unchanged, so its format must not change. `port` is the site's port.
 fn disk_cache_id(options: &Options, port: u16) -> String {
     let SavedOptions { site, profile, .. } = options.to_saved();
     // A web server that gets this address as `Host` may embed it in its pages.
-    let address = options.preserve_host.then_some((port, options.listen));
+    let address = match (options.preserve_host, options.listen) {
+        (false, _) => "None".to_owned(),
+        (true, None) => format!("Some(({port}, None))"),
+        (true, Some(ip)) => format!("Some(({port}, Some({ip})))"),
+    };
     let rules = options
         .site_file
         .as_ref()
         .map(|file| format!(", {:x}", xxh3_64(json!(file.loaded.site).to_string().as_bytes())));
     let preset = options.preset.map(|preset| format!(", {}", preset.name()));
     format!(
-        "{site}, {profile}, {address:?}{}{}",
+        "{site}, {profile}, {address}{}{}",
         rules.unwrap_or_default(),
         preset.unwrap_or_default()
     )

@@ -122,7 +122,7 @@ impl<'a> Rollout<'a> {
             let release = done.release.as_deref().unwrap_or(OWN_CONTENT);
             digest.update(format!("{release} {}\n", done.switch));
         }
-        digest.update(format!("{selectors:?}"));
+        digest.update(serde_json::json!(selectors).to_string());
         let key = hex::encode(digest.finalize().iter().take(16));
         let request = PurgeSpec::new(selectors, false);
         let timeout = self.args.timeout.get();

@@ -125,9 +125,29 @@ impl CacheOptions {
         }
     }
 
-    /// Serializes the options that are part of the cache key.
+    /// Serializes the options that are part of the cache key. The format must not change, or
+    /// responses on disk would no longer be found.
     pub(crate) fn describe(&self) -> String {
-        format!("{:?}", (&self.key, &self.ttls, &self.tags, self.has_own_credentials))
+        let key = format_text(self.key.as_deref());
+        let tags = self.tags.as_ref().map(|tags| String::from_utf8_lossy(tags.as_bytes()));
+        let tags = format_text(tags.as_deref());
+        let mut ttls = Vec::new();
+        for (statuses, ttl) in &self.ttls {
+            let ttl = match ttl {
+                None => "None".to_owned(),
+                Some(ttl) if ttl.is_zero() => "Some(0ns)".to_owned(),
+                Some(ttl) => format!("Some({}s)", ttl.as_secs_f64()),
+            };
+            ttls.push(format!("({}..={}, {ttl})", statuses.start(), statuses.end()));
+        }
+        format!("({key}, [{}], {tags}, {})", ttls.join(", "), self.has_own_credentials)
+    }
+}
+
+fn format_text(text: Option<&str>) -> String {
+    match text {
+        Some(text) => format!("Some({})", Value::from(text)),
+        None => "None".to_owned(),
     }
 }
 
@@ -153,4 +173,23 @@ fn parse_tags(value: &Value) -> Option<HeaderValue> {
         .iter()
         .map(|tag| normalize_tag(tag.as_str()?).ok().filter(|tag| !tag.contains(',')));
     HeaderValue::try_from(tags.collect::<Option<Vec<_>>>()?.join(",")).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_keys_keep_their_released_format() {
+        let mut options = CacheOptions::default();
+        assert_eq!(options.describe(), "(None, [], None, false)");
+        let cf = r#"{"cacheKey": "é\"'", "cacheTags": ["a", "b"], "cacheTtl": 60,
+            "cacheTtlByStatus": {"404": 0, "301-302": 1.5, "500-599": -1}}"#;
+        options.read_cf(cf, &|_| {}).unwrap();
+        let released = concat!(
+            r#"(Some("é\"'"), [(404..=404, Some(0ns)), (301..=302, Some(1.5s)), "#,
+            r#"(500..=599, None), (200..=399, Some(60s))], Some("a,b"), false)"#
+        );
+        assert_eq!(options.describe(), released);
+    }
 }
