@@ -15,8 +15,7 @@ use crate::request::response_future::ResponseFuture;
 use crate::request::route::decline_request;
 use crate::request::session::{Phase, Session, Step};
 use crate::request::{https, markers, purge_method, trial};
-use crate::site::access_rules::AccessRules;
-use crate::site::rules::RuleSet;
+use crate::site::access_rules::{Protection, find_protection};
 use crate::site::{Site, evaluate};
 use crate::traffic::outcome::Outcome;
 
@@ -89,10 +88,9 @@ fn may_lack_guard<B>(site: &Site, request: &Request<B>, state: &RequestState<'_>
     let target = &Destination::resolve(request.uri());
     let method = request.method();
     let headers = request.headers();
-    let required =
-        AccessRules::select(site, state.matched, method, target, headers, &state.visitor);
-    AccessRules { limits: RuleSet::NONE, ..required } != AccessRules::default()
-        || evaluate::find_function(site, method, target, headers, &state.visitor).is_some()
+    // A check for misses counts too: this edge would send the request on to the origin.
+    find_protection(site, state.matched, method, target, headers, &state.visitor)
+        != Protection::None
 }
 
 #[inline(never)] // keeps the large `AccessProgress` out of the stack frame of other hits

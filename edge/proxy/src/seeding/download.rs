@@ -20,8 +20,7 @@ use crate::fetch::request_head::Purpose;
 use crate::fetch::resume::send_upstream;
 use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
-use crate::site::access_rules::AccessRules;
-use crate::site::rules::RuleSet;
+use crate::site::access_rules::{Protection, find_protection};
 use crate::site::visitor::Visitor;
 use crate::site::{Site, evaluate};
 use crate::state::Core;
@@ -63,8 +62,5 @@ fn is_guarded(site: &Site, url: &Uri, headers: &HeaderMap) -> bool {
     let target = &Destination::resolve(url);
     let visitor = &Visitor::UNKNOWN;
     let matched = evaluate::match_rules(site, &Method::GET, target, headers, visitor);
-    let required = AccessRules::select(site, matched, &Method::GET, target, headers, visitor);
-    AccessRules { limits: RuleSet::NONE, miss_auth: RuleSet::NONE, ..required }
-        != AccessRules::default()
-        || evaluate::find_function(site, &Method::GET, target, headers, visitor).is_some()
+    find_protection(site, matched, &Method::GET, target, headers, visitor) == Protection::All
 }

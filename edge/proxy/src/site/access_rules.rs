@@ -41,6 +41,35 @@ pub(crate) struct AuthAlias {
     pub(crate) rules: RuleSet,
 }
 
+/// Which requests for a URL are restricted to some clients. Rate limits do not count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protection {
+    None,
+    /// An auth service protects the origin, but anybody may read a cached response.
+    Misses,
+    /// An access rule or the site's function decides who may read it.
+    All,
+}
+
+/// `matched`: the rules that match the request literally.
+pub(crate) fn find_protection(
+    site: &Site,
+    matched: RuleSet,
+    method: &Method,
+    target: &Destination<'_>,
+    headers: &HeaderMap,
+    visitor: &Visitor,
+) -> Protection {
+    let required = AccessRules::select(site, matched, method, target, headers, visitor);
+    let for_hits = AccessRules { limits: RuleSet::NONE, miss_auth: RuleSet::NONE, ..required };
+    if for_hits != AccessRules::default()
+        || evaluate::find_function(site, method, target, headers, visitor).is_some()
+    {
+        return Protection::All;
+    }
+    if required.miss_auth.is_empty() { Protection::None } else { Protection::Misses }
+}
+
 impl AccessRules {
     /// The rules that a request must pass, under every way an origin may interpret its path.
     /// `matched`: the rules that match it literally.
