@@ -10,6 +10,7 @@
     reason = "a failing helper fails its test"
 )]
 
+mod abandoned_posts;
 mod access;
 mod buckets;
 mod caching;

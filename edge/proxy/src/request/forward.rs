@@ -14,7 +14,6 @@ use meridian_edge_cache::store::not_stored::NotStoredReason;
 use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::fallback::FallbackCause;
-use meridian_edge_semantics::invalidate::invalidates;
 use meridian_edge_semantics::storable::NotStorable;
 use parking_lot::Mutex;
 
@@ -119,9 +118,6 @@ pub(super) async fn forward_request(
         Ok(reply) => {
             status.fwd_status = Some(reply.response.status());
             let cacheable = side_effects::apply(context, snapshot, &reply).await;
-            if invalidates(&client.method, reply.response.status()) {
-                core.edge.journal.sync_local_purge().await;
-            }
             match cacheable {
                 None => {
                     let response = fetch::prepare_uncached(site, client, reply.response);

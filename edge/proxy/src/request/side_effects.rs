@@ -87,20 +87,14 @@ pub(crate) async fn apply(
     let targets = list_targets(site, client, reply);
     let times = reply.times(snapshot.sent, core.now());
     let change = list_changes(context, &targets, reply.response.headers());
-    // First, or another request could fetch the old response from there meanwhile.
-    if site.shielded
-        && client.child.is_none()
-        && core.edge.peers.load().has_parents(&core.edge.settings().shields)
-    {
-        // In a task, so that it continues if the client leaves.
-        let upstream = Arc::clone(&reply.upstream);
-        let sending = invalidate_at_parents(Arc::clone(core), change.to_change(site), upstream);
-        drop(core.tasks.spawn(sending).await);
-    }
     let entry =
         snapshot.stamp.and_then(|stamp| build_post_entry(context, &targets, stamp, &times, reply));
-    let stamp = change.apply(&core.edge, &site.name, entry.as_ref().map(|(spared, _)| spared))?;
-    let (Spared { key, .. }, head) = entry?;
+    let Some((spared, head)) = entry else {
+        invalidate(context, change, &reply.upstream, None).await;
+        return None;
+    };
+    let key = spared.key.clone();
+    let stamp = invalidate(context, change, &reply.upstream, Some(spared)).await?;
     if site.retired.get().is_some() {
         return None; // it was requested with settings that have been replaced
     }
@@ -108,6 +102,42 @@ pub(crate) async fn apply(
     leader.flight.set_ticket(|| client.ticket().clone());
     let fetch = Fetch { context: context.clone(), key, forward: forward_for_missing(None), leader };
     Some(CacheablePost { fetch, head, times })
+}
+
+/// Applies `change` at shields and owners, then at this edge and its disk. If `spared` may still be
+/// stored, returns its new stamp.
+///
+/// Cancel-safe: all steps also happen if the client leaves.
+async fn invalidate(
+    context: &RequestContext,
+    change: Invalidation<'_>,
+    forwarded_by: &Arc<Upstream>,
+    spared: Option<Spared>,
+) -> Option<Stamp> {
+    let RequestContext { core, site, client, .. } = context;
+    let has_parents = site.shielded
+        && client.child.is_none()
+        && core.edge.peers.load().has_parents(&core.edge.settings().shields);
+    if !has_parents {
+        let stamp = change.apply(&core.edge, &site.name, spared.as_ref());
+        core.edge.journal.sync_local_purge().await;
+        return stamp;
+    }
+    let at_parents =
+        invalidate_at_parents(Arc::clone(core), change.to_change(site), Arc::clone(forwarded_by));
+    let edge = Arc::clone(&core.edge);
+    let site = Arc::clone(site);
+    let headers = change.headers.clone();
+    let keys = change.keys;
+    let task = core.tasks.spawn(async move {
+        // First, or another request could fetch the old response from there meanwhile.
+        at_parents.await;
+        let change = Invalidation { keys, headers: &headers };
+        let stamp = change.apply(&edge, &site.name, spared.as_ref());
+        edge.journal.sync_local_purge().await;
+        stamp
+    });
+    task.await.ok().flatten()
 }
 
 /// Whether the response to this unchanged request may be shared: the request contains nothing
