@@ -25,7 +25,6 @@ mod not_storable;
 mod origin_path;
 mod recheck;
 pub(crate) mod request_head;
-pub(crate) mod resume;
 pub(crate) mod revalidation;
 pub(crate) mod send_options;
 pub(crate) mod slice_run;

@@ -1,7 +1,7 @@
 //! The caching proxy: takes a request from its client connection to its response.
 //!
 //! Start reading at `request/driver.rs`, which runs the phases of a request. A hit is answered in
-//! `request/hit.rs`, and a miss goes through [`fetch`].
+//! `request/hit.rs`, and a miss in `request/miss.rs`, with a [`fetch`].
 //!
 //! Each module only imports from those below it in this list, which `tests/repo/tidy` checks:
 //! - [`listeners`] serves the sockets of one core

@@ -5,7 +5,8 @@
 //! - before the phases: [`reject`] invalid requests, and [`route`] the others to a site
 //! - the phases, in order: [`prepare`], [`check_access`], [`run_function`], [`lookup`],
 //!   [`check_miss`], [`start_fetch`]
-//! - [`hit`] serves from the cache; [`forward`] waits for upstream; [`wait`] for everything else
+//! - [`hit`] serves from the cache; [`miss`] waits for a shared fetch, [`pass`] for a request of its
+//!   own, and [`wait`] for everything else
 //!
 //! Helpers of the phases:
 //! - [`delta`]: delta hits for clients that have another version of the file
@@ -23,14 +24,15 @@ mod check_access;
 mod check_miss;
 mod delta;
 mod driver;
-mod forward;
 pub mod handler;
 mod hit;
 mod https;
 mod invalidation;
 mod lookup;
 mod markers;
+mod miss;
 mod parent_invalidation;
+mod pass;
 mod prepare;
 mod purge_method;
 mod reject;

@@ -1,9 +1,10 @@
-//! Upstream attempts of a request, up to the response head.
+//! Upstream attempts of a request, up to the response head. Start at [`send_upstream`].
 //!
 //! - [`exchange`] one attempt, with its [`request`] and [`response`]
 //! - [`hop`] what these add for an owner or a shield
 //! - [`retry`] failover and retries, which are prepared only after an attempt has failed
 //! - [`next_origin`] what follows a response if there is a `fallback_origin`
+//! - [`resume`] continues a body that another edge has broken off
 //!
 //! # Invariants
 //! - All attempts and waits share one deadline. That of `fallback_origin` has the same start.
@@ -14,6 +15,7 @@ mod hop;
 mod next_origin;
 mod request;
 mod response;
+mod resume;
 mod retry;
 
 use std::ops::ControlFlow;
@@ -32,6 +34,7 @@ use meridian_edge_upstream::resilience::guard::UpstreamCall;
 use meridian_edge_upstream::server::Upstream;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::request_head::Purpose;
 use crate::fetch::send_options::SendOptions;
 use crate::fetch::upstream_order::{UpstreamOrder, explain_empty_order, order_upstreams};
@@ -91,8 +94,29 @@ struct Position<'a> {
     retries: u32,
 }
 
+/// Sends a request to the URL's owner, and the site's shields and origins.
+pub(crate) async fn send_upstream(
+    context: &RequestContext,
+    body: RequestBody,
+    purpose: Purpose<'_>,
+    options: SendOptions<'_>,
+) -> Result<UpstreamResponse, FetchError> {
+    let has_body = !matches!(body, RequestBody::Empty);
+    let mut reply = try_upstreams(context, body, purpose, options)
+        .await
+        .inspect_err(|error| record_failure(context, error))?;
+    tag_response(context, purpose, &mut reply.response);
+    if let Some(shadow) = &context.client.shadow {
+        shadow.set_fetched(&mut reply.response);
+    }
+    if !has_body {
+        reply.allow_resume(context, purpose);
+    }
+    Ok(reply)
+}
+
 /// Tries the site's upstreams until one returns a usable response, or no attempt is left.
-pub(super) async fn try_upstreams(
+async fn try_upstreams(
     context: &RequestContext,
     body: RequestBody,
     purpose: Purpose<'_>,
@@ -111,6 +135,7 @@ pub(super) async fn try_upstreams(
     attempts.skip_disagreeing_shields();
     // The time that a client needs to send its body does not count against the origin.
     let since = if had_body { core.mono() } else { options.since };
+    // Only a site with a `fallback_origin` needs more than one round.
     loop {
         let spare_body = attempts.keep_for_fallback(&mut body);
         let mut reply = attempts.try_in_order(body, since).await?;
@@ -197,12 +222,13 @@ impl<'a> Attempts<'a> {
         let fallback = self.site.find_fallback_origin(self.client.matched)?;
         let needs_no_body =
             |upstream: &&Arc<Upstream>| upstream.has_only_files() && upstream.name != fallback.name;
-        body.try_clone().or_else(|| {
-            self.order
-                .iter()
-                .all(needs_no_body)
-                .then(|| std::mem::replace(body, RequestBody::Empty))
-        })
+        if let Some(copy) = body.try_clone() {
+            return Some(copy);
+        }
+        if self.order.iter().all(needs_no_body) {
+            return Some(std::mem::replace(body, RequestBody::Empty));
+        }
+        None
     }
 
     /// The first of `count` upstreams, cyclically from index `from`, whose circuit breaker admits a
@@ -223,11 +249,13 @@ impl<'a> Attempts<'a> {
             if guard.is_hung() {
                 continue; // only shields are marked as hung, so an origin comes later
             }
+            // This parent had another version of the site a moment ago.
             if upstream.is_shield && upstream.bypasses.should_skip(&site.name, is_timed, now) {
                 continue;
             }
             let network = client.client_network(|address| core.edge.is_trusted_proxy(address));
             let key = guard.call_key(network, &client.target);
+            // A rehearsal must not open a breaker for real clients.
             let admitted = if core.is_rehearsal() {
                 Ok(guard.admit_unreported(key))
             } else {

@@ -24,9 +24,9 @@ use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 
 use crate::collapse::{CollapseRole, FetchPurpose, LeaderGuard};
 use crate::downstream::counters::RecheckResult;
+use crate::fetch::attempts::send_upstream;
 use crate::fetch::fallback_origin::confirms_deletion;
 use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
 use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 

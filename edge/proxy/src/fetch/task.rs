@@ -15,11 +15,10 @@ use meridian_edge_semantics::exchange::ExchangeTimes;
 
 use crate::collapse::LeaderGuard;
 use crate::collapse::flight::FetchResult;
-use crate::fetch::attempts::UpstreamResponse;
+use crate::fetch::attempts::{UpstreamResponse, send_upstream};
 use crate::fetch::diagnosis::record_removal;
 use crate::fetch::fallback::has_stale_fallback;
 use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
 use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 

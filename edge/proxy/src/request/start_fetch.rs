@@ -14,9 +14,8 @@ use meridian_edge_http::client_body::ClientBody;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 
 use crate::downstream::client_request::ClientRequest;
-use crate::request::forward::{
-    FullFetch, forward_request, rehearse_miss, reject_too_large, serve_miss,
-};
+use crate::request::miss::{FullFetch, rehearse_miss, serve_miss};
+use crate::request::pass::{forward_request, reject_too_large};
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{FetchPlan, Session, Step};
 use crate::request::unchanged_request::{choose_uncached_purpose, must_pass_unchanged};
@@ -52,6 +51,7 @@ fn start_shared(
     forward: Forward<CacheObject>,
     limits: AccessEffects,
 ) -> Step {
+    // Other requests may pause, which would hold up all clients of their fetch: see `InlineFetch`.
     let may_inline = session.state.is_plain
         && session.request.version() == Version::HTTP_11
         && session.state.subrequest.is_none()

@@ -13,7 +13,7 @@ use meridian_edge_semantics::proxy_status::{PROXY_STATUS, ProxyStatus};
 use crate::downstream::client_request::ClientRequest;
 use crate::downstream::tunnel::{OriginEnd, find_upgrade_protocol};
 use crate::fetch::request_head::Purpose;
-use crate::request::forward::forward_request;
+use crate::request::pass::forward_request;
 use crate::request::response_future::ResponseFuture;
 use crate::request::session::{Session, Step};
 use crate::respond;

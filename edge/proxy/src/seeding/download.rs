@@ -16,8 +16,8 @@ use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_upstream::hop_request::BYPASSES_SHIELD;
 use tokio::time::timeout;
 
+use crate::fetch::attempts::send_upstream;
 use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
 use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{Prefetcher, resolve_seed_url};
 use crate::site::access_rules::{Protection, find_protection};

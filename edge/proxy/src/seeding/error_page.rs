@@ -20,10 +20,10 @@ use meridian_edge_semantics::verdict::Source;
 use meridian_edge_upstream::shield_response::ShieldFill;
 
 use crate::downstream::client_request::ClientRequest;
+use crate::fetch::attempts::send_upstream;
 use crate::fetch::disk_read::{self, DiskLookup};
 use crate::fetch::last_resort::store_when_read;
 use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
 use crate::fetch::send_options::SendOptions;
 use crate::seeding::prefetch::{
     Prefetcher, hash_body, permanent_failure, resolve_seed_url, transient_failure,

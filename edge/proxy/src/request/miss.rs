@@ -1,144 +1,36 @@
-//! Serves a cache miss: with a shared fetch, or with a request for this client alone.
+//! Serves a cache miss with a shared fetch. If that cannot answer the request, it goes on to
+//! [`crate::request::pass`].
 
-use std::pin::pin;
-
-use http::{Method, Response, StatusCode, header};
+use http::{Method, Response, header};
 use meridian_control_node::boxed::pin_in_place;
-use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_cache::purge::epochs::RequiredEpoch;
 use meridian_edge_cache::store::CacheObject;
 use meridian_edge_cache::store::body::StoredBody;
 use meridian_edge_cache::store::key::CacheKey;
 use meridian_edge_cache::store::not_stored::NotStoredReason;
-use meridian_edge_semantics::cache_status::CacheStatus;
 use meridian_edge_semantics::decide::{Forward, Fwd};
 use meridian_edge_semantics::fallback::FallbackCause;
 use meridian_edge_semantics::storable::NotStorable;
 use parking_lot::Mutex;
 
-use crate::collapse::flight::{Hop, WaiterGuard};
+use crate::collapse::flight::WaiterGuard;
 use crate::collapse::inline_fetch::InlineFetch;
 use crate::collapse::shared_fetch::{LookupResult, SharedFetch, join_or_lead};
 use crate::collapse::{CollapseRole, LeaderGuard};
 use crate::downstream::body::Body;
 use crate::fetch::diagnosis::record_not_stored;
-use crate::fetch::fallback::{find_fallback, has_stale_fallback};
-use crate::fetch::request_head::Purpose;
-use crate::fetch::resume::send_upstream;
-use crate::fetch::send_options::SendOptions;
-use crate::fetch::task::{Fetch, remember_passed_error};
+use crate::fetch::fallback::find_fallback;
+use crate::fetch::task::Fetch;
 use crate::fetch::waiting_request::Waiter;
 use crate::range::slices::serve_fetched;
-use crate::request::side_effects::{self, SendSnapshot};
-use crate::request::unchanged_request::{
-    choose_uncached_purpose, must_pass_unchanged, record_shareability,
-};
-use crate::respond::control_lag_policy::{ControlLagPolicy, FailClosed};
+use crate::request::pass::forward_request;
+use crate::request::unchanged_request::choose_uncached_purpose;
+use crate::respond::control_lag_policy::ControlLagPolicy;
 use crate::respond::from_store::find_again;
 use crate::respond::range_outcome::RangeOutcome;
-use crate::site::Site;
-use crate::site::rules::RuleSet;
-use crate::state::Core;
 use crate::state::request_context::RequestContext;
-use crate::traffic::outcome::Outcome;
 use crate::{fetch, range, respond};
-
-/// The 413 for a request body that exceeds the limit of these rules.
-pub(super) fn reject_too_large(
-    core: &Core,
-    site: &Site,
-    method: &Method,
-    matched: RuleSet,
-) -> Response<Body> {
-    let (limit, key) = site.find_body_size(matched, core.edge.settings().accept.body_size.get());
-    let detail = format!("the request body is larger than {key} ({limit} bytes)");
-    core.edge.log_limit(key, Some(site), &detail);
-    let error = "http_request_error";
-    let status = StatusCode::PAYLOAD_TOO_LARGE;
-    respond::proxy_error(&core.edge.name, error, method, status, "too_large", &detail)
-}
-
-/// Forwards the request of one client. `stale`: the same request, if it has a cache key, so that a
-/// cached response may replace a failed or slow one.
-pub(super) async fn forward_request(
-    context: &RequestContext,
-    body: RequestBody,
-    purpose: Purpose<'_>,
-    reason: Fwd,
-    stale: Option<&Waiter<'_>>,
-) -> Response<Body> {
-    let RequestContext { core, site, client, .. } = context;
-    let by_rule = reason == Fwd::Bypass && site.rules.bypasses(client.matched);
-    let bypassing_edge = client.child.as_ref().filter(|child| child.is_out_of_step());
-    let fail_closed = FailClosed::for_request(core, site, client, reason);
-    let fallback = stale.filter(|waiter| has_stale_fallback(context, waiter.key, waiter.forward));
-    let lag = fallback.and_then(|waiter| waiter.lag_policy.detail());
-    let shield_detail = bypassing_edge
-        .map(|child| if child.has_other_version { "rollout" } else { "purges-behind" });
-    let detail = by_rule.then_some("rule").or(shield_detail).or(fail_closed.detail()).or(lag);
-    let status = site.cache_status(&core.edge.name, None);
-    let mut status = CacheStatus { fwd: Some(reason), detail, ..status };
-    let snapshot = SendSnapshot::take(context, stale.map(|waiter| waiter.key));
-    let mut options = SendOptions::for_client(client, fallback.is_some());
-    let hop = stale.map(|waiter| context.choose_hop(waiter.key));
-    if let Some(Hop::ToOwner(owner)) = &hop {
-        options.owner = Some(owner);
-    }
-    let mut sending = pin!(send_upstream(context, body, purpose, options));
-    let reply = match fallback {
-        None => sending.await,
-        Some(waiter) => match waiter.wait_or_serve_stale(sending.as_mut()).await {
-            Ok(reply) => reply,
-            Err(response) => return response,
-        },
-    };
-    if let (Some(waiter), Ok(reply)) = (stale, &reply) {
-        remember_passed_error(context, waiter.key, reply);
-        if client.method == Method::GET
-            && !core.is_rehearsal()
-            && must_pass_unchanged(context, waiter.key, waiter.forward)
-        {
-            record_shareability(
-                context,
-                waiter.key,
-                reply.response.status(),
-                reply.response.headers(),
-            );
-        }
-    }
-    let stale_response = stale.and_then(|waiter| match &reply {
-        Ok(reply) => waiter.stale_for_status(reply.response.status()),
-        Err(error) => waiter.stale_for_error(error),
-    });
-    if let Some(response) = stale_response {
-        return response;
-    }
-    let mut response = match reply {
-        Ok(reply) => {
-            status.fwd_status = Some(reply.response.status());
-            let cacheable = side_effects::apply(context, snapshot, &reply).await;
-            match cacheable {
-                None => {
-                    let response = fetch::prepare_uncached(site, client, reply.response);
-                    respond::from_upstream(site, client, response, &status)
-                }
-                Some(cacheable) => {
-                    Box::pin(side_effects::serve_and_store(core, client, cacheable, reply, status))
-                        .await
-                }
-            }
-        }
-        Err(FetchError::RequestTooLarge { .. }) => {
-            reject_too_large(core, site, &client.method, client.matched)
-        }
-        Err(error) => fail_closed
-            .build_error(core, site, client, &error, &status)
-            .unwrap_or_else(|| respond::upstream_error(&core.edge.name, client, &error, &status)),
-    };
-    context.rewrite_links(&mut response);
-    context.count_response(Outcome::Forwarded(reason), response)
-}
 
 /// Joins or leads a fetch. `may_inline`: see [`InlineFetch`].
 pub(super) async fn serve_miss(
@@ -148,6 +40,7 @@ pub(super) async fn serve_miss(
     may_inline: bool,
 ) -> Response<Body> {
     let mut fetch = FullFetch { may_inline, ..FullFetch::new(context, key, forward) };
+    // Ranges and sliced files have fetches of their own.
     let served = match range::try_serve(context, key, &fetch.forward).await {
         RangeOutcome::Done(response) => Some(*response),
         RangeOutcome::Pass => None,
@@ -230,14 +123,16 @@ impl<'a> FullFetch<'a> {
     /// time, and few need this.
     pub(super) async fn forward_alone(&self) -> Response<Body> {
         let RequestContext { core, client, .. } = self.context;
+        // Traffic reports show why a GET that could have filled the cache did not.
         if client.method == Method::GET && (self.forward.store || self.forward.stale.is_some()) {
-            let last = || core.edge.not_stored.last(self.key).map(|entry| entry.reason);
             let reason = if client.has_credentials() {
                 NotStoredReason(NotStorable::Authorization.token())
             } else if client.headers.contains_key(header::RANGE) {
                 NotStoredReason(NotStorable::Partial.token())
+            } else if let Some(last) = core.edge.not_stored.last(self.key) {
+                last.reason
             } else {
-                last().unwrap_or(NotStoredReason::NOT_SHARED)
+                NotStoredReason::NOT_SHARED
             };
             record_not_stored(self.context, reason);
         }
@@ -267,14 +162,18 @@ impl SharedFetch for FullFetch<'_> {
     fn join(&self, tried: &[u64]) -> Option<CollapseRole> {
         let role = self.context.join_fetch(self.key, tried, self.required);
         // The response is not shared, so the client's own range or condition may go upstream.
-        let is_for_client = matches!(role, CollapseRole::Uncollapsed(_))
+        if matches!(role, CollapseRole::Uncollapsed(_))
             && self.context.client.is_client_specific()
-            && !self.context.client.is_revalidating_child();
-        (!is_for_client).then_some(role)
+            && !self.context.client.is_revalidating_child()
+        {
+            return None;
+        }
+        Some(role)
     }
 
     fn lookup_again(&mut self) -> LookupResult<Response<Body>> {
         let found = find_again(self.context, self.key, &mut self.forward);
+        // Serving slices has to wait, which only `lookup` can.
         if matches!(found, LookupResult::Miss)
             && self.forward.reason == Fwd::Partial
             && self.slices != SliceCheck::Done
@@ -314,6 +213,7 @@ impl SharedFetch for FullFetch<'_> {
         guard: WaiterGuard,
         is_leader: bool,
     ) -> Option<Response<Body>> {
+        // While the edge may be missing purges, an old fetch is as suspect as an old response.
         if !is_leader && !self.lag_policy.allows(guard.started_at(), self.context.core.mono()) {
             return None;
         }
@@ -324,6 +224,7 @@ impl SharedFetch for FullFetch<'_> {
         if response.is_some() {
             return response;
         }
+        // The fetch may have found a large file, and cached it in slices.
         if self.slices == SliceCheck::NotDue {
             self.slices = SliceCheck::Due;
         }

@@ -9,45 +9,35 @@ use std::time::Duration;
 use http::{HeaderValue, Method};
 use meridian_control_client::liveness::body::Refetch;
 use meridian_control_client::liveness::resume::Remainder;
-use meridian_edge_base::error::FetchError;
 use meridian_edge_base::message::request_body::RequestBody;
 use meridian_edge_upstream::body::UpstreamBody;
 use meridian_edge_upstream::idempotency::is_repeatable;
 
 use crate::fetch::attempts::{UpstreamResponse, try_upstreams};
-use crate::fetch::for_function::{record_failure, tag_response};
 use crate::fetch::request_head::{Condition, Purpose};
 use crate::fetch::send_options::SendOptions;
 use crate::state::request_context::RequestContext;
 
-/// Sends a request to the site's shields and origins.
-pub(crate) async fn send_upstream(
-    context: &RequestContext,
-    body: RequestBody,
-    purpose: Purpose<'_>,
-    options: SendOptions<'_>,
-) -> Result<UpstreamResponse, FetchError> {
-    let has_body = !matches!(body, RequestBody::Empty);
-    let mut received = try_upstreams(context, body, purpose, options)
-        .await
-        .inspect_err(|error| record_failure(context, error))?;
-    let client = &context.client;
-    let response = &mut received.response;
-    tag_response(context, purpose, response);
-    if let Some(shadow) = &client.shadow {
-        shadow.set_fetched(response);
+impl UpstreamResponse {
+    /// Lets the body continue from another upstream. Only for a request without a body.
+    pub(super) fn allow_resume(&mut self, context: &RequestContext, purpose: Purpose<'_>) {
+        let client = &context.client;
+        let response = &mut self.response;
+        let is_watched =
+            matches!(response.body(), UpstreamBody::Arriving(transfer) if transfer.is_watched());
+        if !is_watched || client.method != Method::GET {
+            return;
+        }
+        // Only a shared fetch has lost the headers that could override its method.
+        if !purpose.is_shared() && !is_repeatable(&client.method, client.headers.keys()) {
+            return;
+        }
+        if let Some(remainder) = Remainder::from_response(response.status(), response.headers())
+            && let UpstreamBody::Arriving(transfer) = response.body_mut()
+        {
+            transfer.allow_resume(remainder, build_refetch(context.clone(), purpose.is_shared()));
+        }
     }
-    if matches!(response.body(), UpstreamBody::Arriving(transfer) if transfer.is_watched())
-        && client.method == Method::GET
-        && !has_body
-        && (purpose.is_shared() || is_repeatable(&client.method, client.headers.keys()))
-        && let Some(remainder) = Remainder::from_response(response.status(), response.headers())
-        && let UpstreamBody::Arriving(transfer) = response.body_mut()
-    {
-        let refetch = build_refetch(context.clone(), purpose.is_shared());
-        transfer.allow_resume(remainder, refetch);
-    }
-    Ok(received)
 }
 
 fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBody> {
@@ -60,7 +50,8 @@ fn build_refetch(context: RequestContext, is_shared: bool) -> Refetch<UpstreamBo
             };
             // The client's deadline only covered the response head, so start a new one.
             let mut options = SendOptions::for_client(&context.client, false);
-            (options.since, options.timeout) = (context.core.mono(), Duration::MAX);
+            options.since = context.core.mono();
+            options.timeout = Duration::MAX;
             let received = try_upstreams(&context, RequestBody::Empty, purpose, options).await;
             received.ok().map(|received| received.response)
         })
