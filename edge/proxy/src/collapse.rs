@@ -174,17 +174,20 @@ impl Collapser {
         let mut shard = self.shard(key);
         shard.remove_expired(now);
         let is_uncacheable = shard.uncacheable.get(key).is_some_and(|until| now < *until);
-        let may_wait_for_peer = !matches!(hop, Hop::FromEdge);
+        let is_from_edge = matches!(hop, Hop::FromEdge);
         let is_joinable = |flight: &&Arc<Flight>| {
-            (!is_uncacheable || flight.failure_expiry().is_some())
-                && !tried.contains(&flight.id())
-                && (may_wait_for_peer || flight.owner().is_none())
-                && self.epochs.may_share(
-                    required,
-                    flight.stamp(),
-                    &key.resource(),
-                    &Tags::default(),
-                )
+            // Requests for an uncacheable URL share only failures, which need no wait.
+            if is_uncacheable && flight.failure_expiry().is_none() {
+                return false;
+            }
+            // The peer of that fetch may be the edge that is waiting for this request.
+            if is_from_edge && flight.owner().is_some() {
+                return false;
+            }
+            // The tags are not known yet, so a follower checks the purges again with the response.
+            let tags = &Tags::default();
+            !tried.contains(&flight.id())
+                && self.epochs.may_share(required, flight.stamp(), &key.resource(), tags)
                 && flight.is_joinable(request, now)
         };
         if let Some(flight) = shard.flights.get(key).and_then(|all| all.iter().find(is_joinable)) {

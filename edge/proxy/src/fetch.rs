@@ -87,6 +87,7 @@ pub(crate) async fn run(task: Fetch) {
         None => Purpose::Store,
     });
     if let Some(received) = sending.await {
+        // Under load, yields so that ready fetches take the next step together.
         join_batch().await;
         handle_response(&task, received).await;
     }
@@ -98,6 +99,7 @@ pub(crate) async fn handle_response(task: &Fetch, received: ReceivedHead<'_>) {
     let ReceivedHead { reply: UpstreamResponse { mut response, upstream }, validated, times } =
         received;
     let fill = ShieldFill::from_response(&response);
+    // A shield's last-resort copy is not the origin's answer, so it must not change this cache.
     if fill.is_some_and(ShieldFill::is_last_resort) {
         return not_storable::deliver_to_leader(
             task,
@@ -133,12 +135,16 @@ fn apply_verdict(
     let draft = match task.apply(verdict, fill) {
         Ok(draft) => draft,
         Err(Uncacheable { reason, last_resort }) => {
-            if let Some(copy) = last_resort.filter(|_| !is_age_unknown) {
+            // A copy of unknown age could bring a purged page back during an outage.
+            if let Some(copy) = last_resort
+                && !is_age_unknown
+            {
                 last_resort::take_copy(task, *copy, response, times);
             }
             return Delivery::LeaderOnly(NotStoredReason(reason.token()));
         }
     };
+    // Even a cacheable 5xx must not replace a page that could be served stale.
     if response.status().is_server_error() && (is_age_unknown || has_older_response(task)) {
         return Delivery::LeaderOnly(NotStoredReason::SERVER_ERROR);
     }
@@ -149,6 +155,8 @@ fn apply_verdict(
         return Delivery::Sliced(draft, length);
     }
     if let Err(too_large) = check_size(&context.core, response.body()) {
+        // The verdict assumed that this response replaces the older one. Judge it again as one that
+        // is not cached, so that the older one is outdated.
         let ticket = leader.flight.ticket();
         apply_uncached(context, key, ticket, Source::Pass, &response_view(response), fill, times);
         return Delivery::LeaderOnly(too_large);
@@ -239,6 +247,7 @@ pub(crate) fn prepare_uncached(
     mut response: Response<UpstreamBody>,
 ) -> Response<UpstreamBody> {
     let affinity_cookie = affinity::take_cookie(&mut response);
+    // The client's own edge applies the rules, so it needs the origin's headers.
     if let Recipient::Edge(child) = client.recipient() {
         shield_headers::add_for_origin(child, affinity_cookie, &mut response);
         return response;

@@ -83,7 +83,26 @@ pub(crate) enum Hop {
     Direct,
 }
 
-/// One running fetch.
+/// One running fetch, shared by the task that runs it and the requests that wait for it.
+///
+/// The fetch calls, in this order:
+/// 1. [`Self::new`] with the purge stamp, and [`Self::set_hop`], before others can find it.
+/// 2. Before it sends the request: [`Self::backdate`], [`Self::set_ticket`] and
+///    [`Self::set_leader_vary`]. A later ticket would miss a withdrawal in between.
+/// 3. With the response head or the error, those that apply: [`Self::set_fill_stamp`],
+///    [`Self::set_personal_headers`], [`Self::set_transient`], [`Self::set_private_response`] and
+///    [`Self::set_failure_expiry`].
+/// 4. [`Self::complete`]. Waiting requests may read all of the above at once, on other cores. If a
+///    shared body then breaks off, a second call may replace the result with the failure.
+/// 5. Once the response is cached, it drops its [`LeaderGuard`](crate::collapse::LeaderGuard).
+///
+/// A request calls:
+/// 1. [`Self::is_joinable`], unless it is the leader, and then [`WaiterGuard::new`].
+/// 2. [`Self::wait_for_result`].
+/// 3. [`Self::can_serve`], and compares [`Self::stamp`] with the purges again: `Vary` and tags are
+///    known only now. The leader alone may call [`Self::take_private_response`] and
+///    [`Self::add_personal_headers`].
+/// 4. It drops the guard, after it has a reader for the body.
 #[derive(Debug)]
 pub(crate) struct Flight {
     /// Distinguishes this fetch from others with the same key.
@@ -154,15 +173,14 @@ impl Flight {
         self.backdated.get().map_or(self.stamp.epoch(), |earlier| earlier.epoch())
     }
 
-    /// Treats the fetch as if it had started when its site was `retired`. Call it before
-    /// `complete`.
+    /// Treats the fetch as if it had started when its site was `retired`.
     pub(crate) fn backdate(&self, retired: Option<&Arc<Stamp>>) {
         if let Some(retired) = retired.filter(|retired| retired.epoch() < self.stamp.epoch()) {
             self.backdated.get_or_init(|| Arc::clone(retired));
         }
     }
 
-    /// Records that the response reflects purges only up to `stamp`. Call it before `complete`.
+    /// Records that the response reflects purges only up to `stamp`.
     pub(crate) fn set_fill_stamp(&self, stamp: u64) {
         let _first = self.fill_stamp.set(stamp);
     }
@@ -192,7 +210,6 @@ impl Flight {
         if self.is_transient() { &NO_TICKET } else { self.ticket() }
     }
 
-    /// Call it before another request can find this `Flight`.
     pub(crate) fn set_hop(&self, hop: Hop) {
         if let Hop::ToOwner(owner) = hop {
             drop(self.owner.set(owner));
@@ -203,7 +220,7 @@ impl Flight {
         self.owner.get()
     }
 
-    /// Keeps the body out of the cache. Call it before `complete`.
+    /// Keeps the body out of the cache.
     pub(crate) fn set_transient(&self) {
         self.is_transient.store(true, Ordering::Relaxed);
     }
@@ -212,7 +229,7 @@ impl Flight {
         self.is_transient.load(Ordering::Relaxed)
     }
 
-    /// Sets the headers that only the leader gets. Call it before `complete`.
+    /// Sets the headers that only the leader gets.
     pub(crate) fn set_personal_headers(&self, headers: Box<HeaderMap>) {
         drop(self.personal_headers.set(headers));
     }
@@ -224,8 +241,7 @@ impl Flight {
         }
     }
 
-    /// Records the `Vary` of the stored response that the leader selected. Call it before
-    /// `complete`.
+    /// Records the `Vary` of the stored response that the leader selected.
     pub(crate) fn set_leader_vary(&self, forward: &Forward<CacheObject>) {
         if let Some(vary) = selected_vary(forward) {
             let _first = self.leader_vary.set(vary.clone());

@@ -70,6 +70,7 @@ pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::O
                 // Another fetch may have ended since the last lookup.
                 let found = request.lookup_again();
                 if !matches!(found, LookupResult::Miss) {
+                    // Followers may have joined already, and a dropped leader would fail them.
                     leader.flight.complete(FetchResult::AlreadyCached);
                 }
                 match found {
@@ -77,6 +78,7 @@ pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::O
                     LookupResult::Outdated => continue,
                     LookupResult::Miss => {}
                 }
+                // Before the start, or the fetch could see no client and give up.
                 let guard = leader.add_waiter();
                 request.start(leader);
                 (guard, true)
@@ -86,6 +88,7 @@ pub(crate) async fn join_or_lead<F: SharedFetch>(request: &mut F) -> Option<F::O
         if let Some(response) = request.wait_for_response(guard, is_leader).await {
             return Some(response);
         }
+        // The response was private, another variant, or purged meanwhile.
         tried.push(id);
     }
     None

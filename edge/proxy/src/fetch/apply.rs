@@ -46,6 +46,7 @@ impl Fetch {
         let Self { context, key, leader, .. } = self;
         if let Some(fill) = fill {
             leader.flight.set_fill_stamp(fill.stamp());
+            // The parent may know of a reason against sharing that the headers do not show.
             if fill.verdict != HopVerdict::Shared {
                 verdict.restrict_to_client();
             }
@@ -78,18 +79,24 @@ impl Fetch {
             self;
         let Some(outcome) = *client.owner_outcome.lock() else { return };
         let edge = &core.edge;
+        // The operator wants these at this edge, whoever owns them.
         if core.source == RequestSource::Seeding || edge.store.is_pinned(key.as_str()) {
             return;
         }
+        // One copy on disk is enough for a region: the owner's.
         head.memory_only = true;
         let has_copy = forward.validate.is_some()
             || forward.stale.is_some()
             || matches!(forward.reason, Fwd::Stale | Fwd::Request);
         // Deltas are made at the client's edge, from the versions that it has cached.
-        let needs_copy = || site.rules.find_delta_pattern(client.all_targets()).is_some();
-        if !(has_copy || needs_copy() || outcome.is_hit() && edge.peers.admit_copy()) {
-            leader.flight.set_transient();
+        if has_copy || site.rules.find_delta_pattern(client.all_targets()).is_some() {
+            return;
         }
+        // A hit at the owner shows that the URL is requested repeatedly, so a copy may pay off.
+        if outcome.is_hit() && edge.peers.admit_copy() {
+            return;
+        }
+        leader.flight.set_transient();
     }
 }
 
@@ -132,6 +139,7 @@ pub(super) fn apply_finding(
             && old.head().status.as_u16() < 400
             && !replaced_for.is_some_and(|request| old.head().vary.matches(request))
     };
+    // The origin may have refused only this client, so find out whether the page is still public.
     if withdrawn.iter().any(is_worth_a_recheck) {
         start_recheck(context, key);
     }

@@ -181,15 +181,15 @@ pub(crate) async fn pump_body(
         let data = match frame.into_data() {
             Ok(data) => data,
             Err(frame) => {
-                frame
-                    .into_trailers()
-                    .into_iter()
-                    .for_each(|trailers| shared.set_trailers(trailers));
+                if let Ok(trailers) = frame.into_trailers() {
+                    shared.set_trailers(trailers);
+                }
                 continue;
             }
         };
         if shared.push(data) == PushResult::Spilled {
-            if !std::mem::replace(&mut has_spilled, true) {
+            if !has_spilled {
+                has_spilled = true;
                 // No new request can join a spilled body, so stop collapsing: they must not queue
                 // behind each other.
                 core.edge.collapse.mark_uncacheable(leader.key(), core.mono());

@@ -20,17 +20,19 @@ pub(crate) fn find_fallback(
     failure: FallbackCause,
 ) -> Option<Fallback> {
     let RequestContext { site, client, .. } = context;
-    find_own_variant(context, key, forward, failure).or_else(|| {
-        if failure == FallbackCause::Slow
-            || !site.rules.has_last_resort(client.matched)
-            || !client.headers.contains_key(COOKIE)
-        {
-            return None;
-        }
-        let mut anonymous = client.headers.clone();
-        anonymous.remove(COOKIE);
-        check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
-    })
+    if let Some(own) = find_own_variant(context, key, forward, failure) {
+        return Some(own);
+    }
+    // The anonymous page is better than an error, but worse than a wait for the client's own.
+    if failure == FallbackCause::Slow
+        || !site.rules.has_last_resort(client.matched)
+        || !client.headers.contains_key(COOKIE)
+    {
+        return None;
+    }
+    let mut anonymous = client.headers.clone();
+    anonymous.remove(COOKIE);
+    check_fallback(context, &look_up(context, key, &anonymous)?, FallbackCause::OtherVariant)
 }
 
 /// Whether a stale response would replace a failure, so that the fetch needs no retries.

@@ -37,6 +37,7 @@ pub(crate) fn deliver_to_leader(
     record_reason(task, reason, status, received);
     task.remember_server_error(&response);
     leader.flight.set_private_response(response);
+    // An error does not stop collapsing: a failing origin would get all requests at once.
     if status.is_server_error() {
         let upstream = Arc::from(upstream.name.as_str());
         leader.flight.complete(FetchResult::ServerError { upstream, status });

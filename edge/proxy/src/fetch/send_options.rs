@@ -73,8 +73,10 @@ impl<'a> SendOptions<'a> {
     ///
     /// Cancel-safe.
     pub(crate) async fn wait_until_preempted(&self, upstream: &Upstream) {
-        let cancellable = self.leader.filter(|_| self.urgency == Urgency::Client);
-        let Some(leader) = cancellable else { return pending().await };
+        let (Some(leader), Urgency::Client) = (self.leader, self.urgency) else {
+            // An unshared request ends with its client, and a refresh is meant to outlive it.
+            return pending().await;
+        };
         loop {
             leader.flight.wait_until_abandoned().await;
             upstream.bulkhead.wait_for_contention().await;

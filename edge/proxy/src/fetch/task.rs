@@ -47,6 +47,8 @@ impl Fetch {
         &'t self,
         purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
     ) -> impl Future<Output = Option<ReceivedHead<'t>>> {
+        // If a change has replaced and purged the site meanwhile, that purge must also cover this
+        // fetch, which still uses the old settings.
         self.leader.flight.backdate(self.context.site.retired.get());
         self.send_without_backdating(purpose)
     }
@@ -58,20 +60,13 @@ impl Fetch {
         &'t self,
         purpose: impl Fn(Option<&'t CacheObject>) -> Purpose<'t> + Send + Sync,
     ) -> Option<ReceivedHead<'t>> {
-        let RequestContext { core, client, .. } = &self.context;
+        let core = &self.context.core;
         self.leader.flight.set_ticket(|| core.issue_ticket(&self.key));
         self.leader.flight.set_leader_vary(&self.forward);
         record_removal(&self.context, &self.key, &self.forward);
         // Read the clock after the `Flight` has taken its stamp.
         let sent = core.now();
-        let mut validated = self.forward.validate.as_ref().filter(|stored| {
-            let takes_conditions = client.method == Method::GET && !client.is_signed();
-            // A 304 would restore a response that was purged since the lookup.
-            let purge_state = core.edge.store.purge_state(self.key.as_str(), stored);
-            takes_conditions
-                && purge_state != PurgeState::Purged
-                && may_confirm(&self.context, stored)
-        });
+        let mut validated = self.select_validated();
         let options = SendOptions::for_flight(
             &self.leader,
             has_stale_fallback(&self.context, &self.key, &self.forward),
@@ -97,8 +92,24 @@ impl Fetch {
         }
     }
 
+    /// The cached response whose validators go upstream.
+    fn select_validated(&self) -> Option<&CacheObject> {
+        let RequestContext { core, client, .. } = &self.context;
+        let stored = self.forward.validate.as_ref()?;
+        // An added condition would break a signature.
+        if client.method != Method::GET || client.is_signed() {
+            return None;
+        }
+        // A 304 would restore a response that was purged since the lookup.
+        if core.edge.store.purge_state(self.key.as_str(), stored) == PurgeState::Purged {
+            return None;
+        }
+        may_confirm(&self.context, stored).then_some(stored)
+    }
+
     fn fail(&self, error: FetchError) {
         let flight = &self.leader.flight;
+        // The fetch has yielded its permit. The origin has not failed, so followers try again.
         if let FetchError::Cancelled = error {
             return flight.complete(FetchResult::Cancelled);
         }
@@ -146,6 +157,7 @@ fn remember_failure(context: &RequestContext, leader: &LeaderGuard) {
     let collapse = &core.edge.collapse;
     let now = core.mono();
     leader.flight.set_failure_expiry(now + site.resilience.failure_ttl);
+    // The fetch of an uncacheable URL is not in the table, where others would find its failure.
     if collapse.is_uncacheable(leader.key(), now)
         && context.identity().is_anonymous()
         && !core.is_rehearsal()

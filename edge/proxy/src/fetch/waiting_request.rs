@@ -97,6 +97,7 @@ impl Waiter<'_> {
         inline: InlineFetch<'_>,
     ) -> Option<Response<Body>> {
         let running = inline.run_until_result(guard);
+        // A fetch that times out first saves this request a timer.
         let has_limit = has_earlier_deadline(self.context, guard.started_at());
         let outcome =
             if has_limit { Ok(running.await) } else { with_deadline(self.context, running).await };
@@ -112,9 +113,8 @@ impl Waiter<'_> {
         &self,
         flight: &Flight,
     ) -> Result<FetchResult, Response<Body>> {
-        let has_stale = || self.find_fallback(FallbackCause::Slow).is_some();
-        if let Some(stale_after) =
-            self.context.site.resilience.serve_stale_after.filter(|_| has_stale())
+        if let Some(stale_after) = self.context.site.resilience.serve_stale_after
+            && self.find_fallback(FallbackCause::Slow).is_some()
         {
             let result = self
                 .with_stale_timeout(stale_after, flight.started_at(), wait_for_first_bytes(flight))
@@ -124,6 +124,7 @@ impl Waiter<'_> {
                 Some(None) => INCOMPLETE,
                 None => SLOW,
             };
+            // The stale response may have been purged during the wait. Then the client waits on.
             if let Some(stale) = self.serve_fallback(FallbackCause::Slow, None, Some(reason)) {
                 return Err(stale);
             }
@@ -235,13 +236,15 @@ impl Waiter<'_> {
             | FetchResult::Sliced { .. } => None,
             FetchResult::Private => return self.serve_private(flight),
             FetchResult::ServerError { upstream, status } => {
-                return self
-                    .stale_for_status(status)
-                    .or_else(|| self.serve_private(flight))
-                    .or_else(|| {
-                        let upstream = upstream.to_string();
-                        Some(self.serve_error(&FetchError::SharedFailure { upstream, status }))
-                    });
+                if let Some(stale) = self.stale_for_status(status) {
+                    return Some(stale);
+                }
+                // The origin's error page may be personal, so followers get one from the edge.
+                if let Some(own) = self.serve_private(flight) {
+                    return Some(own);
+                }
+                let upstream = upstream.to_string();
+                return Some(self.serve_error(&FetchError::SharedFailure { upstream, status }));
             }
             FetchResult::Failed(error) => {
                 return self.stale_for_error(&error).or_else(|| Some(self.serve_error(&error)));
@@ -312,10 +315,14 @@ impl Waiter<'_> {
         let age = arriving.head.current_age(now);
         let request = self.context.view();
         let client = &*self.context.client;
-        let lines = arriving.header_lines.as_ref().filter(|_| !arriving.has_encodings);
-        let head =
-            lines.map(|lines| respond::write_head(client, &arriving.head, lines, 0, age, &status));
-        let mut response = match head.flatten() {
+        // Prepared header lines are cheaper, but describe only the encoding that arrives.
+        let head = match &arriving.header_lines {
+            Some(lines) if !arriving.has_encodings => {
+                respond::write_head(client, &arriving.head, lines, 0, age, &status)
+            }
+            _ => None,
+        };
+        let mut response = match head {
             Some(head) => {
                 Response::new(Body::arriving(reader, arriving.length, None).with_head(head))
             }
@@ -366,15 +373,19 @@ impl Waiter<'_> {
         if let Some(sources) = self.context.client.cache_sources() {
             sources.add_tags(tags);
         }
+        // The leader arrived before its fetch started, so only a follower can be too late.
+        if !self.is_leader {
+            let is_purged = !epochs.may_share(self.required, flight.stamp(), &resource(), tags);
+            if is_purged || flight.ticket().is_void() {
+                return false;
+            }
+        }
         // A response from a shield may be older than this edge's fetch. It may still be served if
         // only a soft purge has made it stale.
-        let may_follow = || {
-            epochs.may_share(self.required, flight.stamp(), &resource(), tags)
-                && !flight.ticket().is_void()
-        };
-        (self.is_leader || may_follow())
-            && (!flight.is_older_than_fetch()
-                || flight.fill_stamp() >= epochs.newest(&resource(), tags).hard)
+        if flight.is_older_than_fetch() {
+            return flight.fill_stamp() >= epochs.newest(&resource(), tags).hard;
+        }
+        true
     }
 
     fn cache_status(&self) -> CacheStatus<'_> {
@@ -398,11 +409,10 @@ impl Waiter<'_> {
 
     /// A response for the leader only, if the leader can use it.
     fn serve_private(&self, flight: &Flight) -> Option<Response<Body>> {
-        let response = if self.is_leader {
-            flight.take_private_response()?
-        } else {
+        if !self.is_leader {
             return None;
-        };
+        }
+        let response = flight.take_private_response()?;
         let is_full = response.status() == StatusCode::OK;
         if is_full && self.context.client.headers.contains_key(header::RANGE) {
             // The fetch was for the full response, which turned out not to be shareable. The range
@@ -452,7 +462,7 @@ impl Waiter<'_> {
             return Some(self.finish_fallback(copy));
         }
         let is_breaker_open = detail == Some(BREAKER_OPEN);
-        let lag = site.is_unconfirmed(stored).then(|| site.describe_lag(now.mono)).flatten();
+        let lag = if site.is_unconfirmed(stored) { site.describe_lag(now.mono) } else { None };
         let detail = lag.as_deref().or(detail);
         if is_breaker_open {
             // No request was forwarded.

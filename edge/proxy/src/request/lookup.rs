@@ -112,6 +112,7 @@ pub(super) fn look_up_after_disk(
     let key = key.as_str();
     let now = core.now();
     let lookup = match (store.lookup(key, request.headers(), now), &found) {
+        // Memory need not have kept what the disk has returned.
         (Lookup::UriMiss, Some(found)) => store.select(key, found, request.headers(), now),
         (lookup, _) => lookup,
     };
@@ -195,11 +196,13 @@ fn follow_decision(
         Decision::Forward(forward) if forward.store && is_get => {
             FetchPlan::Shared(key.into(), forward)
         }
+        // Such as a HEAD: it cannot fill the cache, but a stale response may replace its failure.
         Decision::Forward(forward)
             if forward.reason != Fwd::Method && !site.rules.bypasses(state.matched) =>
         {
             FetchPlan::PassOrStale(key.into(), forward)
         }
+        // Another method, which may be `PURGE`, or a rule that bypasses the cache.
         Decision::Forward(forward) => return Step::Next(Phase::InterceptPurge(forward.reason)),
         Decision::Unsatisfiable => {
             return Step::Respond(ResponseFuture::ready(only_if_cached_error(core, site, &view)));

@@ -219,6 +219,7 @@ fn list_changes<'a>(
             keys.push(key);
         }
     }
+    // A function may have cached this path under another query.
     if context.site.function.is_some() {
         keys.extend(keys.clone().iter().map(|key| widen_to_path(key.as_str()).as_str().into()));
     }
@@ -254,7 +255,9 @@ fn build_post_entry(
     }
     let mut head = verdict.new.ok()?.finish(|| headers.clone());
     if let Some(fill) = ShieldFill::from_response(response) {
-        fill.may_be_stored().then_some(())?;
+        if !fill.may_be_stored() {
+            return None;
+        }
         fill.limit_lifetime(&mut head);
     }
     if site.rules.bypasses(matched) || fetch::check_size(core, response.body()).is_err() {

@@ -91,10 +91,11 @@ impl FailClosed {
         let is_closed = reason == Fwd::Bypass
             && site.control_loss(client.matched, now) == Some(ControlLoss::FailClosed)
             && !site.rules.bypasses(client.matched);
-        if is_closed {
-            core.count_lag_action(site, LagAction::Bypassed);
+        if !is_closed {
+            return Self { lag: None };
         }
-        Self { lag: site.describe_lag(now).filter(|_| is_closed) }
+        core.count_lag_action(site, LagAction::Bypassed);
+        Self { lag: site.describe_lag(now) }
     }
 
     /// The `detail` for `Cache-Status`.

@@ -37,8 +37,9 @@ impl<'a> Attempts<'a> {
             Ok(response) => (Ok(response), spare),
             Err(ExchangeFailure { error, unsent }) => (Err(error), spare.or(unsent)),
         };
-        let plan = body.and_then(|body| Some((self.plan_retry(failed, &outcome, deadline)?, body)));
-        let Some(((mut next, delay), body)) = plan else {
+        // A body that was streamed cannot be sent again.
+        let plan = if body.is_some() { self.plan_retry(failed, &outcome, deadline) } else { None };
+        let (Some((mut next, delay)), Some(body)) = (plan, body) else {
             let upstream = Arc::clone(failed.upstream);
             return ControlFlow::Break(
                 outcome.map(|response| UpstreamResponse { response, upstream }),
@@ -70,19 +71,22 @@ impl<'a> Attempts<'a> {
         match choose_next_step(failed.upstream, &self.describe_retry(failed), result) {
             RetryDecision::Stop => None,
             RetryDecision::Failover => {
-                Some((admit(self.order.len().saturating_sub(failed.index + 1))?, None))
+                // Without a pause, so it must not wrap around to an upstream that has failed.
+                let untried = self.order.len().saturating_sub(failed.index + 1);
+                Some((admit(untried)?, None))
             }
             RetryDecision::Retry => {
                 let next = admit(self.order.len())?;
                 let headers = outcome.as_ref().ok().map(Response::headers);
                 let delay = failed.upstream.guard.retry.delay(failed.retries, headers, now.wall)?;
-                let is_allowed = delay < deadline.remaining(now.mono)
-                    && next
-                        .position
-                        .upstream
-                        .guard
-                        .try_spend_retry(self.core.meters.edge, now.mono);
-                is_allowed.then_some((next, Some(delay)))
+                if delay >= deadline.remaining(now.mono) {
+                    return None;
+                }
+                // Last, so that only a retry that will be sent uses the budget.
+                if !next.position.upstream.guard.try_spend_retry(self.core.meters.edge, now.mono) {
+                    return None;
+                }
+                Some((next, Some(delay)))
             }
         }
     }
