@@ -137,6 +137,7 @@ pub(super) async fn create_purge(call: Call<'_>) -> Result<ApiResponse, ApiError
         key: scope_key(&grant, key),
         fingerprint: hash_purge(&params),
     });
+    // A site's token may purge only that site. The fingerprint above is of the request as sent.
     let params = confine_purge(context, &grant, params).await?;
     let receipt =
         submit_purge(context, PurgeRequest { order: params, by: grant.name, key }, options).await?;
@@ -157,10 +158,11 @@ pub(super) async fn submit_purge(
     let by = purge.by.clone();
     let selectors = purge.order.selectors.len();
     let soft = purge.order.soft;
-    let numbering = context.store(DataClass::Purges).numbering();
-    let AcceptedPurge { id, seq, replayed } =
-        context.store(DataClass::Purges).purge(purge).await.map_err(store_error)?;
+    let store = context.store(DataClass::Purges);
+    let numbering = store.numbering();
+    let AcceptedPurge { id, seq, replayed } = store.purge(purge).await.map_err(store_error)?;
     let mut position = LogPosition { numbering, seq };
+    // A retry with the same idempotency key adds no entry, but waits for the edges like the first.
     if replayed {
         context.metrics.replays.inc();
     } else {
@@ -171,6 +173,7 @@ pub(super) async fn submit_purge(
     tracing::info!(token = by, purge = id, selectors, soft, replayed, "purge accepted");
     wait_durable(context, level, position).await?;
     let deadline = sys::now() + timeout;
+    // An edge that has just registered at another replica must be waited for, too.
     let partial = wait != PurgeWait::None && !fetch_members(context, seq).await;
     let members = || context.registry.table().members();
     let edges = loop {
@@ -179,16 +182,13 @@ pub(super) async fn submit_purge(
         let edges = context.broadcaster.delivery(position.seq, &members());
         // If the log was renumbered, the edge may have acknowledged a different purge under this
         // number.
-        let numbering = context.store(DataClass::Purges).numbering();
+        let numbering = store.numbering();
         if numbering == position.numbering {
             break Delivery { partial, ..edges };
         }
-        let seq =
-            context.store(DataClass::Purges).purge_position(&id).await.map_err(store_error)?;
-        position = LogPosition {
-            numbering,
-            seq: seq.unwrap_or(context.store(DataClass::Purges).state().low_water),
-        };
+        let seq = store.purge_position(&id).await.map_err(store_error)?;
+        // A purge that is no longer in the log lies at or before its start.
+        position = LogPosition { numbering, seq: seq.unwrap_or(store.state().low_water) };
     };
     if edges.total == 0 {
         tracing::warn!(purge = id, "the purge reached no edge: none is registered");

@@ -381,8 +381,10 @@ impl StreamWriter {
                     let is_burst = seq.saturating_sub(self.sent_seq) >= BURST_THRESHOLD;
                     self.batch_delay =
                         self.broadcaster.limits.batch_delay.get() * if is_burst { 2 } else { 1 };
-                    (self.sent_seq, self.reported) = (seq, Some(seq));
+                    self.sent_seq = seq;
+                    self.reported = Some(seq);
                 }
+                // The edge is further behind than the frames in memory reach.
                 RecentFrames::Older => self.send_page().await?,
                 RecentFrames::UpToDate => self.wait_for_changes().await?,
             }
@@ -436,9 +438,11 @@ impl StreamWriter {
                     return Err(Some(ByeReason::Broken)); // entries are missing
                 }
                 self.send(out).await?;
-                (self.sent_seq, self.reported) = (seq, Some(seq));
+                self.sent_seq = seq;
+                self.reported = Some(seq);
                 Ok(())
             }
+            // It is also further behind than the log on disk reaches.
             Err(OperationError::Compacted { .. }) => self.send_snapshot(out).await,
             Err(_) => Err(Some(ByeReason::Broken)),
         }
@@ -468,6 +472,7 @@ impl StreamWriter {
     /// Waits for changes, and sends a heartbeat when there are none.
     async fn wait_for_changes(&mut self) -> Result<(), EndReason> {
         let mut last = self.broadcaster.store.watch_last();
+        // The edge can acknowledge only a cursor that it was sent.
         if self.reported != Some(self.sent_seq) {
             self.send_bookmark().await?;
         }

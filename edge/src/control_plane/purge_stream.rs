@@ -98,9 +98,9 @@ struct Progress {
 impl Progress {
     /// The new cursor once everything up to `cursor` is applied.
     fn merge_cursor(&self, cursor: Cursor) -> Cursor {
-        match self.cursor.as_ref().filter(|_| self.merges_cursors) {
-            Some(current) => current.merge(&cursor),
-            None => cursor,
+        match &self.cursor {
+            Some(current) if self.merges_cursors => current.merge(&cursor),
+            _ => cursor,
         }
     }
 }
@@ -327,9 +327,10 @@ impl ChangeStream {
             sleep(self.lag_timeout / 4).await;
             let now = self.edge.clock.mono();
             let last_progress = self.progress().last_progress;
-            let missing = self.edge.staleness().missing_since();
-            let since = missing.max(last_progress).filter(|_| missing.is_some());
-            if since.is_some_and(|since| now.saturating_duration_since(since) > self.lag_timeout) {
+            let Some(missing_since) = self.edge.staleness().missing_since() else { continue };
+            // A stream that still delivers is catching up, however far behind it is.
+            let since = last_progress.unwrap_or(missing_since).max(missing_since);
+            if now.saturating_duration_since(since) > self.lag_timeout {
                 return;
             }
         }
@@ -354,6 +355,7 @@ impl ChangeStream {
         let mut progress = self.progress();
         let is_progress = match &frame {
             Frame::Hello(_) | Frame::Lineage(_) | Frame::Bye(_) => false,
+            // Bookmarks are also heartbeats, which a partitioned replica keeps sending.
             Frame::Bookmark { cursor } => {
                 progress.cursor.as_ref() != Some(&progress.merge_cursor(cursor.clone()))
             }
@@ -378,6 +380,7 @@ impl ChangeStream {
                 edge.journal.record_register(LINEAGE_KEY, value.as_ref());
                 edge.cursors.set_lineage(lineage);
             }
+            // The log no longer reaches back to this edge, so a summary replaces its purges.
             Frame::SnapBegin { purge_all, cursor } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
@@ -397,9 +400,11 @@ impl ChangeStream {
                 self.set_cursor(&mut progress, cursor);
             }
             Frame::Op { cursor, operation } => {
+                // Keys before a purge were single changes, not the full list before a snapshot.
                 if progress.cursor.is_some() {
                     progress.received_keys.clear();
                 }
+                // First, so that a fetch with the new stamp requires this purge of its parent.
                 edge.cursors
                     .announce(&progress.merge_cursor(cursor.clone()), edge.epochs.current());
                 edge.purger.apply(&edge.sites.load(), &operation);
@@ -413,6 +418,7 @@ impl ChangeStream {
             }
             Frame::Bookmark { cursor } => {
                 let received_keys = std::mem::take(&mut progress.received_keys);
+                // The first bookmark ends the full list of keys that a new edge gets.
                 if progress.cursor.is_none() {
                     self.retain_keys(received_keys);
                 }
@@ -441,16 +447,13 @@ impl ChangeStream {
     /// Records that everything up to `cursor` is applied.
     fn set_cursor(&self, progress: &mut Progress, cursor: Cursor) {
         let cursor = progress.merge_cursor(cursor);
-        let is_first = progress.cursor.is_none();
-        if is_first {
+        if progress.cursor.is_none() {
             self.edge.cursors.announce(&cursor, self.edge.epochs.current());
-        }
-        // Purges from before the first cursor were never received, so anything cached earlier must
-        // go.
-        if is_first && (self.edge.epochs.stamps_taken() > 0 || self.edge.journal.has_history()) {
-            self.edge.purger.purge_all();
-        }
-        if is_first {
+            // Purges from before the first cursor were never received, so anything cached earlier
+            // must go.
+            if self.edge.epochs.stamps_taken() > 0 || self.edge.journal.has_history() {
+                self.edge.purger.purge_all();
+            }
             self.mark_caught_up();
         }
         self.edge.cursors.mark_applied(&cursor, self.edge.epochs.current());
@@ -476,8 +479,8 @@ impl ChangeStream {
         }
     }
 
-    /// Acknowledges the progress of the stream. A failed acknowledgement is not retried: the next
-    /// one covers all earlier changes.
+    /// Acknowledges the progress of the stream. After a failure it sends the newest cursor, which
+    /// covers all earlier changes.
     async fn acknowledge(
         &self,
         session: &Session<'_>,
@@ -504,6 +507,7 @@ impl ChangeStream {
                         sleep(self.ack_interval * if is_flood { factor } else { 1 }).await;
                         break;
                     }
+                    // The replica may just have closed an idle connection, so retry at once.
                     Err(error) if is_reused => {
                         debug!(%error, "idle control connection closed");
                         connection = None;

@@ -355,6 +355,7 @@ impl Epochs {
         let mut purge = PersistedEpochs { number: epoch, ..PersistedEpochs::default() };
         for selector in selectors {
             let Some((hash, entry)) = self.table.entry(selector, newest) else {
+                // A purge of everything has no entry in the table.
                 self.table.raise_global(newest);
                 purge.all = newest;
                 continue;
@@ -436,6 +437,7 @@ impl Epochs {
         resource: impl FnOnce() -> Resource<'p>,
     ) -> PurgeState {
         let now = self.current();
+        // The usual hit: there was no purge at all since the last check.
         if mark.checked.load(Ordering::Relaxed) == now {
             return PurgeState::Current;
         }

@@ -25,7 +25,7 @@ use meridian_edge_cache::purge::epochs::Epochs;
 use meridian_edge_cache::purge::selector::{PurgeStrength, Selector};
 use meridian_edge_cache::store::key;
 use meridian_edge_upstream::s3::object_path::fold_prefix;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tracing::warn;
 
@@ -107,7 +107,10 @@ impl KeySelector {
     /// The prefix in the encoding of bucket cache keys, if that differs.
     fn fold_for_buckets(&self, sites: &Sites) -> Option<Self> {
         let Self::Prefix(name, path) = self else { return None };
-        let folded = Some(fold_prefix(path)).filter(|folded| folded != path)?;
+        let folded = fold_prefix(path);
+        if folded == *path {
+            return None;
+        }
         let mut purged =
             sites.all().iter().filter(|site| name.as_ref().is_none_or(|name| *name == site.name));
         purged.any(|site| evaluate::has_bucket(site)).then(|| Self::Prefix(name.clone(), folded))
@@ -129,13 +132,9 @@ impl Purger {
         }
     }
 
-    fn lock_recent(&self) -> MutexGuard<'_, RecentOperations> {
-        self.recent.lock()
-    }
-
     /// Applies `operation`, unless it was applied before.
     pub fn apply(&self, sites: &Sites, operation: &Operation) {
-        let mut recent = self.lock_recent();
+        let mut recent = self.recent.lock();
         if recent.ids.get(operation.id.as_str()).is_some_and(|last| last.is_repeated_by(operation))
         {
             self.counters.repeated.fetch_add(1, Ordering::Relaxed);
@@ -148,6 +147,7 @@ impl Purger {
         let Operation { at_ms, retry_window_ms, .. } = *operation;
         recent.ids.insert(Arc::clone(&id), AppliedOperation { epoch, at_ms, retry_window_ms });
         recent.order.push_back((epoch, id));
+        // The oldest id may have been reused since. Then it belongs to the newer purge, and stays.
         if recent.order.len() > self.max_operations
             && let Some((epoch, oldest)) = recent.order.pop_front()
             && recent.ids.get(&oldest).is_some_and(|last| last.epoch == epoch)
@@ -171,20 +171,20 @@ impl Purger {
         selectors: &[WireSelector],
         soft: bool,
     ) -> u64 {
-        let translated = selectors.iter().filter_map(|selector| match (selector, site) {
-            (WireSelector::Tag(tag), Some(site)) => {
-                Some(KeySelector::SiteTag(site.to_owned(), tag.clone()))
+        let mut translated = Vec::new();
+        for selector in selectors {
+            if let (WireSelector::Tag(tag), Some(site)) = (selector, site) {
+                translated.push(KeySelector::SiteTag(site.to_owned(), tag.clone()));
+                continue;
             }
-            _ => self.translate_or_warn(sites, selector),
-        });
-        // Sites without a `signed` rule cache a signed link under its full path, so purge that too.
-        let literal = selectors.iter().filter_map(|selector| match selector {
-            WireSelector::Prefix { host: None, path } if strip_token(path) != path => {
-                Some(KeySelector::Prefix(None, key::normalize_prefix(path)))
+            translated.extend(self.translate_or_warn(sites, selector));
+            // Sites without a `signed` rule cache a signed link under its full path: purge that too.
+            if let WireSelector::Prefix { host: None, path } = selector
+                && strip_token(path) != path
+            {
+                translated.push(KeySelector::Prefix(None, key::normalize_prefix(path)));
             }
-            _ => None,
-        });
-        let translated: Vec<KeySelector> = translated.chain(literal).collect();
+        }
         let folded: Vec<KeySelector> =
             translated.iter().filter_map(|entry| entry.fold_for_buckets(sites)).collect();
         let strength = if soft { PurgeStrength::Soft } else { PurgeStrength::Hard };
@@ -217,7 +217,7 @@ impl Purger {
 
     /// The ID of the operation applied at `epoch`, if it is still remembered.
     pub fn operation_id(&self, epoch: u64) -> Option<String> {
-        let recent = self.lock_recent();
+        let recent = self.recent.lock();
         let index = recent.order.binary_search_by_key(&epoch, |(epoch, _)| *epoch).ok()?;
         recent.order.get(index).map(|(_, id)| id.to_string())
     }

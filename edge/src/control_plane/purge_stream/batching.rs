@@ -54,6 +54,7 @@ impl ChangeStream {
         let mut bye = None;
         for frame in frames {
             if batch.frames.is_empty() {
+                // The usual way of a purge: no site change is waiting before it.
                 if !changes_sites(&frame) {
                     bye = bye.or(self.apply_frame(frame));
                     continue;
@@ -82,6 +83,7 @@ impl ChangeStream {
         self.progress().last_progress = Some(now);
         batch.size += size;
         let is_due = batch.opened_at.is_some_and(|opened_at| now >= opened_at + MAX_WAIT);
+        // A new edge has no cursor, and waits for all sites instead of swapping them repeatedly.
         if batch.size >= MAX_SIZE || is_due && self.progress().cursor.is_some() {
             bye = bye.or(self.apply_batch(batch).await?);
         }
