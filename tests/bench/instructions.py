@@ -1,36 +1,44 @@
 #!/usr/bin/env python3
 """Counts an edge's instructions per request with callgrind, and fails if one exceeds its budget.
 
-    tests/bench/instructions.py target/release/meridian [FOLDER_FOR_PROFILES]
+    tests/bench/instructions.py target/release/meridian            checks the budgets
+    tests/bench/instructions.py target/release/meridian --record   writes the counts to instructions.json
 
-It counts the serving thread. The others run on timers, so their share would depend on the machine's load.
+A budget is the recorded count plus 3 %. Counts are those of the serving thread, and do not depend on elapsed time:
+the edge's clock stands still, so no periodic task runs, and each message arrives when the edge is idle.
+Needs valgrind, a C compiler and a dynamically linked program.
 """
 
+import argparse
 import http.client
 import http.server
+import json
 import pathlib
 import re
 import subprocess
 import sys
 import tempfile
 import threading
+import time
 
-import servers
-from servers import Server, free_port
+from servers import TIME_SCALE, Server, free_port, wait_until
 
-servers.PATIENCE = 300  # callgrind takes long to load the redirects
+HERE = pathlib.Path(__file__).resolve().parent
+RECORDED = HERE / "instructions.json"
+MARGIN = 1.03
+NOW = 4_000_000_000  # seconds on all clocks of the edge
 REQUESTS = 1000
 BODY = b"x" * 1024
-# Name: path, requests at the origin for each, and the budget for the `release` profile.
+# Name: path, and requests at the origin for each.
 ROWS = {
-    "hit": ("/hit", 0, 12_000),
-    "miss": ("/miss/{0}", 1, 58_500),
-    "uncacheable": ("/private", 1, 50_500),
-    "bypass": ("/bypass", 1, 45_000),
-    "redirect": ("/old", 0, 17_000),
+    "hit": ("/hit", 0),
+    "miss": ("/miss/{0}", 1),
+    "uncacheable": ("/private", 1),
+    "bypass": ("/bypass", 1),
+    "redirect": ("/old", 0),
     # Many URLs, because the edge samples a few keys for its estimate of the hit ratio.
-    "rules-001": ("/hit/{1}", 0, 13_300),
-    "rules-500": ("/hit/{1}", 0, 14_600),
+    "rules-001": ("/hit/{1}", 0),
+    "rules-500": ("/hit/{1}", 0),
 }
 CONFIG = """
 name = "bench-1"
@@ -57,6 +65,8 @@ name = "rules-001"
 hosts = ["rules-001.test"]
 origins = ["origin-1"]
 rule = [{{ when.path = ["/hit/*"], ttl = "1h" }}]
+"""
+LARGE_SITE = """
 [[site]]
 name = "rules-500"
 hosts = ["rules-500.test"]
@@ -87,12 +97,47 @@ class Origin(http.server.BaseHTTPRequestHandler):
         Origin.count += 1
         control = "no-store" if self.path == "/private" else "max-age=86400"
         head = (f"HTTP/1.1 200 OK\r\ncontent-type: application/octet-stream\r\ncache-control: {control}\r\n"
-                f"content-length: {len(BODY)}\r\ndate: {self.date_time_string()}\r\n\r\n")
+                f"content-length: {len(BODY)}\r\ndate: {self.date_time_string(NOW)}\r\n\r\n")
+        self.server.edge.await_idle()
         self.wfile.write(head.encode() + BODY)
 
 
-def send_requests(client: http.client.HTTPConnection, row: str, numbers: range) -> None:
+class Edge(Server):
+    """An edge under callgrind, with a stopped clock."""
+
+    def __init__(self, options: argparse.Namespace, folder: pathlib.Path, origin_port: int) -> None:
+        self.delay = options.delay
+        listen, config, clock = f"127.0.0.1:{free_port()}", folder / "edge.toml", folder / "stopped_clock.so"
+        template = CONFIG + (LARGE_SITE if "rules-500" in options.rows else "")  # it takes long to load
+        config.write_text(template.format(listen=listen, origin=origin_port, rules=", ".join(RULES)))
+        (folder / "redirects.csv").write_text("".join(f"/old/{number},/new/{number}\n" for number in range(100_000)))
+        subprocess.run(["cc", "-O2", "-shared", "-fPIC", f"-DNOW={NOW}", "-o", clock, HERE / "stopped_clock.c"],
+                       check=True)
+        callgrind = ["env", f"LD_PRELOAD={clock}", "valgrind", "--tool=callgrind", "--separate-threads=yes",
+                     "--instr-atstart=no", f"--callgrind-out-file={folder}/profile"]
+        super().__init__("Meridian", [*callgrind, options.program, "edge", "--config", config], listen)
+        self.proc = pathlib.Path(f"/proc/{self.process.pid}")
+
+    def control(self, order: str) -> None:
+        self.await_idle()
+        subprocess.run(["callgrind_control", order, str(self.process.pid)], check=True, capture_output=True)
+
+    def await_idle(self) -> None:
+        """A message that arrives earlier would save the edge a turn of its event loop."""
+        def is_idle() -> bool:
+            return all(") S " in stat.read_text() for stat in self.proc.glob("task/*/stat"))
+
+        time.sleep(self.delay)
+        wait_until("the edge is idle", is_idle, 600, pause=0.001, tolerate=OSError, processes=[self.process])
+
+    def end(self) -> None:
+        self.process.kill()  # a graceful stop needs timers
+        super().end()
+
+
+def send_requests(edge: Edge, client: http.client.HTTPConnection, row: str, numbers: range) -> None:
     for number in numbers:
+        edge.await_idle()
         client.putrequest("GET", ROWS[row][0].format(number, number % 100), skip_host=True, skip_accept_encoding=True)
         client.putheader("Host", f"{row}.test")
         client.endheaders()
@@ -101,16 +146,13 @@ def send_requests(client: http.client.HTTPConnection, row: str, numbers: range) 
             sys.exit(f"{row}: unexpected response with status {response.status}")
 
 
-def count_instructions(edge: Server, row: str, profile: pathlib.Path) -> int:
-    def control(order: str) -> None:
-        subprocess.run(["callgrind_control", order, str(edge.process.pid)], check=True, capture_output=True)
-
-    client = http.client.HTTPConnection(edge.address, timeout=60)
-    send_requests(client, row, range(REQUESTS, REQUESTS + 100))
+def count_instructions(edge: Edge, row: str, profile: pathlib.Path) -> int:
+    client = http.client.HTTPConnection(edge.address, timeout=60 * TIME_SCALE)
+    send_requests(edge, client, row, range(REQUESTS, REQUESTS + 100))
     Origin.count = 0
-    control("--zero")
-    send_requests(client, row, range(REQUESTS))
-    control("--dump")
+    edge.control("--zero")
+    send_requests(edge, client, row, range(REQUESTS))
+    edge.control("--dump")
     client.close()
     if Origin.count != ROWS[row][1] * REQUESTS:
         sys.exit(f"{row}: {Origin.count} of {REQUESTS} requests reached the origin")
@@ -118,30 +160,49 @@ def count_instructions(edge: Server, row: str, profile: pathlib.Path) -> int:
     return max(int(re.findall(r"^totals: (\d+)", text, re.MULTILINE)[0]) for text in threads) // REQUESTS
 
 
-def check_budgets(program: str, folder: pathlib.Path) -> bool:
+def count_rows(options: argparse.Namespace, folder: pathlib.Path) -> dict[str, int]:
     origin = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Origin)
     threading.Thread(target=origin.serve_forever, daemon=True).start()
-    listen = f"127.0.0.1:{free_port()}"
-    config = folder / "edge.toml"
-    config.write_text(CONFIG.format(listen=listen, origin=origin.server_port, rules=", ".join(RULES)))
-    (folder / "redirects.csv").write_text("".join(f"/old/{number},/new/{number}\n" for number in range(100_000)))
-    callgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={folder}/profile"]
-    edge = Server("Meridian", [*callgrind, program, "edge", "--config", config], listen)
-    is_within, counts = True, {}
+    edge = origin.edge = Edge(options, folder, origin.server_port)
     try:
-        for number, (row, (_, _, budget)) in enumerate(ROWS.items(), 1):
-            count = counts[row] = count_instructions(edge, row, folder / f"profile.{number}")
-            print(f"{row}: {count} instructions, budget {budget}")
-            is_within &= count <= budget
+        if "stopped_clock.so" not in (edge.proc / "maps").read_text():
+            sys.exit("cannot stop the clock of a statically linked program")
+        edge.control("--instr=on")
+        return {row: count_instructions(edge, row, folder / f"profile.{at}") for at, row in enumerate(options.rows, 1)}
     finally:
         edge.end()
-    ratio = counts["rules-500"] / counts["rules-001"]
-    print(f"many rules cost {ratio:.3f} times as much as one, budget {MAX_RULES_COST}")
-    return is_within and ratio <= MAX_RULES_COST
+
+
+def check_budgets(counts: dict[str, int], recorded: dict[str, int]) -> bool:
+    is_within = True
+    for row, count in counts.items():
+        budget = int(recorded[row] * MARGIN)
+        print(f"{row}: {count} instructions ({count / recorded[row] - 1:+.1%}), budget {budget}")
+        is_within &= count <= budget
+    if "rules-001" in counts and "rules-500" in counts:
+        ratio = counts["rules-500"] / counts["rules-001"]
+        print(f"many rules cost {ratio:.3f} times as much as one, budget {MAX_RULES_COST}")
+        is_within &= ratio <= MAX_RULES_COST
+    return is_within
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("profiles", nargs="?", help="a folder in which to keep callgrind's profiles")
+    parser.add_argument("--record", action="store_true", help="record the counts; use profile `release`")
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=list(ROWS), help="only these rows")
+    parser.add_argument("--delay", type=float, default=0, help="seconds before each message; must not change a count")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as temporary:
+        counts = count_rows(options, pathlib.Path(options.profiles or temporary).resolve())
+    recorded = json.loads(RECORDED.read_text())
+    if options.record:
+        recorded |= counts
+        RECORDED.write_text(json.dumps(recorded, indent=2) + "\n")
+    if not check_budgets(counts, recorded):
+        sys.exit("FAILED: a count exceeds its budget")
 
 
 if __name__ == "__main__":
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    with tempfile.TemporaryDirectory() as temporary:
-        sys.exit(not check_budgets(sys.argv[1], pathlib.Path([*sys.argv, temporary][2])))
+    main()
