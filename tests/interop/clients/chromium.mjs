@@ -7,18 +7,23 @@ import { PATIENCE, becomesTrue, within } from '../../scripts/support.mjs'
 import { Failed, Process, temporaryFolder } from '../cache-tests/processes.mjs'
 import { Requests } from './requests.mjs'
 
+// As root, Chromium raises its own priority, and then starves the servers under test.
+const NORMAL_PRIORITY = process.getuid() === 0 ? ['setpriv', '--bounding-set=-sys_nice', '--inh-caps=-sys_nice'] : []
+
 export class Chromium {
   #waiting = new Map()
   #listeners = new Map() // by the session of a tab
   #number = 0
 
   // `prefix`: of the command, to run it elsewhere. `more`: further options.
-  constructor (prefix = [], more = []) {
+  constructor (prefix = [], more = [], program = 'chromium') {
     const folder = temporaryFolder()
     // Root has no sandbox; containers often have no room for shared memory.
-    this.process = new Process('chromium', [...prefix, 'chromium', '--headless=new', '--no-sandbox',
+    this.process = new Process('chromium', [...prefix, ...NORMAL_PRIORITY, program, '--headless=new', '--no-sandbox',
       '--disable-dev-shm-usage', '--disable-gpu', '--no-first-run', '--disable-extensions',
       '--disable-background-networking', '--disable-component-update', '--disable-sync',
+      // Each window would render these parts of its address bar, at a higher cost than the page.
+      '--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,PreloadTopChromeWebUI,InitialWebUI,WebUIReloadButton',
       '--remote-debugging-pipe', `--user-data-dir=${path.join(folder, 'profile')}`, ...more, 'about:blank'],
     { group: true, stdio: ['ignore', 'pipe', 'pipe', 'pipe', 'pipe'], env: { HOME: folder } })
     const [, , , orders, events] = this.process.child.stdio

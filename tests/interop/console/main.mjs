@@ -21,13 +21,22 @@ import { TRAFFIC_STATES, checkRealTraffic } from './traffic.mjs'
 
 const LIMIT = 900_000 // milliseconds for all of it, which takes some minutes on two busy cores
 
+const NEED_WINDOWS = ['eight tabs'] // only in a window does one tab hide another
+
+// Without a GPU, 60 frames a second keep a core busy. Animations still run, with two.
+const FEWER_FRAMES = `{
+  const request = requestAnimationFrame, delay = setTimeout
+  window.requestAnimationFrame = draw => delay(() => request(draw), 500)
+}`
+
 const { values: options } = parseArgs({
   options: { meridian: { type: 'string' }, only: { type: 'string', default: '' }, pictures: { type: 'string' } }
 })
 
 // A cluster in three regions, and the link to its console that `up` prints.
 async function start (stage, ...more) {
-  const { cdn, folder, cluster } = await stage.up(undefined, ['--regions', 'iad,fra,nrt', ...more])
+  const settings = fileURLToPath(new URL('control.toml', import.meta.url))
+  const { cdn, folder, cluster } = await stage.up(undefined, ['--regions', 'iad,fra,nrt', '--control-settings', settings, ...more])
   const [link] = await cdn.until('printing the link of the console', async () => /http:\S+\/#[\w-]+/.exec(cdn.said))
   const token = fs.readFileSync(cluster.token_file, 'utf8').trim()
   const read = () => JSON.parse(fs.readFileSync(path.join(folder, 'cluster.json'), 'utf8'))
@@ -35,7 +44,8 @@ async function start (stage, ...more) {
 }
 
 await bounded(LIMIT, async () => {
-  const chromium = new Chromium()
+  // The same engine without windows, which cost several times as much as the pages in them.
+  const shell = new Chromium([], [], 'chromium-headless-shell')
   let [broken, ran] = [0, 0]
   const summary = [] // CI may keep only the end of the output
   const carryOut = async (name, check) => {
@@ -43,15 +53,18 @@ await bounded(LIMIT, async () => {
     const report = new Report()
     const begin = Date.now()
     const tabs = [] // open ones cost processor time in all later checks, and keep an experiment alive
+    const chromium = NEED_WINDOWS.includes(name) ? new Chromium() : shell
     const browser = {
       tab: async context => {
         const tab = await chromium.tab(context)
         tabs.push(tab)
+        await tab.send('Page.addScriptToEvaluateOnNewDocument', { source: FEWER_FRAMES })
         return tab
       }
     }
     await check(report.claim, browser).catch(error => report.claim('the check comes to its end', false, error.stack))
     await Promise.allSettled(tabs.map(tab => tab.close())) // one may have ended by itself
+    if (chromium !== shell) await chromium.end()
     console.log(`${name} (${((Date.now() - begin) / 1000).toFixed(1)} s):\n${report.lines.join('\n')}`)
     broken += report.broken
     summary.push(...report.lines.filter(line => line.startsWith('    BROKEN')).map(line => `${name}: ${line.trim()}`))
@@ -75,13 +88,13 @@ await bounded(LIMIT, async () => {
   if (options.pictures) {
     const stage = new Stage(options.meridian)
     const up = await start(stage, ...await objects(options.meridian))
-    await pictures({ chromium, meridian: options.meridian, into: options.pictures, ...up })
+    await pictures({ chromium: new Chromium(), meridian: options.meridian, into: options.pictures, ...up })
     await stage.end()
     return 0
   }
   await Promise.all([ // much of their time they wait
     states(),
-    cluster([...LAB, ...CLUSTER], '--control-settings', fileURLToPath(new URL('control.toml', import.meta.url))),
+    cluster([...LAB, ...CLUSTER]),
     cluster([['two values', conflicts], ...AVAILABLE], '--consistency', 'ap')
       .then(() => cluster([...SITES, ...DASHBOARD, ['remote: tokens', checkTokens], ['remote: init', checkInitFolder]], '--replicas', '1'))
   ])
