@@ -10,6 +10,7 @@ use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 fn build_page(body: &'static str) -> Script {
     ok(body)
         .header("meridian-node", "iad")
+        .header("meridian-verdict", "shared")
         .header("cache-control", "max-age=3600")
         .header("cache-group-invalidation", "\"pages\"")
 }
