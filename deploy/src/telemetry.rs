@@ -89,6 +89,9 @@ fn build_filter(log: &Log) -> Targets {
     Targets::new()
         .with_default(level.min(LevelFilter::WARN))
         .with_target("meridian", level)
+        // It logs an error for each call that a normal shutdown interrupts. The caller gets the error
+        // too, and the core logs why it has failed.
+        .with_target("openraft::raft::raft_inner", LevelFilter::OFF)
         .with_target(EVENT_TARGET, LevelFilter::INFO)
         .with_target(STARTING_TARGET, LevelFilter::INFO)
         .with_target(FUNCTION_TARGET, functions)
@@ -270,5 +273,14 @@ mod tests {
         let text = logged(&Log::default(), act);
         let progress = text.lines().filter_map(LogLine::parse).filter(LogLine::is_progress);
         assert_eq!(progress.map(|line| line.text).collect::<Vec<_>>(), ["progress"]);
+    }
+
+    #[test]
+    fn logs_failures_of_raft_but_not_interrupted_calls() {
+        let text = logged(&Log::default(), || {
+            tracing::error!(target: "openraft::raft::raft_inner", "raft stopped");
+            tracing::error!(target: "openraft::core::raft_core", "disk failed");
+        });
+        assert_eq!((text.contains("raft stopped"), text.contains("disk failed")), (false, true));
     }
 }
