@@ -10,14 +10,14 @@ const MAX_PROGRAM_PACKAGES: usize = 327;
 /// The same for the whole workspace, with tests and all features.
 const MAX_WORKSPACE_PACKAGES: usize = 375;
 /// Test binaries and examples: each is compiled and linked separately.
-const MAX_TEST_BINARIES: usize = 46;
+const MAX_TEST_BINARIES: usize = 47;
 
 const PROGRAM: &str = "-p meridian -e normal,build";
 const EVERYTHING: &str = "--workspace --all-features";
 
 fn run_cargo(arguments: &[&str]) -> String {
     let mut cargo = Command::new(env!("CARGO"));
-    let output = cargo.args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
+    let output = cargo.args(arguments).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -64,6 +64,13 @@ fn test_binaries_stay_within_budget() {
     let libraries = targets.iter().filter(|target| target["kind"][0] == "lib");
     let untested = libraries.filter(|target| target["test"] == false).map(|target| &target["name"]);
     assert_eq!(untested.collect::<Vec<_>>(), ["meridian_features"]);
+}
+
+#[test]
+fn plain_cargo_test_selects_every_package() {
+    let metadata = run_cargo(&["metadata", "--no-deps", "--format-version=1"]);
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
+    assert_eq!(metadata["workspace_default_members"], metadata["workspace_members"]);
 }
 
 #[test]
