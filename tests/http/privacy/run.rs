@@ -28,9 +28,11 @@ const SITES_PER_EDGE: usize = 50;
 const CONCURRENT_SITES: usize = 12;
 /// An edge uses one core, and a batch also waits for restarts and for the frozen shield.
 const CONCURRENT_BATCHES: usize = 3;
-/// While something is missing from the report, a run goes on with this many cases at a time.
+/// While something is missing from the report, a run goes on with at most this many cases at a time.
 const EXTRA_CASES: u64 = 200;
 const MAX_EXTRA_BATCHES: u64 = 30;
+/// Ends the search for cases that a variant wants, but the generator never makes.
+const MAX_SITES: u64 = 20_000;
 
 /// What a broken variant changes. The oracle still judges by the original site.
 #[derive(Clone, Copy)]
@@ -39,11 +41,17 @@ pub(super) struct Sabotage {
     /// Applies to the peer alone, after `change_site`.
     pub(super) change_peer: fn(&mut Site),
     pub(super) layer: Layer,
+    /// Whether a case can show the fault. The others are not run.
+    pub(super) is_relevant: fn(&Site, &Case) -> bool,
 }
 
 impl Sabotage {
-    pub(super) const NONE: Self =
-        Self { change_site: |_| {}, change_peer: |_| {}, layer: |_, _, _| {} };
+    pub(super) const NONE: Self = Self {
+        change_site: |_| {},
+        change_peer: |_| {},
+        layer: |_, _, _| {},
+        is_relevant: |_, _| true,
+    };
 }
 
 struct Scenario {
@@ -54,8 +62,8 @@ struct Scenario {
 }
 
 /// What a set of nodes has left behind.
-struct Batch {
-    scenarios: Vec<Scenario>,
+struct Batch<'s> {
+    scenarios: &'s [Scenario],
     world: World,
     traces: HashMap<u64, Vec<Trace>>,
     outcomes: Vec<&'static str>,
@@ -78,11 +86,12 @@ pub(super) async fn run_until(
 ) -> Report {
     let mut report = create_report();
     run_cases(0..cases, sabotage, &mut report).await;
-    for start in (0..MAX_EXTRA_BATCHES).map(|batch| cases + batch * EXTRA_CASES) {
+    let extra = cases.min(EXTRA_CASES);
+    for start in (0..MAX_EXTRA_BATCHES).map(|batch| cases + batch * extra) {
         if is_complete(&report) {
             break;
         }
-        run_cases(start..start + EXTRA_CASES, sabotage, &mut report).await;
+        run_cases(start..start + extra, sabotage, &mut report).await;
     }
     report
 }
@@ -96,33 +105,48 @@ fn list_cases(site: u64) -> Range<u64> {
     start(site)..start(site + 1)
 }
 
-/// Runs the cases with these numbers.
+/// Generates this range of the relevant cases, with their sites.
+fn generate_scenarios(seed: u64, range: Range<u64>, sabotage: Sabotage) -> Vec<Scenario> {
+    let mut scenarios = Vec::new();
+    let mut relevant = 0;
+    for number in 0..MAX_SITES {
+        if relevant >= range.end {
+            break;
+        }
+        let site = generate_site(seed, number, list_cases(number));
+        let mut cases = Vec::new();
+        for case in site.cases.clone().map(|case| generate_case(seed, &site, case)) {
+            if !(sabotage.is_relevant)(&site, &case) {
+                continue;
+            }
+            if range.contains(&relevant) {
+                cases.push(case);
+            }
+            relevant += 1;
+        }
+        if !cases.is_empty() {
+            let mut deployed = site.clone();
+            (sabotage.change_site)(&mut deployed);
+            scenarios.push(Scenario { site, deployed, cases });
+        }
+    }
+    assert!(relevant >= range.end, "only {relevant} cases are relevant");
+    scenarios
+}
+
+/// Runs this range of the relevant cases. If all are relevant, it has their numbers.
 pub(super) async fn run_cases(cases: Range<u64>, sabotage: Sabotage, report: &mut Report) {
-    let seed = report.seed;
-    let find_site = |case: u64| (0..).find(|site| list_cases(*site).contains(&case)).unwrap();
-    let sites: Vec<u64> = (find_site(cases.start)..=find_site(cases.end - 1)).collect();
-    let deploy_site = |site: &Site| {
-        let mut deployed = site.clone();
-        (sabotage.change_site)(&mut deployed);
-        deployed
-    };
-    let generate_scenario = |number: &u64| {
-        let site = generate_site(seed, *number, list_cases(*number));
-        let own = site.cases.clone().filter(|case| cases.contains(case));
-        let cases = own.map(|case| generate_case(seed, &site, case)).collect();
-        Scenario { deployed: deploy_site(&site), site, cases }
-    };
-    let find_tiers = |site: &u64| deploy_site(&generate_site(seed, *site, list_cases(*site))).tiers;
-    let groups = sites.chunk_by(|one, next| find_tiers(one) == find_tiers(next));
+    let scenarios = generate_scenarios(report.seed, cases, sabotage);
+    let groups = scenarios.chunk_by(|one, next| one.deployed.tiers == next.deployed.tiers);
     let batches = stream::iter(groups.flat_map(|group| group.chunks(SITES_PER_EDGE)))
-        .map(|batch| play_batch(batch.iter().map(generate_scenario).collect(), sabotage));
+        .map(|batch| play_batch(batch, sabotage));
     let mut batches = batches.buffered(CONCURRENT_BATCHES);
     while let Some(batch) = batches.next().await {
         judge_batch(batch, report);
     }
 }
 
-async fn play_batch(scenarios: Vec<Scenario>, sabotage: Sabotage) -> Batch {
+async fn play_batch(scenarios: &[Scenario], sabotage: Sabotage) -> Batch<'_> {
     let deployed: Vec<Site> = scenarios.iter().map(|one| one.deployed.clone()).collect();
     let mut at_peer = deployed.clone();
     at_peer.iter_mut().for_each(sabotage.change_peer);
@@ -147,9 +171,9 @@ async fn play_batch(scenarios: Vec<Scenario>, sabotage: Sabotage) -> Batch {
     Batch { outcomes: nodes.finish().await, scenarios, world, traces }
 }
 
-fn judge_batch(batch: Batch, report: &mut Report) {
+fn judge_batch(batch: Batch<'_>, report: &mut Report) {
     batch.outcomes.into_iter().for_each(|outcome| report.count(outcome));
-    for Scenario { site, cases, .. } in &batch.scenarios {
+    for Scenario { site, cases, .. } in batch.scenarios {
         for Case { number, .. } in cases {
             let history =
                 batch.world.with_case(*number, |state| std::mem::take(&mut state.history));

@@ -1,14 +1,16 @@
 //! Broken variants: for each property, a wrong site or a faulty layer that the oracle must catch.
 
+use crate::privacy::case::Case;
 use crate::privacy::history::{Exchange, History};
 use crate::privacy::oracle::verdict::Property;
+use crate::privacy::page::Protection;
 use crate::privacy::report::Report;
 use crate::privacy::request::{Entrance, Request};
 use crate::privacy::response::Response;
 use crate::privacy::run::{Sabotage, run_until};
 use crate::privacy::site::{Action, Condition, Rule, Site, Tiers};
 
-const MIN_CASES: u64 = 100;
+const MIN_CASES: u64 = 64;
 
 /// Each of `wanted` is a property, with a part of the kind of violation.
 async fn assert_caught(sabotage: Sabotage, wanted: &[(Property, &str)]) {
@@ -82,7 +84,7 @@ fn break_owner(change_peer: fn(&mut Site)) -> Sabotage {
             *response = Response::default();
         }
     };
-    Sabotage { change_site, change_peer, layer }
+    Sabotage { change_site, change_peer, layer, ..Sabotage::NONE }
 }
 
 /// A TTL is not in the site's fingerprint, so the first edge still uses this owner.
@@ -94,7 +96,17 @@ async fn catches_owners_that_share_personal_pages() {
         site.disk = true;
     });
     let wanted = [(Property::Provenance, "for another user"), (Property::Disk, "page for a user")];
-    assert_caught(sabotage, &wanted).await;
+    // Only a personal page without caching headers is cached because of the rule.
+    let is_relevant = |site: &Site, case: &Case| {
+        let page = case.steps[0].page;
+        let is_undeclared =
+            page.login.is_some_and(|login| login.protection == Protection::Undeclared);
+        is_undeclared
+            && page.cache_control.is_empty()
+            && site.preset.is_none()
+            && site.function.is_none()
+    };
+    assert_caught(Sabotage { is_relevant, ..sabotage }, &wanted).await;
 }
 
 #[tokio::test]
@@ -106,7 +118,12 @@ async fn an_owner_that_caches_private_pages_serves_no_other_edge() {
         site.disk = true;
     });
     let has_cached = |report: &Report| report.has_violation(Property::Disk, "private");
-    let report = run_until(MIN_CASES, sabotage, has_cached).await;
+    let is_relevant = |_: &Site, case: &Case| {
+        let mut requests = case.steps.iter().flat_map(|step| &step.requests);
+        case.steps[0].page.login.is_some()
+            && requests.any(|request| request.entrance == Entrance::Peer)
+    };
+    let report = run_until(100, Sabotage { is_relevant, ..sabotage }, has_cached).await;
     assert!(has_cached(&report), "{report}");
     for kind in ["that is private", "for another user"] {
         assert!(!report.has_violation(Property::Provenance, kind), "{report}");
@@ -134,7 +151,10 @@ async fn catches_function_keys_without_the_user() {
         [|site| set_caching(site, "key-broken"), |site| set_caching(site, "api-broken")];
     for change_site in changes {
         let wanted = [(Property::Provenance, "x-user set by the function")];
-        assert_caught(Sabotage { change_site, ..Sabotage::NONE }, &wanted).await;
+        let is_relevant = |site: &Site, _: &Case| {
+            site.function.as_ref().is_some_and(|function| function.style != "none")
+        };
+        assert_caught(Sabotage { change_site, is_relevant, ..Sabotage::NONE }, &wanted).await;
     }
 }
 
@@ -204,5 +224,12 @@ async fn catches_cached_rehearsals() {
         replay_response(history, request, response, |one| one.request.is_rehearsal);
     };
     let wanted = [(Property::Rehearsals, "response of"), (Property::Rehearsals, "fallback page")];
-    assert_caught(Sabotage { change_site: simplify_site, layer, ..Sabotage::NONE }, &wanted).await;
+    let is_relevant = |_: &Site, case: &Case| {
+        case.steps.iter().flat_map(|step| &step.requests).any(|request| request.is_rehearsal)
+    };
+    assert_caught(
+        Sabotage { change_site: simplify_site, layer, is_relevant, ..Sabotage::NONE },
+        &wanted,
+    )
+    .await;
 }
