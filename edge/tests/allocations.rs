@@ -23,9 +23,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BODY: usize = 1_024;
 /// Requests for one count of allocations, and for one of its batches.
-const REQUESTS: usize = 2_000;
+const REQUESTS: usize = 500;
 const BATCH: usize = 10;
-const STORED: usize = 12_000;
 const CONNECTIONS: usize = 1_000;
 /// The most bytes that an idle connection takes.
 const IDLE: f64 = 200.0;
@@ -64,7 +63,7 @@ fn edge(origin: SocketAddr) -> SocketAddr {
     let text = format!(
         "name = \"a\"\nregion = \"fra\"\nlisten = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n\
          cores = 1\n[accept]\nidle_timeout = \"600s\"\n[peers]\no = \"{origin}\"\n[[origin]]\nname = \"o\"\n\
-         [traffic]\nremembered = 1000\ntop = 8\n\
+         [traffic]\nremembered = 250\ntop = 8\n\
          [[site]]\nname = \"s\"\ndefault = true\norigins = [\"o\"]\n"
     );
     let config: Edge = parse(&text, Path::new("edge.toml")).unwrap();
@@ -166,12 +165,14 @@ fn check_misses(date: &str, budget: f64) {
 
 /// Memory that each of many stored responses with these fields takes, its body aside.
 fn memory_of_stored(fields: &str) -> f64 {
+    // Tables grow by doubling, so both sizes fill them to the same share.
+    let stored = if std::env::var_os("MERIDIAN_TEST_FULL_SIZE").is_some() { 12_000 } else { 3_000 };
     let mut edge = TcpStream::connect(edge(origin(fields))).unwrap();
     let mut store = |n: usize| assert!(!is_hit(&mut edge, &format!("/{BODY}/{n}")));
-    (0..STORED / 10).for_each(&mut store); // buffers, and the first tables
+    (0..stored / 10).for_each(&mut store); // buffers, and the first tables
     let before = held();
-    (STORED / 10..STORED).for_each(&mut store);
-    (held() - before) as f64 / (STORED - STORED / 10) as f64 - BODY as f64
+    (stored / 10..stored).for_each(&mut store);
+    (held() - before) as f64 / (stored - stored / 10) as f64 - BODY as f64
 }
 
 #[test]

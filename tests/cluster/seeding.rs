@@ -9,10 +9,9 @@ use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{Gate, ScriptedOrigin, ok};
 use meridian_tests::process::{Process, ProcessOutput};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::{Value, json};
-
-const OBJECTS: usize = 1_000;
 
 fn path(number: usize) -> String {
     format!("/o/{number}")
@@ -80,31 +79,33 @@ async fn ended(control: &Control, id: &str) -> Value {
 
 #[tokio::test]
 async fn seeded_objects_are_hits_and_each_tier_fetches_once() {
-    let origin = origin(OBJECTS).await;
+    let objects = choose_size(150, 1_000);
+    let origin = origin(objects).await;
     let words = ["--regions", "iad,fra,nrt", "--shield", "iad"];
     let cluster = Cluster::start(&[&[origin.url().as_str()], &words[..]].concat()).await;
     let folder = tempfile::tempdir().unwrap();
-    let reported = seed(&cluster, &["--manifest", &manifest(&folder, OBJECTS)]).await;
+    let reported = seed(&cluster, &["--manifest", &manifest(&folder, objects)]).await;
     assert_eq!(reported.status.code(), Some(0), "{reported:?}");
-    assert!(reported.stdout.starts_with("done: 1000 URLs"), "{}", reported.stdout);
-    let counts: BTreeSet<usize> = (0..OBJECTS).map(|n| origin.count(&path(n))).collect();
+    assert!(reported.stdout.starts_with(&format!("done: {objects} URLs")), "{}", reported.stdout);
+    let counts: BTreeSet<usize> = (0..objects).map(|n| origin.count(&path(n))).collect();
     assert_eq!(counts, BTreeSet::from([1]), "the shield has asked for each once, and nobody else");
     for edge in cluster.file().edges {
-        has_all(&edge, OBJECTS).await;
+        has_all(&edge, objects).await;
     }
     assert_eq!(origin.count(&path(0)), 1);
 }
 
 #[tokio::test]
 async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
-    let (origin, gate) = (origin(OBJECTS).await, Gate::closed());
-    let last = ok(format!("object {}", OBJECTS - 1)).header("cache-control", "max-age=3600");
-    origin.script(&path(OBJECTS - 1), last.wait_for(&gate)); // it cannot end before they fail
+    let objects = choose_size(150, 1_000);
+    let (origin, gate) = (origin(objects).await, Gate::closed());
+    let last = ok(format!("object {}", objects - 1)).header("cache-control", "max-age=3600");
+    origin.script(&path(objects - 1), last.wait_for(&gate)); // it cannot end before they fail
     let mut cluster =
         Cluster::with_default_timeouts(&[&origin.url(), "--regions", "fra,nrt", "--replicas", "3"])
             .await;
     let controls = Control::all(&cluster);
-    let urls: Vec<String> = (0..OBJECTS).map(path).collect();
+    let urls: Vec<String> = (0..objects).map(path).collect();
     let (status, receipt) = order(&controls[0], &json!({ "urls": urls }), "release-7").await;
     assert_eq!(status, 202, "{receipt}");
     let id = receipt["id"].as_str().unwrap();
@@ -123,7 +124,7 @@ async fn seeds_survive_the_failure_of_an_edge_and_the_leader() {
     let view = ended(&controls[1], id).await;
     assert_eq!(view["state"], "done", "{view}");
     for edge in cluster.file().edges {
-        has_all(&edge, OBJECTS).await;
+        has_all(&edge, objects).await;
     }
     let (status, again) = order(&controls[1], &json!({ "urls": urls }), "release-7").await;
     assert_eq!((status, &again["id"], &again["replayed"]), (202, &receipt["id"], &json!(true)));

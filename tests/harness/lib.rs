@@ -1,6 +1,6 @@
 //! Real processes, scripted origins and clients for tests.
 //!
-//! - [`wait`] waits for conditions, the only place that polls
+//! - [`wait`] waits for conditions, the only place that polls; [`size`] small and full versions
 //! - [`binary`] finds the program; [`process`] a child process; [`ports`] reserved ports
 //! - [`cluster`] a complete `meridian up`; [`control`] its control API; [`writers`] persistent
 //!   writers of purges; [`edge`] a single edge without a control plane
@@ -31,6 +31,7 @@
     reason = "whatever fails in here fails the test that called it, with its backtrace"
 )]
 
+pub mod size;
 pub mod traffic;
 pub mod wait;
 

@@ -24,6 +24,7 @@ mod rows;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, pause, scaled};
 use rand::RngExt;
 use tokio::task::JoinSet;
@@ -68,11 +69,13 @@ async fn lost_headers_are_caught() {
 }
 
 /// Every combination. But on a route through a peer, no node sees both the client's protocol and
-/// the origin's, so the client protocols take turns at the origins.
+/// the origin's, so the client protocols take turns at the origins. That is also true behind a front
+/// door, where only the full size has every combination.
 fn list_cells(origins: &[OriginProtocol]) -> Vec<Cell> {
     let mut cells = Vec::new();
     for (route_index, route) in ROUTES.into_iter().enumerate() {
-        let count = if route.has_peer() { 1 } else { origins.len() };
+        let takes_turns = route.has_peer() || choose_size(route.has_front_door(), false);
+        let count = if takes_turns { 1 } else { origins.len() };
         for (client_index, client) in PROTOCOLS.into_iter().enumerate() {
             let turns = origins.iter().cycle().skip(route_index + client_index).take(count);
             cells.extend(turns.map(|&origin| Cell { client, route, origin }));

@@ -7,6 +7,7 @@ use http::Method;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::control::Control;
 use meridian_tests::linear::{RecordedCall, Register, RegisterCall, WriteOutcome, is_linearizable};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually, scaled};
 use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
@@ -53,13 +54,13 @@ async fn repeated_leader_failures_execute_each_purge_once() {
 }
 
 async fn dying() {
-    const DEATHS: usize = 6;
     const WRITERS: usize = 6;
+    let deaths: usize = choose_size(3, 6);
     let mut cluster =
         Cluster::with_default_timeouts(&["--regions", "fra", "--replicas", "3"]).await;
     let controls = Control::all(&cluster);
     let writers = Writers::start(&controls, WRITERS);
-    for death in 0..DEATHS {
+    for death in 0..deaths {
         writers.wait_for_more(WRITERS + 1).await;
         let leader = leader(&controls).await;
         let killed = cluster.kill(&leader);
@@ -78,7 +79,7 @@ async fn dying() {
     let mut history = same_history(&controls).await;
     history.retain(|purge| purge["selectors"][0]["tag"] != "other");
     assert_each_once(&history, &accepted);
-    assert!(accepted.len() > DEATHS * WRITERS, "{}", accepted.len());
+    assert!(accepted.len() > deaths * WRITERS, "{}", accepted.len());
     controls.first().unwrap().purge_everywhere(&json!({"tag": "last"})).await;
 }
 

@@ -11,6 +11,7 @@ use meridian_config::network::Network;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{ScriptedOrigin, ok};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use serde_json::json;
 
@@ -61,11 +62,12 @@ async fn denies_100_000_networks() {
 }
 
 #[tokio::test]
-async fn serves_10_000_sites_with_bounded_metrics() {
+async fn serves_many_sites_with_bounded_metrics() {
+    let count = choose_size(1_100, 10_000); // the first 1,000 have their own metrics
     let origin = start_origin().await;
     let edge = EdgeProcess::start(&origin, |edge| {
         let first: Site = toml::from_str(&site("s")).unwrap();
-        let sites = (0..10_000).map(|index| Site {
+        let sites = (0..count).map(|index| Site {
             name: format!("s{index}").parse().unwrap(),
             hosts: vec![format!("s{index}.example").parse().unwrap()],
             ..first.clone()
@@ -73,7 +75,8 @@ async fn serves_10_000_sites_with_bounded_metrics() {
         edge.site = sites.collect();
     })
     .await;
-    for (site, want) in [("s0", 200), ("s5000", 200), ("s9999", 200), ("s10000", 421)] {
+    for (index, want) in [(0, 200), (1_050, 200), (count - 1, 200), (count, 421)] {
+        let site = &format!("s{index}");
         assert_eq!(get_status(&edge, site).await, want, "{site}");
     }
     let metrics = Client::get(&format!("{}/metrics", edge.admin())).await;

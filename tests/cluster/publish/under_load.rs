@@ -9,11 +9,9 @@ use meridian_tests::client::Client;
 use meridian_tests::cluster::Cluster;
 use meridian_tests::process::Process;
 use meridian_tests::site::Site;
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::eventually;
 use tokio::task::JoinSet;
-
-/// Requests after each command, in all regions together.
-const AFTERWARDS: usize = 10_000;
 
 /// Concurrent clients in each region.
 const CLIENTS: usize = 6;
@@ -67,6 +65,7 @@ impl Seen {
 
 #[tokio::test]
 async fn requests_after_a_release_never_get_the_old_page() {
+    let requests_afterwards = choose_size(1_000, 10_000);
     let site = Site::from_files([("/index.html", page(0).into_bytes())]);
     let cluster = Cluster::start(&[site.argument(), "--regions", "iad,fra,nrt"]).await;
     let dir = cluster.dir().to_str().unwrap();
@@ -91,7 +90,7 @@ async fn requests_after_a_release_never_get_the_old_page() {
         let (answers, hits) = (&seen.answers, &seen.hits);
         let (first, stored) = (answers.load(Ordering::Relaxed), hits.load(Ordering::Relaxed));
         // Requests in flight may have begun before.
-        let enough = first + CLIENTS + AFTERWARDS;
+        let enough = first + CLIENTS + requests_afterwards;
         eventually("enough pages have come afterwards", LONG, async || {
             if let Some(failed) = clients.try_join_next() {
                 failed.unwrap();
@@ -101,7 +100,7 @@ async fn requests_after_a_release_never_get_the_old_page() {
         .await;
         let stored = hits.load(Ordering::Relaxed) - stored;
         assert!(
-            stored > AFTERWARDS / 2,
+            stored > requests_afterwards / 2,
             "{stored} hits: from the origin anybody gets the new page"
         );
     }

@@ -8,6 +8,7 @@ use meridian_tests::cluster::{Cluster, Node};
 use meridian_tests::control::Control;
 use meridian_tests::origin::{ScriptedOrigin, ok};
 use meridian_tests::process::{Process, Signal, freeze, send_signal};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use meridian_tests::writers::{Writers, assert_each_once};
 use serde_json::{Value, json};
@@ -148,11 +149,11 @@ async fn writing_while_killing() {
 
 /// An edge gets exactly the purges that it missed: the other half of its responses stays.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn catches_up_exactly_with_100000_missed_purges() {
+async fn catches_up_exactly_with_many_missed_purges() {
     const PAGES: usize = 100;
-    const ALONE: usize = 10_000;
     const BATCHES: usize = 90;
-    const BATCH: usize = 1_000;
+    let single_purges = choose_size(1_000, 10_000); // with the batches, more than a page of the log
+    let batch_size = choose_size(20, 1_000);
     let origin = ScriptedOrigin::start().await;
     let cluster = Cluster::start(&[&origin.url(), "--regions", "fra,nrt"]).await;
     let control = Control::for_cluster(&cluster);
@@ -166,12 +167,12 @@ async fn catches_up_exactly_with_100000_missed_purges() {
     cluster.net(&["cut", &away.name, "control"]).await;
     // Every other page: half of them in single purges, half in a batch.
     let mut alone: Vec<String> = (0..PAGES).step_by(4).map(|at| format!("page-{at}")).collect();
-    alone.extend((alone.len()..ALONE).map(|at| format!("alone-{at}")));
+    alone.extend((alone.len()..single_purges).map(|at| format!("alone-{at}")));
     order_alone(&control, alone).await;
     let mut of_pages = (2..PAGES).step_by(4).map(|at| format!("page-{at}"));
     let batches = (0..BATCHES).map(|batch| {
         let others = (0..).map(|at| format!("batch-{batch}-{at}"));
-        let tags = of_pages.next().into_iter().chain(others).take(BATCH);
+        let tags = of_pages.next().into_iter().chain(others).take(batch_size);
         json!({"selectors": tags.map(|tag| json!({"tag": tag})).collect::<Vec<_>>()})
     });
     control.purge_sequentially(batches).await;
@@ -189,7 +190,7 @@ async fn catches_up_exactly_with_100000_missed_purges() {
         assert_eq!(reply.is_hit(), at % 2 == 1, "{path}: {reply:?}");
     }
     let applied = metric(away.admin(), "edge_purge_operations_total").await;
-    assert_eq!(applied, (ALONE + BATCHES + 1) as f64, "each once");
+    assert_eq!(applied, (single_purges + BATCHES + 1) as f64, "each once");
     assert_eq!(metric(away.admin(), "edge_purge_drops_total").await, 0.0);
 }
 

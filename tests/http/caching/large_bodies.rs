@@ -19,7 +19,13 @@ const FILES: &str = "edge_memory_files";
 
 /// Bytes that identify their body and position.
 fn body(seed: usize, len: usize) -> Vec<u8> {
-    (0..len.div_ceil(8)).flat_map(|n| (n * 31 + seed).to_le_bytes()).take(len).collect()
+    // Byte by byte, a debug build would take seconds for each body.
+    let mut body = Vec::with_capacity(len + 8);
+    while body.len() < len {
+        body.extend_from_slice(&(body.len() / 8 * 31 + seed).to_le_bytes());
+    }
+    body.truncate(len);
+    body
 }
 
 async fn origin(bodies: &[(&str, usize)]) -> ScriptedOrigin {

@@ -10,6 +10,7 @@ use meridian_config::edge::Edge;
 use meridian_tests::client::{Client, Reply};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Gate, ReceivedRequest, ScriptedOrigin, ok, status};
+use meridian_tests::size::choose_size;
 use meridian_tests::wait::{WAIT_TIMEOUT, eventually};
 use tempfile::TempDir;
 
@@ -228,7 +229,8 @@ async fn broken_streams_resume_without_repetitions() {
 }
 
 #[tokio::test]
-async fn catches_up_with_100000_missed_purges() {
+async fn catches_up_with_many_missed_purges() {
+    let purges: u32 = choose_size(5_000, 100_000);
     let Followed { origin, replica, edge, .. } = followed(|_| {}).await;
     for path in ["/a", "/b", "/c"] {
         counted(&origin, path, "red");
@@ -236,14 +238,14 @@ async fn catches_up_with_100000_missed_purges() {
     }
     replica.hold(true);
     replica.cut();
-    for n in 0..99_998 {
+    for n in 0..purges - 2 {
         replica.purge(&format!("n{n}"), &format!(r#"{{"url":"/none/{n}"}}"#), false);
     }
     replica.purge("a", r#"{"url":"/a"}"#, false);
     let last = replica.purge("b", r#"{"tag":"blue"}"#, false);
     replica.hold(false);
     replica.acked_within(3 * WAIT_TIMEOUT, &last).await;
-    assert_eq!(edge.metric("edge_purge_operations_total").await, 100_000.0);
+    assert_eq!(edge.metric("edge_purge_operations_total").await, f64::from(purges));
     assert_eq!(edge.metric("edge_purge_folded_selectors_total").await, 0.0);
     let (a, b, c) = (edge.get("/a").await, edge.get("/b").await, edge.get("/c").await);
     assert_eq!([a.is_hit(), b.is_hit(), c.is_hit()], [false, true, true]);

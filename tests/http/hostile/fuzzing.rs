@@ -16,12 +16,14 @@ use meridian_tests::raw_client::{RawClient, RawEvent, RawResponse};
 use meridian_tests::raw_origin::{
     RawOrigin, RawRequest, RawScript, send_and_close, send_and_keep_open,
 };
+use meridian_tests::size::choose_size;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
 /// Connections of a run.
-const CASES: u64 = 3_000;
+const CASES: u64 = 600;
+const FULL_CASES: u64 = 3_000;
 /// Concurrent connections.
 const AT_ONCE: u64 = 12;
 /// Spreads small numbers over the whole range.
@@ -291,7 +293,8 @@ async fn is_well(edge: &mut EdgeProcess, seed: u64) {
 }
 
 async fn random_clients_get_only_their_own_answers(way: ClientProtocol) {
-    let (seed, cases) = (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES));
+    let (seed, cases) =
+        (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(choose_size(CASES, FULL_CASES)));
     let origin = RawOrigin::start(reported).await;
     let mut edge = EdgeProcess::with_protocol(way, &origin.address(), |_| {}).await;
     let received = live(&edge, seed, cases).await;
@@ -346,7 +349,8 @@ fn mangled(seed: u64, request: &RawRequest) -> RawScript {
 }
 
 async fn random_origins_never_mix_up_answers(way: ClientProtocol) {
-    let (seed, cases) = (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(CASES / 5));
+    let (seed, cases) =
+        (seed(), setting("MERIDIAN_FUZZ_CASES").unwrap_or(choose_size(CASES, FULL_CASES) / 5));
     let origin = RawOrigin::start(move |request| mangled(seed, request)).await;
     let mut edge = EdgeProcess::with_protocol(way, &origin.address(), |edge| {
         edge.site[0].resilience = Some(false); // each request shows the effect of its own answer

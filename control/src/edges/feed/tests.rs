@@ -22,10 +22,11 @@ use super::{Broadcaster, StreamStart};
 use crate::metrics::ControlMetrics;
 
 #[tokio::test]
-async fn catches_up_with_100000_purges() {
-    const PURGES: u64 = 100_000;
-    /// If the cost grew faster than the number of purges, this would take many minutes.
+async fn catches_up_with_many_purges() {
+    /// If the cost grew faster than the number of purges, the full size would take many minutes.
     const PATIENCE: Duration = Duration::from_secs(60);
+    let is_full_size = std::env::var_os("MERIDIAN_TEST_FULL_SIZE").is_some();
+    let purges: u64 = if is_full_size { 100_000 } else { 5_000 };
     let folder = tempfile::tempdir().unwrap();
     let text = format!(
         "name = 'c'\nregion = 'iad'\nlisten = '127.0.0.1:0'\ndata = '{}'\n",
@@ -36,7 +37,7 @@ async fn catches_up_with_100000_purges() {
     let writer = tokio::task::spawn_blocking(move || writer.run());
     let store = Arc::new(store);
     let mut writers = JoinSet::new();
-    for n in 0..PURGES {
+    for n in 0..purges {
         let selectors = vec![Selector::Url(format!("http://shop.example/products/{n}"))];
         let order = PurgeSpec::new(selectors, false);
         let writing = Arc::clone(&store);
@@ -66,7 +67,7 @@ async fn catches_up_with_100000_purges() {
     );
     let (mut decoder, mut seen) = (FrameDecoder::default(), 0);
     let catching_up = async {
-        while seen < PURGES {
+        while seen < purges {
             let piece = body.frame().await.unwrap().unwrap().into_data().unwrap();
             for frame in decoder.push(&piece).unwrap() {
                 if let Frame::Op { operation, .. } = frame {

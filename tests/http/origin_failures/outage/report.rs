@@ -6,6 +6,7 @@ use meridian_config::edge::Profile;
 use meridian_tests::client::{Client, get};
 use meridian_tests::edge::EdgeProcess;
 use meridian_tests::origin::{Script, ScriptedOrigin, status};
+use meridian_tests::size::choose_size;
 use meridian_tests::variant::keep_clients_on_http;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -98,7 +99,7 @@ async fn report_rehearsal_and_a_real_cut_agree() {
         })
         .await;
         let (client, mut urls) = (&mut Client::http1(edge.url()).await.unwrap(), Vec::new());
-        for index in 0..1_000 {
+        for index in 0..choose_size(400, 1_000) {
             let areas = ["plain", "copy", "copy", "stale", "rewritten", "bypass", "fixed"];
             let area = areas[..if index % 10 == 0 { 7 } else { 5 }].choose(random).unwrap();
             urls.push(format!("/{area}/{index}"));
