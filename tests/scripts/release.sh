@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
 # The parts of `tests/run --release`: what CI does not run. Keep each under an hour on two cores, with its builds.
 
-release_parts=(tests tls acme profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
+release_parts=(tests tls acme etcd interop profile-release profile-dist install from-f7e88f2 from-6eb5281c from-00dd6080 from-68695bb8
     applications deployments seed-{2..6} simulation-{1..4} platforms)
 
 # Upgrades a running cluster of a released commit, under load.
@@ -58,18 +58,27 @@ test_seed() { # SEED
     MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
 }
 
-test_acme_with_etcd() {
-    tests/interop/etcd/run --only-install
-    MERIDIAN_BUILT='' tests/interop/acme/run --install --etcd
-    cargo build --locked -p meridian # the other steps test the program without etcd
+run_clippy() {
+    cargo clippy "${workspace[@]}" --all-targets -- -D warnings
+    cargo clippy --locked -p meridian-tests-simulation --features simulation -- -D warnings
+}
+
+test_full_size() {
+    MERIDIAN_TEST_FULL_SIZE=1 run_tests
+}
+
+lint_etcd() {
+    local workspace=("${workspace[@]}" --features meridian/etcd)
+    lint_rust
 }
 
 run_release_part() { # PART
     case "$1" in
         tests)
             require_tests
-            step 'tests without etcd' run_tests
-            step 'clippy without etcd' run_clippy
+            step 'tests at full size' test_full_size
+            step 'clippy' run_clippy
+            step 'types of the fuzzer' tests/fuzz/run --check
             step 'benchmark smoke run' tests/bench/run --smoke --install
             ;;
         tls)
@@ -82,13 +91,29 @@ run_release_part() { # PART
             ;;
         acme)
             require_program
+            step 'ACME over HTTP' tests/interop/acme/run --install
             step 'ACME in the TLS handshake' tests/interop/acme/run --install --tls
             step 'ACME at a single edge' tests/interop/acme/run --install --single
             step 'ACME wildcards' tests/interop/acme/run --install --dns
-            step 'ACME with etcd' test_acme_with_etcd
             step 'joining' tests/packaging/join/run --install
-            step 'alerts for slow failures' tests/interop/monitoring/run --install --all
+            step 'monitoring' tests/interop/monitoring/run --install --all
             step 'a bad night' tests/packaging/join/bad-night --install
+            ;;
+        etcd)
+            require 'packages for etcd' tests/interop/etcd/run --only-install
+            require_build 'build with etcd' cargo build --locked -p meridian --features etcd
+            step 'clippy and rustdoc with etcd' lint_etcd
+            step 'etcd' tests/interop/etcd/run --install
+            step 'ACME with etcd' tests/interop/acme/run --install --etcd
+            ;;
+        interop)
+            require_program
+            step 'DNS' tests/interop/dns/run --install
+            step 'nginx and Varnish' tests/interop/equivalents/run --install
+            step 'access log' tests/interop/access-log/run --install
+            step 'manual' tests/repo/manual/run --install
+            step 'clients' tests/interop/clients/run --install
+            step 'functions from npm' tests/interop/functions/run --install
             ;;
         profile-release)
             require_build 'build profile release' build_profile release
@@ -112,13 +137,17 @@ run_release_part() { # PART
         deployments)
             require_build 'build the static program' build_static_program
             step 'package' tests/packaging/package/run --install --binary "$target/debug/meridian"
+            step 'Helm chart' tests/packaging/deployments/run --install chart
             step 'Kubernetes and Compose' tests/packaging/deployments/run --install api_server pods app
             ;;
         seed-*)
             require_tests
             step "seed ${1#seed-}" test_seed "${1#seed-}"
             ;;
-        simulation-*) step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}" ;;
+        simulation-*)
+            step "simulation, part ${1#simulation-}" run_simulations 264 72 "${1#simulation-}"
+            step "broken simulations, part ${1#simulation-}" run_broken_simulations "${consistency_modes[${1#simulation-} - 1]}"
+            ;;
         # Last: it replaces the program by the portable one.
         platforms) step 'platforms' tests/packaging/platforms/run --install ;;
     esac

@@ -54,6 +54,25 @@ step() { # NAME COMMAND...
     record_step "$@"
 }
 
+# A step whose failure ends the run. Unlike with `require`, later steps can run without it.
+step_or_stop() { # NAME COMMAND...
+    step "$@"
+    [[ $is_listing == yes ]] || ! grep -qxF "$1" "$reports/failed" || exit 1
+}
+
+# Filters the output of nextest: prints a count in place of the passed tests, and records their times.
+print_progress() {
+    local line last=$SECONDS passed='^ +PASS \[ *([0-9.]+)s\] \( *([0-9]+)/([0-9]+)\) (.*)'
+    while IFS= read -r line; do
+        [[ $line =~ $passed ]] || { printf '%s\n' "$line" && continue; }
+        printf '%s\t%s\n' "${BASH_REMATCH[1]}" "${BASH_REMATCH[4]}" >>"$reports/tests.tsv"
+        if ((SECONDS - last >= 15 || BASH_REMATCH[2] == BASH_REMATCH[3])); then
+            printf '%12d of %d tests done\n' "${BASH_REMATCH[2]}" "${BASH_REMATCH[3]}"
+            last=$SECONDS
+        fi
+    done
+}
+
 # Prints the names of the steps that a function would run.
 list_steps() { # FUNCTION...
     is_listing=yes "$@"

@@ -5,7 +5,7 @@ use std::process::Command;
 /// Runs `steps` as `tests/run` would. Returns whether the run is green, and its output.
 fn run_steps(steps: &str, is_ci: bool) -> (bool, String) {
     let target = tempfile::tempdir().unwrap();
-    let script = format!("exec 2>&1; set -euo pipefail; source steps.sh; start_report; {steps}");
+    let script = format!("exec 2>&1; set -euo pipefail; source scripts/steps.sh; start_report; {steps}");
     let output = Command::new("bash")
         .args(["-c", &script])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -32,6 +32,31 @@ fn failures_and_skips_in_ci_make_the_run_red() {
     for (steps, is_ci, want) in rows {
         assert_eq!(run_steps(steps, is_ci).0, want, "{steps}, CI: {is_ci}");
     }
+}
+
+#[test]
+fn a_failed_cheap_check_ends_the_run() {
+    let rows = [
+        // first step, green, the next one runs
+        ("step_or_stop one true", true, true),
+        ("step_or_stop one false", false, false),
+        ("step one false", false, true),
+        ("only=two; step_or_stop one false", true, true),
+    ];
+    for (first, want_green, want_next) in rows {
+        let (is_green, output) = run_steps(&format!("{first}; step two echo next"), false);
+        assert_eq!((is_green, output.contains("next")), (want_green, want_next), "{first}");
+    }
+}
+
+#[test]
+fn progress_hides_only_passed_tests() {
+    let report = "  FAIL [ 0.1s] (1/2) crate bad\n  the cause\n  PASS [ 0.2s] (2/2) crate good";
+    let (_, output) =
+        run_steps(&format!("print_progress <<<'{report}'; cat \"$reports/tests.tsv\""), false);
+    let lines: Vec<_> = output.lines().map(str::trim).take(4).collect();
+    let failure = "FAIL [ 0.1s] (1/2) crate bad";
+    assert_eq!(lines, [failure, "the cause", "2 of 2 tests done", "0.2\tcrate good"]);
 }
 
 #[test]
