@@ -55,7 +55,7 @@ test_seed() { # SEED
     local test_targets=(--lib --test config)
     PROPTEST_RNG_SEED=$1 PROPTEST_CASES=1024 run_tests
     test_targets=(--test http)
-    MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
+    MERIDIAN_TEST_FULL_SIZE=1 MERIDIAN_FUZZ_SEED=$1 run_tests reports::explain:: outage::report:: hostile::fuzzing:: matrix:: privacy::
 }
 
 run_clippy() {
@@ -137,6 +137,7 @@ run_release_part() { # PART
         deployments)
             require_build 'build the static program' build_static_program
             step 'package' tests/packaging/package/run --install --binary "$target/debug/meridian"
+            step 'containers with a rolling restart' tests/packaging/containers/run --install --binary "$target/debug/meridian"
             step 'Helm chart' tests/packaging/deployments/run --install chart
             step 'Kubernetes and Compose' tests/packaging/deployments/run --install api_server pods app
             ;;
