@@ -7,7 +7,7 @@
 //! - [`rewrites`], [`subrequests`], [`path_aliases`] access rules on each URL that a request takes
 //! - [`effective_request`] key, `Vary` and origin see one request · [`cookies`] and `default_ttl` · [`image_types`]
 //! - [`rule_origins`] the origin of a rule is no failover · [`fail_closed`] settings that protect nothing
-//! - [`rule_conditions`] and [`rule_actions`] of rules · [`origin_urls`] origins as URLs, routes, pools
+//! - [`origin_urls`] origins as URLs, routes, pools
 //! - [`forward_auth`] auth services · [`plugin_purges`] who may purge a site, and what
 //! - [`guarded_url`] guards and origins read one URL · [`personal_data`] stays out of shared responses
 //! - [`presets`] with the responses of their applications · [`mismatches`] how table tests report
@@ -23,7 +23,7 @@ mod cookies;
 mod deleted_files;
 mod effective_request;
 mod fail_closed;
-mod fixtures;
+pub(crate) mod fixtures;
 mod forward_auth;
 mod guarded_url;
 mod image_types;
@@ -36,9 +36,7 @@ mod plugin_purges;
 mod presets;
 mod report_samples;
 mod rewrites;
-mod rule_actions;
 mod rule_changes;
-mod rule_conditions;
 mod rule_origins;
 mod signed_paths;
 mod signed_urls;

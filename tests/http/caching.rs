@@ -4,9 +4,10 @@
 
 mod cacheability;
 mod collapsing;
+mod compressed_etags;
 mod compression;
 mod disk;
-mod etags;
+mod etags_and_conditions;
 mod freshness;
 mod function_cache;
 mod header_updates;
@@ -20,4 +21,4 @@ mod revalidation;
 pub(crate) mod shield;
 mod site_settings;
 mod slices;
-mod vary_and_conditions;
+mod vary;

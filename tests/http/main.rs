@@ -10,7 +10,6 @@
     reason = "a failing helper fails its test"
 )]
 
-mod abandoned_posts;
 mod access;
 mod buckets;
 mod caching;

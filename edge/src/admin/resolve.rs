@@ -109,7 +109,7 @@ fn apply_header_rules(edge: &Edge, site: &Site, probe: &mut ProbeRequest) -> Rul
         scheme: edge.client_scheme(site, &probe.target),
         host: host.as_deref(),
     };
-    site.rules.withhold_headers(matched, &mut probe.headers, Some(&values));
+    site.rules.edit_request_headers(matched, &mut probe.headers, Some(&values));
     matched
 }
 

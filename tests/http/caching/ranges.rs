@@ -1,7 +1,8 @@
 //! Ranges of responses that are not stored completely (RFC 9110 §14, §15.3.7, RFC 9111 §3.3-3.4):
-//! stored and combined parts, and separate fetches.
+//! stored and combined parts, and separate fetches. [`whole_bodies`] has the other ranges.
 
 mod conditions;
+mod whole_bodies;
 
 use bytes::Bytes;
 use http::Method;

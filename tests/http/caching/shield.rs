@@ -1,6 +1,7 @@
 //! An edge that uses another edge, its shield, before the origin: the fields between them, and
 //! purges through both.
 
+mod abandoned_posts;
 mod console_requests;
 mod decisions;
 mod origin_failures;

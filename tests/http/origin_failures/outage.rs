@@ -1,4 +1,4 @@
-//! What survives an origin outage: [`last_resort`] of last resort, the [`report`], a [`rehearsal`], and [`error_pages`].
+//! What survives an origin outage: [`last_resort`] copies, the [`report`], a [`rehearsal`], and [`error_pages`].
 //! Also the [`entry_states`] of a cached response, its [`withdrawal`], and the [`fallback`] after a failure.
 
 mod entry_states;

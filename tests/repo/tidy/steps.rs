@@ -5,7 +5,8 @@ use std::process::Command;
 /// Runs `steps` as `tests/run` would. Returns whether the run is green, and its output.
 fn run_steps(steps: &str, is_ci: bool) -> (bool, String) {
     let target = tempfile::tempdir().unwrap();
-    let script = format!("exec 2>&1; set -euo pipefail; source scripts/steps.sh; start_report; {steps}");
+    let script =
+        format!("exec 2>&1; set -euo pipefail; source scripts/steps.sh; start_report; {steps}");
     let output = Command::new("bash")
         .args(["-c", &script])
         .current_dir(env!("CARGO_MANIFEST_DIR"))

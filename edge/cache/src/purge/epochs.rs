@@ -5,7 +5,7 @@
 //! purges. Each fetch takes a stamp, the newest purge number, before its request is sent. A
 //! response is usable while its stamp is not older than the epoch of any matching selector. So a
 //! purge takes constant time however much it matches, and a body that was in flight during the
-//! purge is never used after it.
+//! purge is never fresh for a request that arrives after it.
 //!
 //! # Invariants
 //! - A selector's epoch is in the table before the purge number is published, and readers read the
@@ -178,7 +178,7 @@ pub(crate) const MAX_LOST: u64 = 1 << 20;
 
 /// The purge epochs of an edge.
 pub struct Epochs {
-    /// Number of purges applied.
+    /// The number of the newest purge.
     current: AtomicU64,
     table: SelectorTable,
     /// The newest purge restored from before the start; 0: none.
@@ -199,14 +199,9 @@ impl fmt::Debug for Epochs {
 }
 
 impl Epochs {
-    /// An empty table; `seed` determines the hashes.
+    /// An empty table; `seed` determines the hashes, in the same way in every release.
     pub fn new(limits: EpochLimits, seed: u64) -> Arc<Self> {
         Arc::new(Self::from_number(limits, seed, 0, 0))
-    }
-
-    /// An empty table whose hashes are the same in every release, for stored responses that outlive a restart.
-    pub fn with_stable_seed(limits: EpochLimits, seed: u64) -> Arc<Self> {
-        Self::new(limits, seed)
     }
 
     /// Restores the table of an earlier process of this edge, with the `seed` that it had.
@@ -297,7 +292,7 @@ impl Epochs {
         stamp < self.first_epoch
     }
 
-    /// Number of purges applied.
+    /// The number of the newest purge.
     #[inline]
     pub fn current(&self) -> u64 {
         self.current.load(Ordering::Acquire)

@@ -273,9 +273,7 @@ impl PurgeJournal {
             Some(JournalState { seed, epochs, meta }) => {
                 (Epochs::restore(limits, seed, epochs), meta)
             }
-            None if dir.starts() <= 1 => {
-                (Epochs::with_stable_seed(limits, dir.seed()), JournalMeta::default())
-            }
+            None if dir.starts() <= 1 => (Epochs::new(limits, dir.seed()), JournalMeta::default()),
             None => (
                 Epochs::restore(limits, dir.seed(), purge_all_epochs(start)),
                 JournalMeta::default(),

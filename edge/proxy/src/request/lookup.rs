@@ -42,7 +42,7 @@ use crate::site::{Site, evaluate};
 
 #[inline]
 pub(super) fn look_up(session: &mut Session<'_, '_>) -> Step {
-    let withheld = withhold_headers(session.site, session.request, session.state);
+    let withheld = edit_request_headers(session.site, session.request, session.state);
     if !session.state.is_plain
         && session.request.headers().contains_key(header::UPGRADE)
         && let Some(phase) = plan_upgrade(session)
@@ -274,7 +274,7 @@ fn record_source(sources: &CacheSources, key: &str, decision: &Decision<CacheObj
 }
 
 /// Applies the rules to the headers of `request`.
-fn withhold_headers(
+fn edit_request_headers(
     site: &Site,
     request: &mut Request<ClientBody>,
     state: &RequestState<'_>,
@@ -282,14 +282,14 @@ fn withhold_headers(
     if state.matched.is_empty() {
         return WithheldHeaders::default();
     } else if !site.rules.uses_visitor() {
-        return site.rules.withhold_headers(state.matched, request.headers_mut(), None);
+        return site.rules.edit_request_headers(state.matched, request.headers_mut(), None);
     }
     let VariableValues { scheme, host, .. } =
         state.variable_values(request.uri(), request.headers());
     let scheme = scheme.to_owned();
     let host = host.map(str::to_owned);
     let values = VariableValues { visitor: &state.visitor, scheme: &scheme, host: host.as_deref() };
-    site.rules.withhold_headers(state.matched, request.headers_mut(), Some(&values))
+    site.rules.edit_request_headers(state.matched, request.headers_mut(), Some(&values))
 }
 
 /// Whether memory has no response, so that the disk has to be checked.

@@ -446,7 +446,7 @@ impl Prefetcher<'_> {
         let (mut head, ()) =
             request.map_err(|error| permanent_failure(error.to_string()))?.into_parts();
         head.headers = headers.clone();
-        site.rules.withhold_headers(
+        site.rules.edit_request_headers(
             matched,
             &mut head.headers,
             Some(&state.variable_values(&target, headers)),

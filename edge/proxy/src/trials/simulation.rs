@@ -249,7 +249,7 @@ fn make_effective(
     };
     let values =
         VariableValues { visitor, scheme, host: host::authority(target, &request.headers) };
-    site.rules.withhold_headers(matched, &mut headers, Some(&values));
+    site.rules.edit_request_headers(matched, &mut headers, Some(&values));
     let destination = Destination::resolve(target);
     let client_targets = rewritten.as_ref().map(|(_, client_targets)| &**client_targets);
     let key = build_key(
