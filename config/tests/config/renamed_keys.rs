@@ -214,7 +214,7 @@ fn read_sites() -> [Value; 2] {
     [old, file["site"].take()]
 }
 
-/// Edges keep hashes of both texts on disk. The files were written before the keys were renamed.
+/// Edges keep a hash of this text on disk. The file was written before the keys were renamed.
 #[test]
 fn serialized_sites_have_not_changed() {
     for written in read_sites() {
@@ -223,7 +223,6 @@ fn serialized_sites_have_not_changed() {
             serde_json::to_string(&site).unwrap(),
             include_str!("renamed/stored.json").trim()
         );
-        assert_eq!(format!("{:?}", site.rule), include_str!("renamed/rules.txt").trim());
     }
 }
 
