@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154 # it shares variables with tests/run
+# shellcheck shell=bash disable=SC2034,SC2154 # it shares variables with tests/run
 # Builds, lints and tests the Rust code for tests/run.
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
