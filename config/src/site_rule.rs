@@ -73,9 +73,10 @@ const UNNAMED: &str = "unnamed-rule";
 /// Rules can change at run time. Their effects on requests (bypass, origin, cache key, request
 /// headers) apply from the next request. A cached response keeps the TTLs and headers of the
 /// earlier rules until it is fetched or revalidated again, which `meridian explain` shows. A change
-/// to the cache keys, also through origins and request headers, purges the site.
+/// to the cache keys, also through origins and request headers, purges the paths that the rule
+/// can match.
 ///
-/// If a rule depends on more of a request than its path and method, its name becomes part of the
+/// If a rule depends on more of a request than its path and method, the match becomes part of the
 /// cache key, so that one client's headers never determine what others get. A purge of a URL covers
 /// all of these entries.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]

@@ -9,7 +9,7 @@ const MAX_BODY: usize = 64 << 10;
 
 /// A fixed response in place of the cache and the origin, with the headers of `response_set`. A
 /// status of 400 or more is an access rule: it also applies to other spellings of the path, and
-/// after rewrites. `{}` cancels an earlier rule.
+/// after rewrites. `{}` cancels an earlier rule. Adding or removing it keeps the cache.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Respond {

@@ -21,6 +21,7 @@ use meridian_config::role::Role;
 use meridian_config::violation::Violations;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
+use serde_json::Value;
 use tracing::{info, warn};
 
 use crate::problem::{self, ProblemBody};
@@ -29,8 +30,9 @@ use crate::sys;
 /// Max keys named in a log line; the response lists all.
 const MAX_LOGGED_KEYS: usize = 20;
 
-/// Applies a configuration to a node: completely or, with an error, not at all.
-pub type ApplyFn<C> = Box<dyn Fn(&C) -> Result<(), String> + Send>;
+/// Applies a configuration to a node: completely or, with an error, not at all. Returns
+/// [`ReloadReport::dropped`].
+pub type ApplyFn<C> = Box<dyn Fn(&C) -> Result<Vec<Value>, String> + Send>;
 
 pub struct Reloader<C> {
     file: Option<PathBuf>,
@@ -66,6 +68,9 @@ pub struct ReloadReport {
     /// Keys whose new value takes effect after a restart.
     #[serde(rename = "needs_restart")]
     pub restart: Vec<String>,
+    /// What an edge has purged because of changed sites.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<Value>,
 }
 
 /// Why a reload failed. The previous configuration stays active.
@@ -142,7 +147,12 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
 
     /// Sets the function that applies each reloaded configuration to the node.
     pub fn set_handler(&self, node: impl Fn(&C) -> Result<(), String> + Send + 'static) {
-        self.state().node = Some(Box::new(node));
+        self.set_reporting_handler(Box::new(move |config: &C| node(config).map(|()| Vec::new())));
+    }
+
+    /// Like [`Self::set_handler`], for a node with a cache.
+    pub fn set_reporting_handler(&self, node: ApplyFn<C>) {
+        self.state().node = Some(node);
     }
 
     /// Sets a function that runs after the node has applied a configuration.
@@ -157,7 +167,7 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
     pub fn reload(&self, by: &str) -> Result<ReloadReport, ReloadError> {
         let outcome = self.reload_and_record();
         match &outcome {
-            Ok(ReloadReport { applied, restart }) => {
+            Ok(ReloadReport { applied, restart, .. }) => {
                 info!(target: "event", by, changed = format_keys(applied), "configuration reloaded");
                 if !restart.is_empty() {
                     warn!(target: "event", keys = format_keys(restart), "a restart is needed for changed keys");
@@ -234,12 +244,12 @@ impl<C: Role + Clone + Send + 'static> Reloader<C> {
             )?;
         }
         let apply = state.node.as_ref().ok_or(ReloadError::NotRunning)?;
-        apply(&effective).map_err(ReloadError::Unusable)?;
+        let dropped = apply(&effective).map_err(ReloadError::Unusable)?;
         if let Some(process) = state.process {
             process(&effective);
         }
         state.running = effective;
-        Ok(ReloadReport { applied, restart })
+        Ok(ReloadReport { applied, restart, dropped })
     }
 }
 

@@ -24,6 +24,7 @@
 //! - [`base_url`], [`secret`]: validated values
 //! - [`drift`]: the clock drift that leases allow for
 //! - [`reload`]: the result of a configuration reload; [`upgrade`]: the result of a binary upgrade
+//! - [`site_change`]: what a change of a site purges
 //! - [`problem`]: the body of an error. [`node_problem`]: the problems that a node reports
 //!
 //! It only checks syntax. The control plane decides who may register and whether an edge is alive.
@@ -71,6 +72,7 @@ pub mod secret;
 pub mod seed;
 pub mod selector;
 pub mod series;
+pub mod site_change;
 pub mod site_history;
 pub mod site_purge;
 pub mod steering;

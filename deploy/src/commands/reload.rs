@@ -154,7 +154,7 @@ async fn list_nodes(dir: PathBuf) -> Result<Vec<NodeTarget>, CommandError> {
 }
 
 fn format_result(ReloadResult { node, receipt }: &ReloadResult) -> String {
-    let ReloadReceipt { applied, needs_restart } = receipt;
+    let ReloadReceipt { applied, needs_restart, .. } = receipt;
     let mut lines = match applied.as_slice() {
         [] if needs_restart.is_empty() => format!("{node}: nothing has changed"),
         [] => format!("{node}: no change has taken effect yet"),
@@ -190,7 +190,11 @@ mod tests {
     fn names_what_needs_a_restart() {
         let said = |applied: &[&str], needs: &[&str]| {
             let all = |keys: &[&str]| keys.iter().map(ToString::to_string).collect();
-            let receipt = ReloadReceipt { applied: all(applied), needs_restart: all(needs) };
+            let receipt = ReloadReceipt {
+                applied: all(applied),
+                needs_restart: all(needs),
+                dropped: Vec::new(),
+            };
             format_result(&ReloadResult { node: "e".to_owned(), receipt })
         };
         assert_eq!(said(&[], &[]), "e: nothing has changed");

@@ -38,6 +38,8 @@ pub struct CacheMeta {
     /// The rule's `last_resort` setting when the response arrived; zero if it is not a last-resort
     /// copy.
     pub last_resort: CompactDuration,
+    /// The response qualifies as a last-resort copy, even if no rule asked for one when it arrived.
+    pub is_public: bool,
     /// The header edits of site rules, if any matched.
     pub edits: Option<Box<AppliedEdits>>,
     /// Never written to disk, because the site forbids it or it may be personal.
@@ -65,7 +67,7 @@ impl Hash for CacheMeta {
         let Self { status, lifetime_source, authorized, must_revalidate, no_cache, .. } = self;
         (status, lifetime_source, authorized, must_revalidate, no_cache).hash(state);
         (self.stale_while_revalidate, self.stale_if_error, self.stale_if_disconnected).hash(state);
-        (self.immutable, self.memory_only, self.last_resort).hash(state);
+        (self.immutable, self.memory_only, self.last_resort, self.is_public).hash(state);
         self.vary.names().for_each(|name| name.hash(state));
         self.edits.as_ref().map(|edits| (edits.rule_set, &edits.original)).hash(state);
     }
@@ -87,6 +89,7 @@ mod tests {
             let amended = AppliedEdits { rules: Vec::new(), rule_set: 1, original, browser: None };
             hasher.hash_one(CacheMeta {
                 last_resort: CompactDuration::default(),
+                is_public: false,
                 status: StatusCode::OK,
                 vary: Vary::default(),
                 lifetime_source: LifetimeSource::Expires,

@@ -3,9 +3,14 @@
 
 use std::time::Duration;
 
+use http::HeaderMap;
+
+use crate::freshness::LifetimeSource;
 use crate::policy::Policy;
 use crate::reusable::may_serve_fresh;
-use crate::stored::StoredHead;
+use crate::stale_limits::StaleLimits;
+use crate::stored::{StoredHead, requires_revalidation};
+use crate::targeted::EffectiveDirectives;
 use crate::time::{CompactDuration, Now};
 
 /// Why a client gets no response from upstream.
@@ -31,6 +36,8 @@ pub enum FallbackCause {
 pub struct FallbackConditions<'a> {
     /// Purges may be missing, so being fresh is not enough: the response must allow stale use.
     pub may_miss_purges: bool,
+    /// Returns [`compute_stale_limit`] for the current rules, which may have raised it.
+    pub stale_limit: &'a dyn Fn() -> Duration,
     /// Returns the `last_resort` of the current rules.
     pub last_resort: &'a dyn Fn() -> Duration,
 }
@@ -56,7 +63,10 @@ pub fn permit_fallback<F>(
     let may_be_stale = |limit: CompactDuration| {
         // A client may have requested the revalidation of a fresh response.
         let is_fresh = may_serve_fresh(head, now) && !conditions.may_miss_purges;
-        is_fresh || !head.no_cache && is_within(limit.get().min(policy.stale_max))
+        is_fresh
+            || !head.no_cache
+                && (is_within(limit.get().min(policy.stale_max))
+                    || is_within((conditions.stale_limit)()))
     };
     let is_allowed = match cause {
         FallbackCause::Slow | FallbackCause::ServerError => may_be_stale(head.stale_if_error),
@@ -69,8 +79,30 @@ pub fn permit_fallback<F>(
     if is_allowed {
         return Some(FallbackPermit::Stale);
     }
-    let is_copy = cause != FallbackCause::Slow && head.has_last_resort();
+    let is_copy = cause != FallbackCause::Slow && head.may_be_last_resort();
     (is_copy && is_within((conditions.last_resort)())).then_some(FallbackPermit::LastResort)
+}
+
+/// How long past its lifetime `head` could replace `cause`, had it arrived under `policy`.
+/// `headers` are the origin's. Zero if that cannot be known.
+pub fn compute_stale_limit<F>(
+    head: &StoredHead<F>,
+    headers: &HeaderMap,
+    cause: FallbackCause,
+    policy: &Policy,
+) -> Duration {
+    let directives = EffectiveDirectives::from_headers(headers, policy).directives;
+    // A personal response without a TTL may have been cached only because it had no stale use.
+    let may_be_personal =
+        head.lifetime_source == LifetimeSource::Unspecified && !head.may_be_last_resort();
+    let has_lost_directives = head.must_revalidate && !requires_revalidation(&directives);
+    if head.no_cache || may_be_personal || has_lost_directives {
+        return Duration::ZERO;
+    }
+    let is_failure =
+        head.status.is_server_error() || head.lifetime_source == LifetimeSource::Negative;
+    let limits = StaleLimits::new(is_failure, &directives, policy);
+    if cause == FallbackCause::Disconnected { limits.if_disconnected } else { limits.if_error }
 }
 
 #[cfg(test)]
@@ -106,8 +138,11 @@ mod tests {
             let response = format!("Cache-Control: {directives}\nETag: \"a\"");
             let mut head = store(&response, &policy).unwrap();
             head.last_resort = secs(1).into();
-            let conditions =
-                FallbackConditions { may_miss_purges, last_resort: &|| secs(last_resort) };
+            let conditions = FallbackConditions {
+                may_miss_purges,
+                stale_limit: &Duration::default,
+                last_resort: &|| secs(last_resort),
+            };
             let permit = permit_fallback(&head, failure, conditions, &policy, at(second));
             assert_eq!(permit, want, "{row:?}");
         }

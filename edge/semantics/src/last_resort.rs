@@ -13,6 +13,11 @@ impl<F> StoredHead<F> {
         self.last_resort != CompactDuration::default()
     }
 
+    /// Whether the response is a last-resort copy if the current rules ask for one.
+    pub fn may_be_last_resort(&self) -> bool {
+        self.is_public || self.has_last_resort()
+    }
+
     /// Whether the response is usable only as a last-resort copy: it needs validation, but has no
     /// validator.
     pub fn is_last_resort_only(&self) -> bool {

@@ -131,6 +131,7 @@ impl PersistedHead {
             stale_if_error: from_nanos(self.stale_if_error),
             stale_if_disconnected: from_nanos(self.stale_if_disconnected),
             last_resort: CompactDuration::default(), // callers persist it next to this struct
+            is_public: false,
             edits,
             memory_only: false,
         };
@@ -257,6 +258,7 @@ mod tests {
             .flat_map(|response| [(response, Policy::cdn()), (response, Policy::rfc())])
         {
             let mut head = store(response, &policy).unwrap();
+            head.is_public = false; // not in `PersistedHead`
             for seconds in [0, 30, 100] {
                 assert_eq!(format!("{:?}", after(&head, seconds, &policy)), format!("{head:?}"));
                 head.apply_edits(&amendment);

@@ -79,8 +79,11 @@ mod tests {
     use crate::fixtures::{at, exchange_at, headers, secs, store, store_for};
 
     fn covers(failure: FallbackCause, stored: &StoredHead, policy: &Policy, now: Now) -> bool {
-        let conditions =
-            FallbackConditions { may_miss_purges: false, last_resort: &Duration::default };
+        let conditions = FallbackConditions {
+            may_miss_purges: false,
+            stale_limit: &Duration::default,
+            last_resort: &Duration::default,
+        };
         permit_fallback(stored, failure, conditions, policy, now).is_some()
     }
 
@@ -143,8 +146,11 @@ mod tests {
         ];
         for (policy, response, on_error, disconnected) in rows {
             let stored = store(response, &policy).unwrap();
-            let doubted =
-                FallbackConditions { may_miss_purges: true, last_resort: &Duration::default };
+            let doubted = FallbackConditions {
+                may_miss_purges: true,
+                stale_limit: &Duration::default,
+                last_resort: &Duration::default,
+            };
             let covers =
                 |failure| permit_fallback(&stored, failure, doubted, &policy, at(0)).is_some();
             assert_eq!(covers(FallbackCause::ServerError), on_error, "{response}");

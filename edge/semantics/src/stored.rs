@@ -128,6 +128,7 @@ impl<F> StoredHead<F> {
     /// Requires validation before every use.
     pub fn require_validation(&mut self) {
         self.no_cache = true;
+        self.is_public = false;
         self.stale_while_revalidate = CompactDuration::default();
         self.stale_if_error = CompactDuration::default();
         self.stale_if_disconnected = CompactDuration::default();
@@ -188,6 +189,7 @@ impl DraftHead {
             stale_if_error: stale.if_error.into(),
             stale_if_disconnected: stale.if_disconnected.into(),
             last_resort: CompactDuration::default(),
+            is_public: false,
             edits: None,
             memory_only,
         };
@@ -258,7 +260,7 @@ pub(crate) struct RequestInfo {
 }
 
 /// Whether the directives prohibit stale use in a shared cache (§4.2.4, §5.2.2.10).
-fn requires_revalidation(directives: &CacheControl) -> bool {
+pub(crate) fn requires_revalidation(directives: &CacheControl) -> bool {
     directives.must_revalidate || directives.proxy_revalidate || directives.s_maxage.is_some()
 }
 

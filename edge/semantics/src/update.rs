@@ -63,7 +63,7 @@ impl Update {
             headers,
             vary,
             was_authorized: old.authorized,
-            was_last_resort: old.has_last_resort(),
+            was_last_resort: old.may_be_last_resort(),
             inherits_ttl,
         }
     }

@@ -21,7 +21,7 @@ use crate::lookup::{has_header, list_lines};
 use crate::policy::Policy;
 use crate::storable::{self, NotStorable};
 use crate::stored::{DraftHead, RequestInfo, StoredHead};
-use crate::targeted::EffectiveDirectives;
+use crate::targeted::{DirectiveSource, EffectiveDirectives};
 use crate::update::Update;
 use crate::vary::{Vary, VaryAny};
 
@@ -275,15 +275,17 @@ impl Candidate<'_> {
         }
     }
 
-    /// Marks a public response as a last-resort copy, if a rule enables `last_resort`.
+    /// Marks a public response, and makes it a last-resort copy if a rule enables `last_resort`.
     fn allow_last_resort(&self, head: &mut DraftHead) -> Result<(), NotStorable> {
-        let Self { request: Request { identity, .. }, response, policy, .. } = *self;
-        let Some(limit) = policy.overrides.last_resort.filter(|limit| !limit.is_zero()) else {
-            return Ok(());
-        };
+        let Self { request: Request { identity, .. }, response, effective, policy, .. } = *self;
+        let limit = policy.overrides.last_resort;
         // `Cache-Control` applies here even if a rule or `CDN-Cache-Control` overrides it for caching.
-        let directives = CacheControl::from_headers(response.headers);
-        if matches!(self.source, Source::ErrorPage)
+        let is_overridden =
+            effective.source != DirectiveSource::CacheControl || policy.overrides.lift_restrictions;
+        let original = is_overridden.then(|| CacheControl::from_headers(response.headers));
+        let directives = original.as_ref().unwrap_or(&effective.directives);
+        if limit.is_some_and(|limit| limit.is_zero())
+            || matches!(self.source, Source::ErrorPage | Source::CacheApi)
             || !last_resort::is_last_resort_status(response.status)
             || directives.no_store
             || directives.private.is_unqualified()
@@ -297,7 +299,11 @@ impl Candidate<'_> {
             || directives.s_maxage.is_some()
             || matches!(self.source, Source::Update(update) if update.was_last_resort);
         match identity.find_rejection().filter(|_| !is_public) {
-            None => head.last_resort = limit.into(),
+            None => {
+                head.is_public = true;
+                head.last_resort = limit.unwrap_or_default().into();
+            }
+            Some(_) if limit.is_none() => {}
             // This response would replace the public copy, and never be a hit.
             Some(reason) if head.no_cache || head.lifetime.get().is_zero() => return Err(reason),
             Some(_) => {}

@@ -359,7 +359,8 @@ pub(super) mod tests {
         fields.insert("cache-control", "max-age=3600".parse().unwrap());
         fields.insert("etag", "\"a\"".parse().unwrap());
         surrogate.insert("surrogate-key", "red blue".parse().unwrap());
-        let head = judge_page(&HeaderMap::new(), &fields, now);
+        let mut head = judge_page(&HeaderMap::new(), &fields, now);
+        head.is_public = false; // not in version 1
         let mark = PurgeMark::new(0, hash_labels(epochs, || key.resource(), &surrogate, &head));
         CacheObject::new(&key, &head, &surrogate, body, mark)
     }

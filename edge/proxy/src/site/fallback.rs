@@ -43,6 +43,7 @@ impl Fallback {
         }
         let conditions = FallbackConditions {
             may_miss_purges: loss == Some(ControlLoss::Revalidate),
+            stale_limit: &Duration::default,
             last_resort: &|| find_last_resort_limit(site, matched, stored),
         };
         let permit = permit_fallback(stored.head(), failure, conditions, &site.policy, now)?;
