@@ -12,6 +12,8 @@ use crate::units::HumanDuration;
 pub struct Purge {
     /// Maximum number of purge selectors (URLs, prefixes, tags, hosts). Beyond it, the oldest are
     /// merged into a purge of their site, or of everything, which causes additional misses.
+    /// Invalidations by POST and other unsafe methods are counted separately: at half of this
+    /// number, the edge removes their responses from memory and disk, and then forgets them.
     /// Range: 1000 to 100000000.
     pub max_selectors: NonZeroU32,
     /// Number of purge IDs that are remembered, so that a repeated purge is not applied twice.

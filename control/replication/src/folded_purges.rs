@@ -161,6 +161,7 @@ impl FoldedPurges {
             selectors: vec![target.selector.clone()],
             soft: target.soft,
             site: target.site.clone(),
+            seq: None,
         };
         let newer = self.by_seq.iter().filter(|(at, _)| *at > seq);
         (seq >= self.floor).then(|| newer.map(|(_, target)| item(target)).collect())
@@ -304,8 +305,12 @@ mod tests {
         let mut folded = FoldedPurges::default();
         folded.fold(&operation(1, false), 1, 10);
         folded.fold(&operation(2, false), 2, 10);
-        let tag =
-            |n| SnapItem { selectors: operation(n, false).selectors, soft: false, site: None };
+        let tag = |n| SnapItem {
+            selectors: operation(n, false).selectors,
+            soft: false,
+            site: None,
+            seq: None,
+        };
         assert_eq!(folded.purged_after(1), Some(vec![tag(2)]));
         folded.fold(&operation(1, false), 3, 10); // again: only the newest entry counts
         assert_eq!(folded.purged_after(2), Some(vec![tag(1)]));

@@ -402,7 +402,7 @@ impl StreamWriter {
     fn write_reset(&mut self, edge_cursor: &Cursor, out: &mut Vec<u8>) {
         self.write_sites(edge_cursor, out); // keeps the edge's cursor until the snapshot ends
         let cursor = self.broadcaster.store.cursor(self.sent_seq);
-        Frame::SnapBegin { cursor: cursor.clone(), purge_all: true }.write(out);
+        Frame::SnapBegin { cursor: cursor.clone(), purge_all: true, restored: false }.write(out);
         Frame::SnapEnd { cursor }.write(out);
         self.reported = Some(self.sent_seq);
     }
@@ -455,7 +455,7 @@ impl StreamWriter {
         self.write_sites(&edge_cursor, &mut out);
         let cursor = self.broadcaster.store.cursor(seq);
         let purge_all = items.is_none();
-        Frame::SnapBegin { cursor: cursor.clone(), purge_all }.write(&mut out);
+        Frame::SnapBegin { cursor: cursor.clone(), purge_all, restored: false }.write(&mut out);
         self.broadcaster.metrics.snapshots.inc();
         for batch in items.unwrap_or_default().chunks(PAGE_SIZE) {
             for item in batch {

@@ -118,7 +118,7 @@ async fn only_the_edge_itself_may_follow_and_acknowledge() {
 /// The snapshot at the start of a stream, and the frames after it.
 async fn snapshot(stream: &mut Listening) -> (bool, Vec<String>, Vec<Frame>) {
     let begin = stream.news().await;
-    let Frame::SnapBegin { cursor: to, purge_all } = begin else { panic!("{begin:?}") };
+    let Frame::SnapBegin { cursor: to, purge_all, .. } = begin else { panic!("{begin:?}") };
     let mut items = Vec::new();
     loop {
         match stream.news().await {

@@ -41,8 +41,11 @@ pub enum Frame {
     SnapBegin {
         /// The cursor after the snapshot.
         cursor: Cursor,
-        /// The edge must drop all cached responses.
+        /// The edge must drop all cached responses, unless it understands `restored`.
         purge_all: bool,
+        /// The edge's cursor belongs to another log, whose last purges may be lost. The snapshot has
+        /// all purges of this log, so the edge may keep the other responses as unconfirmed.
+        restored: bool,
     },
     /// Purges of a snapshot, older than its cursor.
     SnapItem(SnapItem),
@@ -113,6 +116,9 @@ pub struct SnapItem {
     /// The name of the site that its tags are limited to. Older edges ignore it, and purge more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    /// After a restore: the purges are at or before this entry of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seq: Option<u64>,
 }
 
 /// Why a stream ends.
@@ -174,6 +180,8 @@ struct Versioned<T> {
 struct SnapBeginData {
     cursor: Cursor,
     purge_all: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -208,10 +216,13 @@ impl Frame {
                 write_event(out, "hello", None, &Versioned { version: VERSION, hello })
             }
             Self::Lineage(lineage) => write_event(out, "lineage", None, lineage),
-            Self::SnapBegin { cursor, purge_all } => {
-                let cursor = cursor.clone();
-                let purge_all = *purge_all;
-                write_event(out, "snap-begin", None, &SnapBeginData { cursor, purge_all });
+            Self::SnapBegin { cursor, purge_all, restored } => {
+                let data = SnapBeginData {
+                    cursor: cursor.clone(),
+                    purge_all: *purge_all,
+                    restored: *restored,
+                };
+                write_event(out, "snap-begin", None, &data);
             }
             Self::SnapItem(item) => write_event(out, "snap-item", None, item),
             Self::SnapEnd { cursor } => write_event(out, "snap-end", Some(cursor), &EmptyData {}),
@@ -334,8 +345,8 @@ fn parse_frame(text: &str) -> Result<Option<Frame>, WireError> {
         "hello" => Frame::Hello(parse_hello(&data)?),
         "lineage" => Frame::Lineage(parse_json(event, &data)?),
         "snap-begin" => {
-            let SnapBeginData { cursor, purge_all } = parse_json(event, &data)?;
-            Frame::SnapBegin { cursor, purge_all }
+            let SnapBeginData { cursor, purge_all, restored } = parse_json(event, &data)?;
+            Frame::SnapBegin { cursor, purge_all, restored }
         }
         "snap-item" => Frame::SnapItem(parse_json(event, &data)?),
         "snap-end" => Frame::SnapEnd { cursor: cursor()? },

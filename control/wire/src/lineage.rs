@@ -30,8 +30,27 @@ impl Lineage {
         ours.covers(theirs).or_else(|| Some(self.find_seq(ours)? >= self.find_seq(theirs)?))
     }
 
+    /// The number of leading entries that this history shares with the one up to `cursor`, whose
+    /// lineage is `theirs`.
+    pub fn count_shared(&self, cursor: &Cursor, theirs: &Self) -> u64 {
+        let Some(CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) }) =
+            cursor.decode()
+        else {
+            return 0;
+        };
+        if cluster != self.cluster {
+            return 0;
+        }
+        let mut ends = vec![(incarnation, seq)];
+        if theirs.find_seq(cursor).is_some() {
+            ends.extend(theirs.ends.iter().map(|(id, end)| (*id, seq.min(*end))));
+        }
+        let shared = ends.into_iter().filter_map(|(id, end)| Some(end.min(*self.ends.get(&id)?)));
+        shared.max().unwrap_or(0)
+    }
+
     /// The entry that `cursor` names, if it belongs to this history.
-    fn find_seq(&self, cursor: &Cursor) -> Option<u64> {
+    pub fn find_seq(&self, cursor: &Cursor) -> Option<u64> {
         let CursorData { cluster, incarnation, at: CursorPosition::Seq(seq) } = cursor.decode()?
         else {
             return None;

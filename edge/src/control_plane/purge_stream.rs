@@ -381,7 +381,7 @@ impl ChangeStream {
                 edge.cursors.set_lineage(lineage);
             }
             // The log no longer reaches back to this edge, so a summary replaces its purges.
-            Frame::SnapBegin { purge_all, cursor } => {
+            Frame::SnapBegin { purge_all, cursor, .. } => {
                 edge.cursors.begin_snapshot(&cursor, edge.epochs.current(), purge_all);
                 edge.purger.counters.snapshots.fetch_add(1, Ordering::Relaxed);
                 if purge_all {

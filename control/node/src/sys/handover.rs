@@ -9,8 +9,11 @@
 //! 3. The new one reaches [`Step::OldStopped`]. Once it has the current state, it reaches
 //!    [`Step::Accepting`].
 //! 4. The old one finishes its requests in flight, and exits. Only now does the new one reach
-//!    [`Step::OldExited`], and may use what two processes cannot share: the disk, and the datagrams
-//!    of QUIC connections.
+//!    [`Step::OldExited`], and may use what two processes cannot share: the datagrams of QUIC
+//!    connections.
+//!
+//! From the start, the two also have a link for whatever else their role passes on, such as an edge's
+//! disk ([`take_predecessor_link`], [`wait_for_successor_link`]). Releases up to 0.4.0 have none.
 //!
 //! # Invariants
 //! - In a process that replaces none, nothing here waits.
@@ -20,11 +23,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, OnceLock};
 
 use parking_lot::Mutex;
 use socket2::{SockRef, Type};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -40,6 +45,10 @@ static TAKEOVER: OnceLock<Takeover> = OnceLock::new();
 static REPLACED: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
 /// Tracks the tasks that announce this node.
 static ANNOUNCERS: LazyLock<TaskTracker> = LazyLock::new(TaskTracker::new);
+/// The links to the old and to the new process, until the role takes them.
+static PREDECESSOR_LINK: Mutex<Option<UnixStream>> = Mutex::new(None);
+static SUCCESSOR_LINK: Mutex<Option<UnixStream>> = Mutex::new(None);
+static SUCCESSOR_LINKED: Notify = Notify::const_new();
 
 /// The progress of a new process that replaces an old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +161,33 @@ pub fn inherit(sockets: Vec<OwnedFd>) -> io::Result<()> {
     let sockets = Mutex::new(Inherited::from_fds(sockets)?);
     let takeover = Takeover { sockets, ..Takeover::default() };
     TAKEOVER.set(takeover).map_err(|_set| io::ErrorKind::AlreadyExists.into())
+}
+
+/// Sets the link to the process that this one replaces.
+pub fn set_predecessor_link(link: UnixStream) {
+    *PREDECESSOR_LINK.lock() = Some(link);
+}
+
+/// Takes the link to the process that this one replaces, if that supports one.
+pub fn take_predecessor_link() -> Option<UnixStream> {
+    PREDECESSOR_LINK.lock().take()
+}
+
+/// Sets the link to a new process, which may still fail to start.
+pub fn set_successor_link(link: UnixStream) {
+    *SUCCESSOR_LINK.lock() = Some(link);
+    SUCCESSOR_LINKED.notify_one();
+}
+
+/// Takes the link to the next process that tries to replace this one. Cancel-safe.
+pub async fn wait_for_successor_link() -> UnixStream {
+    loop {
+        let link = SUCCESSOR_LINK.lock().take();
+        if let Some(link) = link {
+            return link;
+        }
+        SUCCESSOR_LINKED.notified().await;
+    }
 }
 
 /// Whether this process replaces another one.

@@ -36,7 +36,7 @@ fn golden() -> Vec<(Frame, &'static str)> {
         low_water: Position::from_seq(17),
         heartbeat_ms: 250,
     };
-    let item = SnapItem { selectors: vec![Selector::All], soft: true, site: None };
+    let item = SnapItem { selectors: vec![Selector::All], soft: true, site: None, seq: None };
     let alternatives = vec!["control-2".parse().unwrap()];
     let bye = Bye { reason: ByeReason::Slow, retry_after_ms: 50, alternatives };
     let set = |value| Frame::Config { cursor: cursor("c4"), key: "site/shop".into(), value };
@@ -52,7 +52,7 @@ fn golden() -> Vec<(Frame, &'static str)> {
              \"current\":3,\"ends\":{\"2\":9}}\n\n",
         ),
         (
-            Frame::SnapBegin { cursor: cursor("c1"), purge_all: true },
+            Frame::SnapBegin { cursor: cursor("c1"), purge_all: true, restored: false },
             "event: snap-begin\ndata: {\"cursor\":\"c1\",\"purge_all\":true}\n\n",
         ),
         (

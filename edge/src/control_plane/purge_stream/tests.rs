@@ -123,7 +123,7 @@ fn drops_everything_for_another_history() {
     begun(folder.path());
     let stream = start(folder.path(), "");
     stream.hear([
-        Frame::SnapBegin { cursor: cursor(9), purge_all: true },
+        Frame::SnapBegin { cursor: cursor(9), purge_all: true, restored: false },
         Frame::SnapEnd { cursor: cursor(9) },
     ]);
     assert_eq!((stream.dropped_all(), stream.cursor()), (1, Some(cursor(9))));

@@ -141,7 +141,7 @@ fn a_tag_of_one_site_is_never_purged_in_others() {
         operation: serde_json::from_value(limited(site)).unwrap(),
     };
     let item = Frame::SnapItem(serde_json::from_value(limited("a")).unwrap());
-    let begin = Frame::SnapBegin { cursor: cursor(3), purge_all: false };
+    let begin = Frame::SnapBegin { cursor: cursor(3), purge_all: false, restored: false };
     for (case, site, frames) in [
         ("behind a change", "a", vec![put(2, "b", "b"), op("a")]),
         ("behind its own site", "b", vec![put(2, "b", "b"), op("b")]),
