@@ -539,7 +539,7 @@ impl Upstream {
         check_range(&at.key("max_queue"), self.max_queue, NonZeroU32::MIN, max, errors);
     }
 
-    /// Checks `total_timeout` against the connect and first-byte timeouts. Its default adapts to
+    /// Checks `total_timeout` against the timeouts that it includes. Its default adapts to
     /// them, so only an explicit value can conflict.
     fn check_total(&self, at: &KeyPath<'_>, max: HumanDuration, errors: &mut Vec<Violation>) {
         let Some(total) = self.total_timeout else { return };
@@ -548,7 +548,9 @@ impl Upstream {
             FirstByte::Fixed(time) => ("first_byte_timeout", time),
             FirstByte::Adaptive => ("adaptive.ceiling", self.adaptive.ceiling),
         };
-        for (part, limit) in [("connect_timeout", self.connect_timeout), first_byte] {
+        let wait = self.retry.wait_for_restart.map(|wait| ("retry.wait_for_restart", wait));
+        let parts = [("connect_timeout", self.connect_timeout), first_byte];
+        for (part, limit) in parts.into_iter().chain(wait) {
             if total < limit {
                 let rule = format!("must be at least {part} = \"{limit}\"");
                 let violation = at.key("total_timeout").invalid(&total, rule);

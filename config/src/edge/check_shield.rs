@@ -65,6 +65,14 @@ impl Shield {
                 let rule = "has [origin.s3], which is for origins: a shield signs with its own key";
                 errors.push(entry.invalid(name, rule).with(&at.key("origin")));
             }
+            if edge
+                .origin
+                .iter()
+                .any(|origin| origin.name == *name && origin.retry.wait_for_restart.is_some())
+            {
+                let rule = "has retry.wait_for_restart, which is for origins: a shield is skipped";
+                errors.push(entry.invalid(name, rule).with(&at.key("origin")));
+            }
             self.check_not_origin(edge, name, &entry, at, errors);
         }
     }

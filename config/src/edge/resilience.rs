@@ -130,6 +130,14 @@ pub struct Retry {
     /// The period of the retry budget.
     /// Range: 10ms to 1h.
     pub budget_window: HumanDuration,
+    /// How long a request without a stale response waits for an origin that refuses connections,
+    /// if no other origin takes it. Nothing was sent, so a POST waits too. At most `max_queue`
+    /// requests wait. The time counts towards `total_timeout`, and must not be longer.
+    /// Range: 0s to 1m.
+    /// Default: `"0s"`.
+    /// Example: `"10s"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_for_restart: Option<HumanDuration>,
 }
 
 impl Default for Retry {
@@ -144,6 +152,7 @@ impl Default for Retry {
             budget_share: Ratio::new(0.2),
             budget_floor: 1.0,
             budget_window: HumanDuration::secs(10),
+            wait_for_restart: None,
         }
     }
 }
@@ -157,6 +166,15 @@ impl Retry {
         check_not_below(at, "pause_max", self.pause_max, "pause", self.pause, errors);
         check_range(&at.key("budget_floor"), self.budget_floor, 0.0, 1_000_000.0, errors);
         check_timeout(&at.key("budget_window"), self.budget_window, HOUR, errors);
+        if let Some(wait) = self.wait_for_restart {
+            check_range(
+                &at.key("wait_for_restart"),
+                wait,
+                HumanDuration::millis(0),
+                MINUTE,
+                errors,
+            );
+        }
     }
 }
 
@@ -171,7 +189,8 @@ pub struct Breaker {
     pub enabled: Option<bool>,
     /// The breaker opens after this many consecutive failures. 0 turns this off.
     pub consecutive_failures: u32,
-    /// The period over which requests are counted.
+    /// The period over which requests are counted. An origin that goes down within this time after
+    /// a restart is flapping: its next return does not end the cool-down.
     /// Range: 10ms to 1h.
     pub window: HumanDuration,
     /// Minimum number of requests in `window` before `failure_share` and `slow_share` apply.
@@ -203,6 +222,7 @@ pub struct Breaker {
     /// Range: 10ms to 1h.
     pub probe_timeout: HumanDuration,
     /// After the breaker closes, the fraction of admitted requests grows to 1 over this time.
+    /// After a restart of the origin, 128 concurrent requests are admitted in addition.
     /// Range: 0s to 1h.
     pub ramp_up: HumanDuration,
 }

@@ -29,9 +29,10 @@ pub enum FetchError {
     /// The TLS handshake failed.
     #[error("TLS with {upstream} failed: {source}")]
     TlsHandshake { upstream: String, source: HandshakeError },
-    /// The connection closed before the response head arrived.
+    /// The connection or stream closed before the response head arrived. `is_unprocessed`: the next
+    /// hop has certainly not taken the request.
     #[error("{upstream} closed the connection before it answered")]
-    ConnectionTerminated { upstream: String, source: io::Error },
+    ConnectionTerminated { upstream: String, source: io::Error, is_unprocessed: bool },
     /// The next hop stopped reading the request for longer than the limit.
     #[error("{upstream} did not read the request for {limit:?}")]
     ConnectionWriteTimeout { upstream: String, limit: Duration },
@@ -313,7 +314,7 @@ impl FetchError {
         matches!(self, Self::RequestTooLarge { .. } | Self::HttpRequestError { .. })
     }
 
-    /// Whether the next hop certainly received nothing, so that the request can go to another one.
+    /// Whether the next hop certainly processed nothing, so that the request can go to another one.
     pub const fn nothing_was_sent(&self) -> bool {
         matches!(
             self,
@@ -321,6 +322,7 @@ impl FetchError {
                 | Self::ConnectionRefused { .. }
                 | Self::DnsError { .. }
                 | Self::TlsHandshake { .. }
+                | Self::ConnectionTerminated { is_unprocessed: true, .. }
                 | Self::ConnectionLimitReached { .. }
                 | Self::DestinationUnavailable { .. }
                 | Self::SiteMismatch { .. }

@@ -124,7 +124,11 @@ async fn handshake_http2(
     stream: Stream,
 ) -> Result<Http2Connection, FetchError> {
     let name = || upstream.name.clone();
-    let terminated = |source| FetchError::ConnectionTerminated { upstream: name(), source };
+    let terminated = |source| FetchError::ConnectionTerminated {
+        upstream: name(),
+        source,
+        is_unprocessed: true,
+    };
     // Without this timeout, all requests of this core would keep waiting on the connection if the
     // origin's machine vanishes.
     if let Some(socket) = stream.tcp() {

@@ -435,7 +435,11 @@ async fn back_off(upstream: &Upstream, deadline: Deadline, backoff: &mut Duratio
 /// The error for a request that the origin refuses to process.
 fn refused_stream_error(upstream: &Upstream) -> FetchError {
     let source = io::Error::new(io::ErrorKind::ConnectionRefused, "it refuses new streams");
-    FetchError::ConnectionTerminated { upstream: upstream.name.clone(), source }
+    FetchError::ConnectionTerminated {
+        upstream: upstream.name.clone(),
+        source,
+        is_unprocessed: false,
+    }
 }
 
 /// The error for a request without a response over HTTP/2.
@@ -497,7 +501,7 @@ pub(crate) fn map_exchange_error(upstream: &Upstream, exchange_error: ExchangeEr
     match exchange_error {
         ExchangeError::Closed(source) => match HandshakeError::from_late_alert(&source) {
             Some(source) => FetchError::TlsHandshake { upstream, source },
-            None => FetchError::ConnectionTerminated { upstream, source },
+            None => FetchError::ConnectionTerminated { upstream, source, is_unprocessed: false },
         },
         ExchangeError::Tls(source) => FetchError::TlsHandshake { upstream, source },
         ExchangeError::WriteTimeout(limit) => {

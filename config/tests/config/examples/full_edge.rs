@@ -178,7 +178,11 @@ pub(crate) fn full_upstream() -> Upstream {
         deadline_header: Some("f".to_owned()),
         h2c: false,
         adaptive: Adaptive::default(),
-        retry: Retry { enabled: Some(true), ..Retry::default() },
+        retry: Retry {
+            enabled: Some(true),
+            wait_for_restart: Some(HumanDuration::secs(1)),
+            ..Retry::default()
+        },
         breaker: Breaker { enabled: Some(true), ..Breaker::default() },
         health: resilience::Health {
             path: Some("/".to_owned()),

@@ -279,6 +279,11 @@ fn checks_deadlines_of_origins() {
         &[
             // A limit that is not set yields to one that is.
             ("origin[0].total_timeout = '2s'", ""),
+            ("origin[0].retry.wait_for_restart = '61s'", "must be at most 1m"),
+            (
+                "origin[0].total_timeout = '9s' & origin[0].retry.wait_for_restart = '10s'",
+                "origin[0].total_timeout = '9s': must be at least retry.wait_for_restart = '10s'",
+            ),
             ("origin[0].first_byte_timeout = '1h'", ""),
             ("origin[0].total_timeout = '15s' & origin[0].first_byte_timeout = '15s'", ""),
             (

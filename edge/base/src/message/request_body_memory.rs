@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct BodyMemory {
     free: Arc<Semaphore>,
     limit: usize,
@@ -34,6 +34,14 @@ impl BodyMemory {
         let bytes = u32::try_from(bytes).ok()?;
         let permit = Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()?;
         Some(BodyReservation { _permit: Arc::new(permit) })
+    }
+
+    /// Reserves `bytes` for a copy that is rarely needed, if half of the memory stays free.
+    pub fn try_reserve_spare(&self, bytes: u64) -> Option<BodyReservation> {
+        if self.used().saturating_add(bytes) > self.limit as u64 / 2 {
+            return None;
+        }
+        self.try_reserve(bytes)
     }
 
     pub fn used(&self) -> u64 {

@@ -33,7 +33,7 @@ pub fn limit_unsent(stream: &TcpStream) {
 }
 
 /// Has the kernel close `stream` when sent data stays unacknowledged for `limit`. Otherwise it
-/// would retransmit for a quarter of an hour.
+/// would retransmit for a quarter of an hour, which a `limit` of zero restores.
 #[cfg(not(feature = "simulation"))]
 pub fn set_ack_timeout(stream: &TcpStream, limit: Duration) {
     if let Err(error) = platform::set_ack_timeout(stream, limit) {

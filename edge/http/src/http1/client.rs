@@ -20,7 +20,7 @@ use http::{Method, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use memchr::memchr;
 use meridian_control_node::stream::Stream;
-use meridian_control_node::sys::lock_receive_buffer;
+use meridian_control_node::sys::{TcpStream, lock_receive_buffer};
 use meridian_control_tls::handshake::HandshakeError;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf, ReadHalf, split,
@@ -63,12 +63,16 @@ pub struct ClientConnection<B> {
     /// Decodes the unread part of the response body.
     decoder: BodyDecoder,
     must_close: bool,
+    /// Why the request could not be written. The socket reports an error only once.
+    write_error: Option<io::ErrorKind>,
     buffers: BufferMode,
     limits: HeadLimits,
     opened_at: Instant,
     /// When the last response began. The server's keep-alive timer cannot have started before it
     /// sent that, however long the body then waited in buffers.
     pub(crate) answered_at: Instant,
+    /// The socket's timeout for unacknowledged data; zero: that of the system.
+    ack_timeout: Duration,
 }
 
 /// How much of a body is buffered.
@@ -120,10 +124,12 @@ impl<B> ClientConnection<B> {
             is_head: false,
             decoder: BodyDecoder::Length(0),
             must_close: false,
+            write_error: None,
             buffers: BufferMode::Large,
             limits,
             opened_at: now,
             answered_at: now,
+            ack_timeout: Duration::ZERO,
         })
     }
 
@@ -135,6 +141,21 @@ impl<B> ClientConnection<B> {
     /// Records that a response head arrived `now`.
     pub const fn mark_answered(&mut self, now: Instant) {
         self.answered_at = now;
+    }
+
+    /// Sets the socket's timeout for unacknowledged data with `set`, unless it is `limit` already.
+    pub fn update_ack_timeout(&mut self, limit: Duration, set: fn(&TcpStream, Duration)) {
+        if std::mem::replace(&mut self.ack_timeout, limit) != limit
+            && let Io::Duplex(stream) = &self.stream
+            && let Some(socket) = stream.tcp()
+        {
+            set(socket, limit);
+        }
+    }
+
+    /// Whether the last response has ruled out another request.
+    pub const fn is_closing(&self) -> bool {
+        self.must_close
     }
 
     /// Whether the connection uses TLS.
@@ -186,7 +207,16 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
     pub fn spawn_upload(mut self: Box<Self>, tasks: &TaskTracker, limit: Duration) -> Box<Self> {
         let Some(mut outgoing) = self.outgoing.take() else { return self };
         let Self {
-            stream, buffer, is_head, decoder, buffers, limits, opened_at, answered_at, ..
+            stream,
+            buffer,
+            is_head,
+            decoder,
+            buffers,
+            limits,
+            opened_at,
+            answered_at,
+            ack_timeout,
+            ..
         } = *self;
         let stream = match stream {
             Io::Duplex(stream) => {
@@ -219,10 +249,12 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             is_head,
             decoder,
             must_close,
+            write_error: None,
             buffers,
             limits,
             opened_at,
             answered_at,
+            ack_timeout,
         })
     }
 
@@ -267,9 +299,10 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         self.outgoing = Some(MessageWriter::new(head, body, trailers));
     }
 
-    /// Whether no byte of the request has been sent yet.
+    /// Whether certainly no byte of the request has been sent. A TLS write can fail after it has sent
+    /// some records.
     pub fn is_unsent(&self) -> bool {
-        self.outgoing.as_ref().is_some_and(|outgoing| outgoing.written() == 0)
+        !self.is_tls() && self.outgoing.as_ref().is_some_and(|outgoing| outgoing.written() == 0)
     }
 
     /// Sends the request to its end, or until an early response arrives, which is returned. `limit`
@@ -312,7 +345,8 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
             let read = ready!(Pin::new(&mut self.stream).poll_read(context, &mut buf));
             read.map_err(ClientError::Closed)?;
             if buf.filled().is_empty() {
-                return Poll::Ready(Err(ClientError::Closed(io::ErrorKind::UnexpectedEof.into())));
+                let kind = self.write_error.unwrap_or(io::ErrorKind::UnexpectedEof);
+                return Poll::Ready(Err(ClientError::Closed(kind.into())));
             }
             if let Some(response) = self.parse_heads(buf.filled(), interims)? {
                 return Poll::Ready(Ok(response));
@@ -398,7 +432,9 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ClientConnection<B> {
         match outgoing.poll_write(stream, context) {
             Poll::Pending => {}
             Poll::Ready(Ok(())) => self.outgoing = None,
-            Poll::Ready(Err(SendError::Io(_))) => {}
+            Poll::Ready(Err(SendError::Io(error))) => {
+                self.write_error.get_or_insert(error.kind());
+            }
             Poll::Ready(Err(SendError::Body(error))) => return Err(error),
         }
         Ok(())

@@ -200,6 +200,15 @@ impl<B> Pools<B> {
         self.cores.iter().for_each(|pool| pool.lock().reap(now));
     }
 
+    /// Closes all idle connections.
+    pub fn clear(&self) {
+        for pool in &self.cores {
+            let mut pool = pool.lock();
+            pool.used.connections.clear();
+            pool.spare.connections.clear();
+        }
+    }
+
     /// The number of idle connections.
     pub fn idle_count(&self) -> usize {
         self.cores.iter().map(|pool| pool.lock().count()).sum()
