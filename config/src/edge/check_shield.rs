@@ -90,6 +90,14 @@ impl Shield {
             let rule = "cannot be combined with nodes: a shield has no shields of its own";
             errors.push(here.key("announce").invalid(&true, rule).with(&here.key("nodes")));
         }
+        if let Some(timeout) = self.handover_timeout {
+            let key = here.key("handover_timeout");
+            check_range(&key, timeout, HumanDuration::secs(0), HumanDuration::secs(3_600), errors);
+            if !self.is_listed() && !timeout.get().is_zero() {
+                errors
+                    .push(key.invalid(&timeout, "has no effect without region_cache or announce"));
+            }
+        }
         let key = here.key("peer_url");
         match &self.peer_url {
             Some(url) if self.is_listed() => {

@@ -60,12 +60,28 @@ pub struct Shield {
     /// Range: 16 to 10000000.
     #[serde(default = "default_max_cursors")]
     pub max_cursors: NonZeroU32,
+    /// How long a stopping edge stays to move its cache to the other members of its region cache,
+    /// or to the other announced shields. `accept.drain_timeout` starts after that. With `"0s"`,
+    /// this edge neither sends nor receives cached responses when owners change.
+    /// Range: 0s to 1h.
+    /// Default: `"20s"` with `region_cache` or `announce`.
+    /// Example: `"20s"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover_timeout: Option<HumanDuration>,
 }
 
 impl Shield {
     /// Whether the control plane lists this edge for other edges.
     pub const fn is_listed(&self) -> bool {
         self.region_cache || self.announce
+    }
+
+    /// `handover_timeout` or its default; zero if this edge takes no part in handovers.
+    pub fn effective_handover_timeout(&self) -> HumanDuration {
+        if !self.is_listed() {
+            return HumanDuration::secs(0);
+        }
+        self.handover_timeout.unwrap_or(HumanDuration::secs(20))
     }
 
     /// `peer_url`, or its default for an edge with this `listen` and `admin_url`. `None` if neither

@@ -111,9 +111,7 @@ impl EdgeRegistry {
         let registers = config.registers(DRAINED_PREFIX);
         let drained: BTreeSet<&str> =
             registers.iter().filter_map(|(key, _)| key.strip_prefix(DRAINED_PREFIX)).collect();
-        let directory = Arc::new(PeerDirectory::new(
-            self.table().list_serving(now).filter(|edge| !drained.contains(edge.name.as_str())),
-        ));
+        let directory = Arc::new(PeerDirectory::new(self.table().list_serving(now), &drained));
         *self.directory.lock() = Some((Arc::clone(&directory), now + DIRECTORY_TTL));
         directory
     }

@@ -84,8 +84,9 @@ async fn a_pong_has_the_etag_and_only_the_edge_gets_the_list() {
     let plain = register_silent(control, &registration("nrt-1", "nrt")).await;
     let edge = register_silent(control, &listed("fra-1", "region_cache")).await;
     let etag = wait_for_names(control, &edge, "fra-1/").await;
-    let want =
-        json!({"peers": [{"name": "fra-1", "url": "http://fra-1.internal:80"}], "shields": []});
+    let members = json!([{"name": "fra-1", "url": "http://fra-1.internal:80"}]);
+    let groups = json!([{"owners": members, "drained": []}]);
+    let want = json!({"peers": members, "shields": [], "groups": groups});
     assert_eq!(request_peers(control, &edge).send().await.json(), want);
     assert_eq!(replica.edge("fra-1").await.unwrap()["peer_url"], "http://fra-1.internal:80");
     let pong = ping(control, "fra-1", &edge.secret, 100).send().await.json();

@@ -22,6 +22,19 @@ pub struct PeerList {
     /// The shields of the cluster, sorted by name. Empty for an edge that is a shield itself.
     #[serde(default)]
     pub shields: Vec<Peer>,
+    /// The edges with which it exchanges cached responses when owners change: one group for its
+    /// region cache, and one if it is a shield.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<PeerGroup>,
+}
+
+/// Edges that divide all URLs among themselves.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PeerGroup {
+    /// The edges that own URLs, sorted by name.
+    pub owners: Vec<Peer>,
+    /// The edges that are healthy but drained. They own no URL, and may still have responses.
+    pub drained: Vec<Peer>,
 }
 
 /// An edge that other edges fetch from.

@@ -44,6 +44,10 @@ pub struct CacheMeta {
     pub edits: Option<Box<AppliedEdits>>,
     /// Never written to disk, because the site forbids it or it may be personal.
     pub memory_only: bool,
+    /// It may be for one client, so it never moves to another edge.
+    pub is_personal: bool,
+    /// A copy of the response at the URL's owner, which may have newer knowledge.
+    pub is_hot_copy: bool,
 }
 
 impl CacheMeta {
@@ -102,6 +106,8 @@ mod tests {
                 stale_if_disconnected: CompactDuration::default(),
                 edits: Some(Box::new(amended)),
                 memory_only: false,
+                is_personal: false,
+                is_hot_copy: false,
             })
         };
         assert_eq!(hash("0"), hash("0"));

@@ -134,6 +134,8 @@ impl PersistedHead {
             is_public: false,
             edits,
             memory_only: false,
+            is_personal: false,
+            is_hot_copy: false,
         };
         Some(StoredHead {
             headers,

@@ -173,10 +173,8 @@ impl DraftHead {
         let stale = StaleLimits::new(is_failure, directives, policy);
         let changed = headers_to_store(response.headers, directives, date);
         let headers = changed.as_ref().unwrap_or(response.headers);
-        let memory_only = policy.overrides.memory_only
-            || request.authorized
-            || request.vary.has_credential()
-            || has_header(headers, &SET_COOKIE);
+        let is_personal =
+            request.authorized || request.vary.has_credential() || has_header(headers, &SET_COOKIE);
         let meta = CacheMeta {
             status: response.status,
             vary: request.vary,
@@ -191,7 +189,9 @@ impl DraftHead {
             last_resort: CompactDuration::default(),
             is_public: false,
             edits: None,
-            memory_only,
+            memory_only: is_personal || policy.overrides.memory_only,
+            is_personal,
+            is_hot_copy: false,
         };
         Self {
             validators: Validators::with_date(headers, Some(date)),

@@ -120,7 +120,7 @@ impl Vary {
     }
 
     /// Request and response headers from which [`Vary::from_headers`] rebuilds the same selection.
-    pub(crate) fn to_headers(&self) -> (HeaderMap, HeaderMap) {
+    pub fn to_headers(&self) -> (HeaderMap, HeaderMap) {
         let mut request = HeaderMap::new();
         let mut response = HeaderMap::new();
         let set = |headers: &mut HeaderMap, name: &HeaderName, value: Vec<u8>| {

@@ -246,6 +246,7 @@ impl Candidate<'_> {
         self.allow_last_resort(&mut head)?;
         if request.identity.is_in_key() {
             head.memory_only = true; // a record on disk contains its key
+            head.is_personal = true;
         }
         Ok(Storable(head))
     }

@@ -127,6 +127,7 @@ pub(crate) fn full_edge() -> Edge {
             catch_up: HumanDuration::millis(3),
             probe_timeout: HumanDuration::millis(31),
             max_cursors: some(17),
+            handover_timeout: Some(HumanDuration::secs(19)),
         }),
         identity: full_identity(),
         site: vec![full_site()],

@@ -29,6 +29,10 @@ fn shields_are_other_edges_with_addresses() {
             "shield.secret_file = '': must be a non-empty path",
         ),
         (bounds.replace("0s", "11s"), "shield.catch_up = '11s': must be"),
+        (
+            bounds.replace("16", "16, handover_timeout = '5s'"),
+            "shield.handover_timeout = \"5s\": has no effect",
+        ),
         (bounds.replace("16", "15"), "shield.max_cursors = 15: must be"),
     ];
     for (settings, want) in rows {

@@ -17,10 +17,11 @@ pub struct BodyMemory {
     limit: usize,
 }
 
-/// Reserved memory, released with the last clone.
-#[derive(Debug, Clone)]
+/// Reserved memory, released with the last clone. The default has none, for a small message of the
+/// edge itself.
+#[derive(Debug, Clone, Default)]
 pub struct BodyReservation {
-    _permit: Arc<OwnedSemaphorePermit>,
+    _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl BodyMemory {
@@ -33,7 +34,7 @@ impl BodyMemory {
     pub(crate) fn try_reserve(&self, bytes: u64) -> Option<BodyReservation> {
         let bytes = u32::try_from(bytes).ok()?;
         let permit = Arc::clone(&self.free).try_acquire_many_owned(bytes).ok()?;
-        Some(BodyReservation { _permit: Arc::new(permit) })
+        Some(BodyReservation { _permit: Some(Arc::new(permit)) })
     }
 
     /// Reserves `bytes` for a copy that is rarely needed, if half of the memory stays free.

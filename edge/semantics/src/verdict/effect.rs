@@ -74,6 +74,11 @@ impl UrlFinding {
         Self { kind, stored_status: is_stored.then_some(response.status), sent_at: times.sent.mono }
     }
 
+    /// The status of the response, if it is cached itself. Older ones with that status stay.
+    pub fn stored_status(&self) -> Option<StatusCode> {
+        self.stored_status
+    }
+
     /// Whether the finding changes no cached response, for any client.
     pub fn is_empty(&self) -> bool {
         self.kind == Kind::NoChange
